@@ -17,11 +17,11 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::bench::locks::{self, Lost};
+use support::bench::locks::{self, LostSessions};
 use support::bench::sides::{self, Side};
 use support::bench::{Spread, choose, conclude, setting};
 use support::command::variable;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 use support::wait::in_parallel;
 use support::writer::Writes;
 
@@ -105,7 +105,7 @@ struct ClusterRun {
 struct Impact {
     writes: Writes,
     /// Ordinary locks, and locks without a node check.
-    locks: [Lost; 2],
+    locks: [LostSessions; 2],
 }
 
 /// The summary of all runs of one measurement and setup.
@@ -118,7 +118,7 @@ struct Summary {
     /// Seconds until the start of the last write that a server did not accept.
     all_accept: Option<Spread>,
     lost_writes: usize,
-    locks: [Lost; 2],
+    locks: [LostSessions; 2],
 }
 
 fn main() -> ExitCode {
@@ -171,7 +171,7 @@ fn measure_cluster(side: &Side, rows: &[ClusterScenario]) -> Vec<ClusterRun> {
 
 /// Runs a measurement once. Returns the seconds until all servers were Ready voters, and the impact
 /// on applications.
-fn measure(servers: &Servers, manifest: &str, row: ClusterScenario) -> (f64, Option<Impact>) {
+fn measure(servers: &TestNamespace, manifest: &str, row: ClusterScenario) -> (f64, Option<Impact>) {
     match row {
         ClusterScenario::FormationAgain => {
             servers.delete_manifest(manifest);
@@ -197,7 +197,7 @@ fn measure(servers: &Servers, manifest: &str, row: ClusterScenario) -> (f64, Opt
     (writes.seconds(), Some(Impact { writes, locks }))
 }
 
-fn disturb(servers: &Servers, manifest: &str, row: ClusterScenario) {
+fn disturb(servers: &TestNamespace, manifest: &str, row: ClusterScenario) {
     match row {
         ClusterScenario::Formation | ClusterScenario::FormationAgain => {}
         ClusterScenario::RollingRestart => servers.restart(),

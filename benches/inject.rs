@@ -16,7 +16,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use support::bench::{conclude, setting};
 use support::command::variable;
-use support::namespace::{Servers, items, offer_volumes};
+use support::namespace::{TestNamespace, items, recycle_volumes};
 
 /// How long Kubernetes may take to replace all servers.
 const ROLLOUT: Duration = Duration::from_secs(600);
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
 }
 
 fn take_over(file: &Path) -> String {
-    let mut servers = Servers::new(&[]);
+    let mut servers = TestNamespace::new(&[]);
     servers.allow_root();
     servers.deadline = ROLLOUT;
     let manifest = adapted(&servers, file);
@@ -90,9 +90,9 @@ fn take_over(file: &Path) -> String {
     let injected = servers.sh(r#"convene inject --image "$CONVENE_IMAGE" consul.json"#);
     let takeover = measure(&|| {
         let path = "/v1/operator/autopilot/configuration";
-        let mut autopilot = servers.ask_any(Method::GET, path, "");
+        let mut autopilot = servers.request_any(Method::GET, path, "");
         autopilot["CleanupDeadServers"] = json!(false);
-        servers.ask_any(Method::PUT, path, &autopilot.to_string());
+        servers.request_any(Method::PUT, path, &autopilot.to_string());
         servers.kubectl(&format!(
             "delete statefulset {} --cascade=orphan",
             servers.name
@@ -103,14 +103,14 @@ fn take_over(file: &Path) -> String {
     let deletion = measure(&|| servers.delete(&Vec::from_iter(0..count)));
     servers.delete_manifest(&injected);
     servers.kubectl("delete pvc --all");
-    offer_volumes();
+    recycle_volumes();
     let afresh = form(&injected);
     servers.remove();
     [formed, takeover, restart, deletion, afresh].join(" | ")
 }
 
 /// Reads a manifest, and adapts it to the test cluster: its images, volumes and nodes.
-fn adapted(servers: &Servers, file: &Path) -> Value {
+fn adapted(servers: &TestNamespace, file: &Path) -> Value {
     let text = std::fs::read_to_string(file).unwrap();
     servers.write("original.yaml", &text.replace("apps/v1beta1", "apps/v1"));
     let list =
@@ -177,7 +177,7 @@ fn adapt(set: &mut Value) {
 }
 
 /// Gets Consul's management token from the container's environment, or by bootstrapping ACLs.
-fn find_token(servers: &Servers, pod: &Value) {
+fn find_token(servers: &TestNamespace, pod: &Value) {
     let given = items(&pod["containers"][0]["env"]).find(|it| it["name"] == "CONSUL_HTTP_TOKEN");
     if let Some(token) = given.and_then(|given| given["value"].as_str()) {
         return servers.use_token(token);
@@ -188,7 +188,7 @@ fn find_token(servers: &Servers, pod: &Value) {
         if agent.voters().is_some() {
             return Some(String::new());
         }
-        let created = agent.ask(Method::PUT, "/v1/acl/bootstrap", "")?;
+        let created = agent.request_json(Method::PUT, "/v1/acl/bootstrap", "")?;
         Some(created["SecretID"].as_str()?.to_owned())
     });
     servers.use_token(&token);

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::Duration;
 use support::bench::{conclude, setting, sides};
-use support::namespace::{SERVERS, Servers, address, is_ready};
+use support::namespace::{SERVERS, TestNamespace, address, is_ready};
 use support::wait::{in_parallel, repeat_during, runtime};
 
 /// Consul's limit for a value is 512 KB. With smaller values, Consul would save a snapshot after
@@ -71,24 +71,24 @@ fn main() -> ExitCode {
     conclude(&missed)
 }
 
-fn write_long_log(servers: &Servers) {
+fn write_long_log(servers: &TestNamespace) {
     let value = "x".repeat(VALUE_KB * 1000);
     for number in 0..setting("CONVENE_BENCH_MB", 1000) * 1000 / VALUE_KB {
-        servers.ask_any(
+        servers.request_any(
             Method::PUT,
             &format!("/v1/kv/large/{}", number % 20),
             &value,
         );
     }
     let web = json!({"Node": "external", "Address": "192.0.2.1", "Service": {"Service": "web"}});
-    servers.ask_any(Method::PUT, "/v1/catalog/register", &web.to_string());
-    servers.ask_any(Method::PUT, "/v1/kv/last", "1");
+    servers.request_any(Method::PUT, "/v1/catalog/register", &web.to_string());
+    servers.request_any(Method::PUT, "/v1/kv/last", "1");
     sleep(SETTLE);
 }
 
 impl Reads {
     /// Queries each Ready server for data that was written before the restart.
-    fn read(&mut self, servers: &Servers) {
+    fn read(&mut self, servers: &TestNamespace) {
         let uid = |pod: &Value| pod["metadata"]["uid"].to_string();
         let (ready, others): (Vec<_>, Vec<_>) =
             servers.pods(SERVERS).into_iter().partition(is_ready);
@@ -108,7 +108,7 @@ impl Reads {
 
 /// Returns whether a server's local state has the KV entry, and whether its DNS resolves the
 /// service. `None` means no response.
-fn has_data(servers: &Servers, ip: IpAddr) -> [Option<bool>; 2] {
+fn has_data(servers: &TestNamespace, ip: IpAddr) -> [Option<bool>; 2] {
     let key = match servers.agent(ip).status("/v1/kv/last?stale") {
         Some(200) => Some(true),
         Some(404) => Some(false),

@@ -15,7 +15,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use support::bench::{Spread, choose, conclude, setting, sides};
 use support::command::cluster;
-use support::namespace::{NODES, SERVERS, Servers, address, cut, is_ready, let_die};
+use support::namespace::{
+    NODES, SERVERS, TestNamespace, address, is_ready, partition_nodes, power_off_node,
+};
 use support::wait::{in_parallel, repeat_during};
 use support::writer::{Writer, Writes};
 
@@ -85,7 +87,11 @@ fn main() -> ExitCode {
 }
 
 /// Injects a failure on one node for all setups, and then repairs it.
-fn measure(setups: &[(&'static str, Servers)], row: NodeFailure, node: usize) -> Vec<NodeRun> {
+fn measure(
+    setups: &[(&'static str, TestNamespace)],
+    row: NodeFailure,
+    node: usize,
+) -> Vec<NodeRun> {
     let other_node = node % NODES.len() + 1;
     let leaders_node = match row {
         NodeFailure::LeaderDies | NodeFailure::Cut | NodeFailure::DiskHangs => node,
@@ -105,8 +111,8 @@ fn measure(setups: &[(&'static str, Servers)], row: NodeFailure, node: usize) ->
     }
     let seen = std::thread::scope(|scope| {
         scope.spawn(|| match row {
-            NodeFailure::Cut => cut(node, other_node),
-            NodeFailure::LeaderDies | NodeFailure::FollowerDies => let_die(node),
+            NodeFailure::Cut => partition_nodes(node, other_node),
+            NodeFailure::LeaderDies | NodeFailure::FollowerDies => power_off_node(node),
             NodeFailure::DiskHangs => {}
         });
         in_parallel(setups, |(_, servers)| observe(servers, row.duration()))
@@ -137,7 +143,7 @@ fn measure(setups: &[(&'static str, Servers)], row: NodeFailure, node: usize) ->
 
 /// Writes through the `consul` Service for `time`. Also returns the minimum number of Ready
 /// servers.
-fn observe(servers: &Servers, time: Duration) -> (Writes, usize) {
+fn observe(servers: &TestNamespace, time: Duration) -> (Writes, usize) {
     let writer = Writer::new(WRITE_EVERY);
     let service = servers.agent(address(&servers.get("service consul")[0]).unwrap());
     let mut fewest = REPLICAS;

@@ -13,9 +13,9 @@ use serde_json::json;
 use std::iter::repeat_with;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use support::agent::Agent;
+use support::agent::AgentApi;
 use support::bench::{Spread, conclude, setting};
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 use support::wait::within;
 
 const VALUE_BYTES: usize = 500_000;
@@ -24,7 +24,7 @@ const KEYS: usize = 50;
 /// infinite.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(180);
 
-type Repair = fn(&Servers);
+type Repair = fn(&TestNamespace);
 
 fn main() -> ExitCode {
     let repairs: [(&str, Repair); 2] = [
@@ -43,12 +43,12 @@ fn main() -> ExitCode {
     conclude(&[])
 }
 
-fn by_rescue(servers: &Servers) {
+fn by_rescue(servers: &TestNamespace) {
     servers.sh("convene rescue --yes");
 }
 
 /// Writes a `peers.json` that lists only the first server, and restarts its agent.
-fn by_hand(servers: &Servers) {
+fn by_hand(servers: &TestNamespace) {
     let id = servers
         .exec("consul-0", "cat /consul/data/node-id")
         .unwrap();
@@ -62,7 +62,7 @@ fn by_hand(servers: &Servers) {
 
 /// Returns the seconds until the first write, and until all servers vote.
 fn measure(repair: Repair) -> [f64; 2] {
-    let mut servers = Servers::new(&[]);
+    let mut servers = TestNamespace::new(&[]);
     servers.name = "consul".to_owned();
     servers.poll = Duration::from_millis(100);
     let survivor = lose_two_disks(&servers);
@@ -83,7 +83,7 @@ fn measure(repair: Repair) -> [f64; 2] {
 }
 
 /// Starts a cluster, writes KV entries, and deletes two PVCs. Returns the surviving server.
-fn lose_two_disks(servers: &Servers) -> Agent {
+fn lose_two_disks(servers: &TestNamespace) -> AgentApi {
     servers.apply_manifest(include_str!("../tests/e2e/plain.yaml"));
     servers.formed(3);
     let first = servers.agents().swap_remove(0);
@@ -99,7 +99,7 @@ fn lose_two_disks(servers: &Servers) -> Agent {
     servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");
     servers.kill(&[1, 2]);
     servers.wait_for("three servers without a leader", || {
-        let has_none = |agent: &&Agent| agent.get("/v1/status/leader") == Some(json!(""));
+        let has_none = |agent: &&AgentApi| agent.get("/v1/status/leader") == Some(json!(""));
         servers.agents().iter().filter(has_none).count() == 3
     });
     first

@@ -13,7 +13,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use support::bench::conclude;
 use support::command::{cluster, run};
-use support::namespace::{Servers, items};
+use support::namespace::{TestNamespace, items};
 use support::wait::{in_parallel, repeat_during};
 
 const REPLICAS: usize = 5;
@@ -28,7 +28,7 @@ const NODE_LOST: Duration = Duration::from_secs(40);
 const ROLLOUT_S: u64 = 60;
 const WEB: &str = include_str!("../tests/e2e/web.yaml");
 
-type Disturbance = fn(&Servers);
+type Disturbance = fn(&TestNamespace);
 
 /// Statistics of the client's queries during one disturbance.
 #[derive(Default)]
@@ -45,7 +45,7 @@ struct QueryStats {
 }
 
 fn main() -> ExitCode {
-    let (servers, _) = Servers::formed_with(&[]);
+    let (servers, _) = TestNamespace::formed_with(&[]);
     servers.allow_root();
     // All nodes share this host, so only one client could bind host port 8500.
     let clients = servers.render("deploy/client", &["sync"], json!([]));
@@ -104,18 +104,18 @@ fn main() -> ExitCode {
     conclude(&missed)
 }
 
-fn apply(servers: &Servers, manifest: &str) {
+fn apply(servers: &TestNamespace, manifest: &str) {
     servers.apply_manifest(manifest);
     servers.rolled_out("deployment/web");
     sleep(SETTLE);
 }
 
-fn roll(servers: &Servers, workload: &str) {
+fn roll(servers: &TestNamespace, workload: &str) {
     servers.kubectl(&format!("rollout restart {workload}"));
     servers.rolled_out(workload);
 }
 
-fn roll_without_clients(servers: &Servers, name: &str, manifest: &str) {
+fn roll_without_clients(servers: &TestNamespace, name: &str, manifest: &str) {
     apply(servers, manifest);
     select_nodes(servers, json!({"no": "node"}));
     servers.kubectl("rollout restart deployment/web");
@@ -129,14 +129,14 @@ fn roll_without_clients(servers: &Servers, name: &str, manifest: &str) {
 }
 
 /// Restricts the clients to the nodes with these labels, and waits until that is done.
-fn select_nodes(servers: &Servers, selector: Value) {
+fn select_nodes(servers: &TestNamespace, selector: Value) {
     let change = json!({"spec": {"template": {"spec": {"nodeSelector": selector}}}});
     servers.kubectl(&format!("patch daemonset consul-client -p {change}"));
     servers.rolled_out("daemonset/consul-client");
     sleep(SETTLE);
 }
 
-fn kill_node(servers: &Servers) {
+fn kill_node(servers: &TestNamespace) {
     cluster(&["kill-node", "3"]);
     sleep(NODE_LOST);
     cluster(&["up"]);
@@ -144,7 +144,7 @@ fn kill_node(servers: &Servers) {
 }
 
 /// Kills the `convene sync` processes in this bench's Pods. The kubelet restarts them.
-fn kill_sync(servers: &Servers) {
+fn kill_sync(servers: &TestNamespace) {
     let pods = servers.kubectl("get pods -l app.kubernetes.io/component=client -o name");
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
         let read =
@@ -160,13 +160,13 @@ fn kill_sync(servers: &Servers) {
 }
 
 /// Measures the client's queries during a disturbance and for [`SETTLE`] afterwards.
-fn measure(servers: &Servers, disturb: Disturbance) -> QueryStats {
+fn measure(servers: &TestNamespace, disturb: Disturbance) -> QueryStats {
     let mut stats = QueryStats {
         fewest: REPLICAS,
         ..QueryStats::default()
     };
     // The addresses of the per-Pod Services are stable across restarts.
-    let voters = servers.all_vote(3);
+    let voters = servers.wait_for_voters(3);
     let (begun, mut last) = (Instant::now(), Instant::now());
     let query = || {
         let mut agents = voters.iter().map(|voter| servers.agent(voter.ip));

@@ -9,7 +9,7 @@ pub mod secrets;
 pub mod tools;
 
 pub use help::example;
-pub use mistake::Mistake;
+pub use mistake::UsageError;
 
 use crate::server::monitor::observer::Probe;
 use crate::server::run::probes::ProbePort;
@@ -260,7 +260,7 @@ pub enum Audience {
     /// The command runs as a container or hook, and writes structured logs and a termination
     /// message.
     Container,
-    Person,
+    User,
 }
 
 impl Audience {
@@ -268,7 +268,7 @@ impl Audience {
     pub fn of(arguments: &[OsString]) -> Self {
         match subcommand(arguments).as_deref() {
             Some("install" | "run" | "init" | "leave" | "sync" | "secrets") => Self::Container,
-            _ => Self::Person,
+            _ => Self::User,
         }
     }
 }

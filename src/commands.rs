@@ -34,7 +34,7 @@ mod version;
 
 use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};
 use crate::settings::Config;
-use crate::volume::{self, DataDir, State};
+use crate::volume::{self, DataDir, PersistedState};
 use convene_consul::agent_command::{AgentCommand, running_agent};
 use convene_consul::agent_config::DEFAULT_DATA_DIR;
 use convene_report::{Failure, Reason};
@@ -91,21 +91,21 @@ pub fn logs_json(command: &Command) -> bool {
         .is_ok_and(|agent| agent.config.boolean("log_json") == Some(true))
 }
 
-fn warn_of(config: &Config) {
+fn log_config_warnings(config: &Config) {
     for warning in &config.warnings {
         warn!(reason = %Reason::ConfigurationUnclear, "{warning}");
     }
 }
 
 /// Loads the config and persisted state of an agent that another process started.
-fn started(args: &DataDirArg) -> Result<(Config, Option<State>), Failure> {
+fn started(args: &DataDirArg) -> Result<(Config, Option<PersistedState>), Failure> {
     let (data_dir, running) = find_agent(args);
     let data = DataDir::open(&data_dir).map_err(|error| match args.data_dir {
         Some(_) => error.into(),
         None => data_dir_not_found(running.as_ref(), error),
     })?;
     let state = data.state()?;
-    let config = Config::of_started(running, state.as_ref(), &data_dir);
+    let config = Config::for_started_agent(running, state.as_ref(), &data_dir);
     Ok((config, state))
 }
 
@@ -117,7 +117,7 @@ fn data_dir_not_found(running: Option<&AgentCommand>, error: volume::Error) -> F
         Some(agent) => format!(
             "an agent is running here, but its data directory is unknown: {}. Run this command as \
              the agent's user, or",
-            agent.unclear.join("; ")
+            agent.read_errors.join("; ")
         ),
         None => "could not identify a single running agent:".to_owned(),
     };

@@ -2,7 +2,7 @@
 
 use clap::builder::styling::{AnsiColor, Style};
 use clap::error::ErrorKind;
-use convene::cli::{self, Audience, Command, Mistake};
+use convene::cli::{self, Audience, Command, UsageError};
 use convene::commands;
 use convene_report::log::{self, LogFormat};
 use convene_report::{Code, Failure, Reason};
@@ -99,7 +99,7 @@ fn handle_parse_error(error: clap::Error, arguments: &[OsString], audience: Audi
             Code::Usage.into()
         }
         _ => {
-            let mistake = Mistake::new(error, arguments);
+            let mistake = UsageError::new(error, arguments);
             let failure = Failure::new(Reason::InvalidConfiguration, mistake.one_line());
             // With an explicit log format, log collectors expect one line per message.
             let format = std::env::var("CONVENE_LOG_FORMAT").unwrap_or_default();

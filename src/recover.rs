@@ -15,9 +15,9 @@ mod this_server;
 pub use adopt::adopt;
 
 use crate::server::cluster::marker::{MarkerStatus, new_id};
-use crate::server::cluster::record::{read_marker, read_volume, record_on, remember};
+use crate::server::cluster::record::{read_marker, read_volume, record_on, update_volume};
 use crate::server::context::Context;
-use crate::volume::Space;
+use crate::volume::RecoverySpace;
 use convene_report::Failure;
 use facts::{RecoveryFacts, gather_facts};
 use log_snapshot::{LogSnapshot, ReplayProtection};
@@ -55,7 +55,10 @@ pub async fn recover(
     if !print_preconditions(&results, &print) {
         return Ok(false);
     }
-    if let Some(warning) = Space::of(&context.data).as_ref().and_then(Space::warning) {
+    if let Some(warning) = RecoverySpace::of(&context.data)
+        .as_ref()
+        .and_then(RecoverySpace::warning)
+    {
         print(warning);
     }
     let protection = ReplayProtection::of(context, context.data.state()?.as_ref());
@@ -95,7 +98,9 @@ pub async fn recover(
         return Ok(print_preconditions(&results, &print));
     }
     let needs_snapshot = matches!(protection, ReplayProtection::SnapshotBy(_));
-    if later.this.log_end != this.log_end && (needs_snapshot || replay::read(context)?.crashes()) {
+    if later.this.log_end != this.log_end
+        && (needs_snapshot || replay::read(context)?.would_crash())
+    {
         print(
             "nothing was changed, because this server's Raft log advanced during the checks: try \
              again"
@@ -147,7 +152,7 @@ pub async fn accept_move(
     yes: bool,
     print: impl Fn(String),
 ) -> Result<bool, Failure> {
-    let (Some(claim), Some(state)) = (context.claim().await, context.data.state()?) else {
+    let (Some(claim), Some(state)) = (context.pvc().await, context.data.state()?) else {
         print(
             "NewClaim: NO, cannot determine this volume's current or previous \
              PersistentVolumeClaim"
@@ -164,7 +169,7 @@ pub async fn accept_move(
         return Ok(true);
     }
     if yes {
-        remember(context, |volume| {
+        update_volume(context, |volume| {
             volume.state.get_or_insert_default().claim_uid = Some(claim.uid.clone());
         })?;
     }

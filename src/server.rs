@@ -17,7 +17,7 @@
 //!
 //! | question | answer |
 //! |---|---|
-//! | What makes a server's data stale? | [`cluster::marker::Marker::went_on_without`] |
+//! | What makes a server's data stale? | [`cluster::marker::Marker::is_stale`] |
 //! | Which servers may vote without data? | the rules `Vote`, `Bootstrap` and `StartNow` in [`start::decide`] |
 //! | When does a server leave? | [`stop::cause`] plans the leave, and [`stop::rules`] can still veto it |
 //! | When does convene restart an agent? | [`monitor::rules`] |

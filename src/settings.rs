@@ -17,8 +17,8 @@ use args::{AdoptVolume, DiscoveryArgs, StartArgs};
 use convene_consul::access::AgentClient;
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, SERF_PORT, SERVER_PORT};
+use convene_consul::env_var;
 use convene_consul::source::{Selector, Source};
-use convene_consul::variable;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::this_pod::{is_in_pod, is_on_host_network};
 use convene_network::dns::Dns;
@@ -40,7 +40,7 @@ const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/name
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Container {
     /// In the agent's container, or on its host.
-    OfAgent,
+    Agent,
     /// In an init container. It may lack the agent's files, and cannot override the agent's flags.
     Init,
 }
@@ -74,7 +74,7 @@ pub struct Config {
     /// The addresses that the agent may use: see [`Config::uses_ipv6`].
     pub pod_ips: Vec<IpAddr>,
     /// The IPv6 address of a dual-stack Pod, which peers may get from DNS.
-    pub second_ip: Option<IpAddr>,
+    pub dual_stack_ipv6: Option<IpAddr>,
     pub advertise: Advertise,
     /// The user's agent config. May be incomplete: see `has_unread_files`.
     pub agent: AgentConfig,
@@ -87,7 +87,7 @@ pub struct Config {
     pub sources: Vec<Source>,
     /// Whether `retry_join` has an entry that only Consul can resolve, so that discovery may miss
     /// servers.
-    pub left_to_consul: bool,
+    pub has_unresolved_joins: bool,
     /// How many servers form a new cluster: `--expect`, else the agent's `bootstrap_expect`.
     pub expect: Option<u32>,
     pub agent_client: AgentClient,
@@ -117,7 +117,7 @@ impl Config {
         if container == Container::Init {
             config.overrides = command.flags.clone();
         }
-        config.warnings.extend_from_slice(&command.unclear);
+        config.warnings.extend_from_slice(&command.read_errors);
         config.expect = args.expect.or(config.expect);
         if args.expect.is_some() && config.agent.get("server").is_none() {
             config.warnings.push(
@@ -133,7 +133,7 @@ impl Config {
             || config.role == Role::Client
             || config.namespace.is_none()
             || is_on_volume(&config.data_dir);
-        config.has_unread_files = !command.unclear.is_empty();
+        config.has_unread_files = !command.read_errors.is_empty();
         config.has_wrapper = command.has_wrapper;
         config.adopt_volume = args.adopt_volume;
         config
@@ -146,7 +146,7 @@ impl Config {
             Role::Client
         };
         let mut warnings = Vec::new();
-        let given_name = variable("POD_NAME");
+        let given_name = env_var("POD_NAME");
         let is_pod_name_known = given_name.is_some() || !is_on_host_network();
         if !is_pod_name_known && role == Role::Server {
             warnings.push(
@@ -209,11 +209,11 @@ impl Config {
             ordinal,
             advertise,
             sources,
-            left_to_consul,
+            has_unresolved_joins: left_to_consul,
             expect: expect(&agent),
             agent_client: agent_client(&agent),
             pod_ips,
-            second_ip,
+            dual_stack_ipv6: second_ip,
             server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
             serf_port: agent.port("ports.serf_lan").unwrap_or(SERF_PORT),
             nameservers: args.nameserver.clone(),
@@ -221,7 +221,7 @@ impl Config {
             data_dir: agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
             create_data_dir: false,
             has_wrapper: false,
-            container: Container::OfAgent,
+            container: Container::Agent,
             adopt_volume: None,
             init_mistake: None,
             has_unread_files: false,
@@ -238,7 +238,7 @@ impl Config {
     }
 
     /// Whether this is an init container that cannot read all of the agent's config files.
-    pub fn lacks_agents_files(&self) -> bool {
+    pub fn lacks_agent_files(&self) -> bool {
         self.container == Container::Init && self.has_unread_files
     }
 
@@ -362,7 +362,7 @@ fn sources(given: &[Source], agent: &AgentConfig, has_stateful_set: bool) -> (Ve
 
 /// The namespace of the Pod in which convene runs. `None` outside of Kubernetes.
 fn namespace(dns: &Dns) -> Option<String> {
-    variable("POD_NAMESPACE")
+    env_var("POD_NAMESPACE")
         .or_else(|| Some(read_to_string(NAMESPACE_FILE).ok()?.trim().to_owned()))
         .or_else(|| dns.namespace().filter(|_| is_in_pod()).map(str::to_owned))
 }

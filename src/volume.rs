@@ -12,14 +12,14 @@ mod space;
 mod state;
 
 pub use convene_consul::RaftPeer;
-pub use snapshot::Snapshot;
-pub use space::Space;
-pub use state::{PendingRecovery, SavedDiscovery, State};
+pub use snapshot::SnapshotFile;
+pub use space::RecoverySpace;
+pub use state::{PendingRecovery, PersistedState, SavedDiscovery};
 
 use convene_consul::{agent_command, if_exists};
 use convene_report::{Failure, Reason};
 use nix::sys::statvfs::statvfs;
-use no_follow::{PathAt, is_linkable};
+use no_follow::{PathAt, may_be_symlink};
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
@@ -103,7 +103,7 @@ impl From<Error> for Failure {
 pub enum StateFile {
     Missing,
     Damaged(serde_json::Error),
-    Read(Box<State>),
+    Read(Box<PersistedState>),
 }
 
 /// A volume's free space and size, in bytes.
@@ -130,7 +130,7 @@ impl DataDir {
 
     /// Reads the state file. Returns `None` if it is missing or damaged. Use
     /// [`DataDir::state_file`] to distinguish the two.
-    pub fn state(&self) -> Result<Option<State>, Error> {
+    pub fn state(&self) -> Result<Option<PersistedState>, Error> {
         Ok(match self.state_file()? {
             StateFile::Read(state) => Some(*state),
             StateFile::Missing | StateFile::Damaged(_) => None,
@@ -142,7 +142,7 @@ impl DataDir {
         let Some(content) = content.map_err(self.error("read", STATE))? else {
             return Ok(StateFile::Missing);
         };
-        Ok(State::parse(&content)
+        Ok(PersistedState::parse(&content)
             .map_or_else(StateFile::Damaged, |state| StateFile::Read(state.into())))
     }
 
@@ -151,7 +151,7 @@ impl DataDir {
         written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age < time))
     }
 
-    pub fn write_state(&self, state: &State) -> Result<(), Error> {
+    pub fn write_state(&self, state: &PersistedState) -> Result<(), Error> {
         let text = state.to_text().map_err(io::Error::from);
         self.write(STATE, &text.map_err(self.error("write", STATE))?)
     }
@@ -216,10 +216,10 @@ impl DataDir {
     }
 
     /// The snapshots that Consul has started since `start`. `None` if they cannot be listed.
-    pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<Snapshot>> {
+    pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<SnapshotFile>> {
         let mut snapshots: Vec<_> = fs::read_dir(self.path.join("raft/snapshots"))
             .ok()?
-            .filter_map(|entry| Snapshot::read(&entry.ok()?.path(), start))
+            .filter_map(|entry| SnapshotFile::read(&entry.ok()?.path(), start))
             .collect();
         snapshots.sort();
         Some(snapshots)
@@ -380,7 +380,7 @@ impl DataDir {
 
     /// Writes a file without fsync, so that a busy disk does not block. A crash can lose or corrupt
     /// it.
-    pub fn note(&self, name: &str, text: &str) -> Result<(), Error> {
+    pub fn write_without_fsync(&self, name: &str, text: &str) -> Result<(), Error> {
         self.create_directory(DIRECTORY)?;
         let mut file = self.create_private(name)?;
         self.inherit_permissions(&file);
@@ -406,7 +406,7 @@ impl DataDir {
             self.create_directory(parent)?;
         }
         let path = self.path.join(name);
-        if is_linkable(name) && path.is_symlink() {
+        if may_be_symlink(name) && path.is_symlink() {
             return Ok(());
         }
         let create = || {

@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
-use support::agent::{Agent, ids};
-use support::server::{ANSWER_TIMEOUT, Server};
+use support::agent::{AgentApi, ids};
+use support::server::{LocalServer, REQUEST_TIMEOUT};
 use support::wait::{DEADLINE, within};
-use support::writer::{WRITE_EVERY, Writer};
+use support::writer::{WRITE_INTERVAL, Writer};
 
 /// The minimum time from start to ready, matching the probe in HashiCorp's chart. Without it,
 /// servers would restart faster than on Kubernetes.
@@ -32,8 +32,8 @@ pub struct DemoCluster {
     stops: Mutex<Vec<(usize, Instant)>>,
     /// The command line shared by all servers, without the per-server flags.
     command: Vec<PathBuf>,
-    servers: [Mutex<Server>; 3],
-    agents: [Agent; 3],
+    servers: [Mutex<LocalServer>; 3],
+    agents: [AgentApi; 3],
 }
 
 /// The HTTP, server RPC and gossip ports, which are the same for all servers.
@@ -51,7 +51,7 @@ impl DemoCluster {
     /// including the Consul binary, and `settings` is extra Consul config in HCL.
     pub fn new(name: &'static str, program: &[&Path], settings: &str, ports: Ports) -> Self {
         let [http, rpc, gossip] = ports;
-        let servers = [1, 2, 3].map(|number| Server::new(&format!("server-{number}")));
+        let servers = [1, 2, 3].map(|number| LocalServer::new(&format!("server-{number}")));
         let ips: [IpAddr; 3] = servers.each_ref().map(|server| server.ip);
         let flags = [
             "agent".to_owned(),
@@ -65,12 +65,12 @@ impl DemoCluster {
         let flags = flags.into_iter().chain(join).map(PathBuf::from);
         Self {
             name,
-            writer: Writer::new(WRITE_EVERY),
+            writer: Writer::new(WRITE_INTERVAL),
             restarted: OnceLock::new(),
             stops: Mutex::default(),
             command: program.iter().map(PathBuf::from).chain(flags).collect(),
             servers: servers.map(Mutex::new),
-            agents: ips.map(|ip| Agent::new(ip, http, ANSWER_TIMEOUT)),
+            agents: ips.map(|ip| AgentApi::new(ip, http, REQUEST_TIMEOUT)),
         }
     }
 
@@ -78,7 +78,7 @@ impl DemoCluster {
         self.stops.lock().unwrap()
     }
 
-    fn server(&self, index: usize) -> MutexGuard<'_, Server> {
+    fn server(&self, index: usize) -> MutexGuard<'_, LocalServer> {
         self.servers[index].lock().unwrap()
     }
 
@@ -116,7 +116,7 @@ impl DemoCluster {
         for index in (0..3).rev() {
             self.stops().push((index + 1, Instant::now()));
             self.server(index).signal(Signal::SIGTERM);
-            self.server(index).end();
+            self.server(index).wait_for_exit();
             self.start(index);
             let started = Instant::now();
             self.until(index, "to catch up", |agent| {
@@ -130,7 +130,7 @@ impl DemoCluster {
     }
 
     fn until_all_vote(&self) -> Result<()> {
-        let sees_three = |agent: &Agent| agent.voters().is_some_and(|voters| voters.len() == 3);
+        let sees_three = |agent: &AgentApi| agent.voters().is_some_and(|voters| voters.len() == 3);
         (0..3).try_for_each(|index| self.until(index, "to see three voters", sees_three))
     }
 
@@ -177,10 +177,10 @@ impl DemoCluster {
 
     /// Waits for a condition on one server. Fails with the tail of its log if the server exits or
     /// the wait times out.
-    fn until(&self, index: usize, what: &str, is_done: impl Fn(&Agent) -> bool) -> Result<()> {
+    fn until(&self, index: usize, what: &str, is_done: impl Fn(&AgentApi) -> bool) -> Result<()> {
         let server = self.server(index);
         let outcome = within(DEADLINE, POLL_INTERVAL, || {
-            if !server.runs() || INTERRUPTED.load(Ordering::Relaxed) {
+            if !server.is_running() || INTERRUPTED.load(Ordering::Relaxed) {
                 return Some(Err("ended"));
             }
             is_done(&self.agents[index]).then_some(Ok(()))

@@ -13,14 +13,14 @@ const ECHOED_INPUT: [ContextKind; 3] = [
 
 /// A clap usage error with secrets redacted.
 #[derive(Debug)]
-pub struct Mistake {
+pub struct UsageError {
     /// The styled clap message, without the trailing `--help` hint.
     message: String,
     /// The command that prints the help, such as `convene run --help`.
     help: String,
 }
 
-impl Mistake {
+impl UsageError {
     pub fn new(mut error: clap::Error, arguments: &[OsString]) -> Self {
         let program = super::program(arguments);
         let subcommand = super::subcommand(arguments);

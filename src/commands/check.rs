@@ -13,14 +13,14 @@ use crate::server::context::Context;
 use crate::server::monitor::observer::{AgentObserver, Probe};
 use crate::server::monitor::state::{UNREADY_AFTER, not_storing};
 use crate::server::observe::disk::DiskWatcher;
-use crate::server::observe::{Local, REPLICATION_TIME, catch_up, port};
+use crate::server::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
 use crate::server::rejoin::join_running_servers;
-use crate::server::view::{DiskView, Position, Servers};
+use crate::server::view::{DiskView, ReplicationStatus, ServerAddrs};
 use crate::server::wiring;
 use crate::settings::{Config, Role};
-use crate::volume::{DataDir, State};
+use crate::volume::{DataDir, PersistedState};
 use convene_kubernetes::pod;
-use convene_report::{Code, Failure, Reason, chain};
+use convene_report::{Code, Failure, Reason, error_chain};
 use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -108,7 +108,7 @@ async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure
 
 /// Whether the Raft log is stalled behind the leader's. The modification time of Consul's files
 /// shows how long it has not advanced.
-async fn is_left_behind(local: &Local, leader: SocketAddr, data: &DataDir) -> bool {
+async fn is_left_behind(local: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
     let is_still = || {
         let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
         age.is_some_and(|age| age >= UNREADY_AFTER)
@@ -117,16 +117,18 @@ async fn is_left_behind(local: &Local, leader: SocketAddr, data: &DataDir) -> bo
         return false;
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
-    let leaders = port::report(&local.agent, leader, port::ANSWER_TIMEOUT).await;
-    if local.report().await.and_then(|own| own.log_end) >= leaders.and_then(|it| it.log_end) {
+    let leaders = port::report(&local.agent, leader, port::RESPONSE_TIMEOUT).await;
+    if local.report().await.and_then(|own| own.last_log) >= leaders.and_then(|it| it.last_log) {
         return false;
     }
-    let view = local.cluster(&Servers::new(), REPLICATION_TIME).await;
-    if view.position() != Position::Behind || !view.majority_keeps_up() {
+    let view = local
+        .cluster(&ServerAddrs::new(), REPLICATION_TIMEOUT)
+        .await;
+    if view.replication_status() != ReplicationStatus::Behind || !view.is_majority_caught_up() {
         return false;
     }
     // An idle cluster may have just received a write, so allow time for replication.
-    sleep(REPLICATION_TIME).await;
+    sleep(REPLICATION_TIMEOUT).await;
     is_still()
 }
 
@@ -152,7 +154,7 @@ async fn rejoin(config: Config) {
 
 /// Releases the restart lock and records that the server is ready, within the time budget of the
 /// probe that started at `begun`. After a failure, the next probe starts over.
-async fn confirm(config: Config, state: State, begun: Instant) -> Result<(), Elapsed> {
+async fn confirm(config: Config, state: PersistedState, begun: Instant) -> Result<(), Elapsed> {
     let is_recent =
         DataDir::open(&config.data_dir).is_ok_and(|data| data.state_is_recent(CONFIRM_INTERVAL));
     // A ready server has a leader, so a pending `convene recover` must be cancelled immediately.
@@ -179,7 +181,7 @@ async fn confirm(config: Config, state: State, begun: Instant) -> Result<(), Ela
         Ok(()) => context.data.touch_state(),
         Err(error) => warn!(
             "could not record yet that the server is ready: {}; the next probe tries again",
-            chain(&error)
+            error_chain(&error)
         ),
     }
     Ok(())

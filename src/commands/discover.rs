@@ -2,13 +2,13 @@
 //! are none. Alongside a running agent, it also reports wiring mistakes, which `convene doctor`
 //! parses.
 
-use super::{find_agent, warn_of};
+use super::{find_agent, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
 use crate::server::kubernetes::KubeApi;
 use crate::server::peers::{self, Discovery, Peer};
 use crate::server::wiring;
 use crate::settings::{Config, Role};
-use crate::volume::{DataDir, State};
+use crate::volume::{DataDir, PersistedState};
 use convene_kubernetes::Kube;
 use convene_report::{Code, Failure, Reason};
 use serde_json::json;
@@ -20,7 +20,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let state = state.ok().flatten();
     let has_agent = running.is_some();
     let config = Config::for_discovery(&args.discovery, running, state.as_ref(), &data_dir);
-    warn_of(&config);
+    log_config_warnings(&config);
     let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await.ok());
     let service = peers::service_addresses(&config, &kube, &config.pod_name)
         .await
@@ -81,7 +81,7 @@ async fn diagnose_agent(
     config: &Config,
     kube: &KubeApi,
     found: &Discovery,
-    state: &State,
+    state: &PersistedState,
 ) -> Vec<Failure> {
     let mut problems = Vec::new();
     if config.role == Role::Server {
@@ -90,7 +90,9 @@ async fn diagnose_agent(
     if let Ok(Some(_)) = config.agent_client.leader().await {
         return problems;
     }
-    if config.role == Role::Client && config.expect.is_some() && !found.peers.iter().any(Peer::runs)
+    if config.role == Role::Client
+        && config.expect.is_some()
+        && !found.peers.iter().any(Peer::is_running)
     {
         problems.push(Failure::new(
             Reason::NotAServer,

@@ -57,11 +57,11 @@ async fn watch(mut collector: Collector, output: Output) -> Result<ExitCode, Fai
         }
         match (&view, output) {
             (Err(failure), _) => eprintln!("{failure}"),
-            (Ok(view), Output::Json) => print_line!("{}", show::picture_json(view, &examine(view))),
+            (Ok(view), Output::Json) => print_line!("{}", show::status_json(view, &examine(view))),
             (Ok(view), _) if std::io::stdout().is_terminal() => {
-                print_line!("{CLEAR_SCREEN}{}", show::placed_picture(view));
+                print_line!("{CLEAR_SCREEN}{}", show::status_with_header(view));
             }
-            (Ok(view), _) => print_line!("{}\n", show::placed_picture(view)),
+            (Ok(view), _) => print_line!("{}\n", show::status_with_header(view)),
         }
         sleep(WATCH_INTERVAL).await;
         view = collector.collect().await;

@@ -9,10 +9,10 @@
 //!
 //! [`Process::start`]: crate::server::run::process::Process::start
 
-use crate::server::run::process::{AGENT, Launch, PREPARED, become_agent, exec};
+use crate::server::run::process::{AGENT_ARGV0, Launch, PREPARED, become_agent, exec};
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::entrypoint::ENTRYPOINT;
-use convene_consul::variable;
+use convene_consul::env_var;
 use convene_report::Failure;
 use std::ffi::OsString;
 use std::path::Path;
@@ -25,7 +25,7 @@ const ORIGINAL_ENTRYPOINT: &str = "/usr/local/libexec/docker-entrypoint.sh";
 pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Result<Vec<OsString>, Failure> {
     let given: Vec<OsString> = given.into_iter().collect();
     if let Some((program, command)) = given.split_first()
-        && program == AGENT
+        && program == AGENT_ARGV0
     {
         return Err(become_agent(command));
     }
@@ -41,10 +41,10 @@ pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Result<Vec<OsStri
         .collect();
     // `convene run` has already prepared the agent, as in `convene run -- docker-entrypoint.sh
     // agent …`. Do not prepare it twice.
-    let is_prepared = variable(PREPARED).is_some();
+    let is_prepared = env_var(PREPARED).is_some();
     // Only agents that persist data need convene. That excludes `-dev`, the image's default, and
     // commands that start no agent.
-    if is_prepared || AgentCommand::read(command.clone()).is_ok_and(|agent| !agent.keeps_data) {
+    if is_prepared || AgentCommand::read(command.clone()).is_ok_and(|agent| !agent.persists_data) {
         return Err(exec(&command, Launch::Unchanged));
     }
     Ok([program.clone(), "run".into(), "--".into()]

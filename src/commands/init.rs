@@ -1,11 +1,11 @@
 //! `convene init -- consul agent …`, for an init container. It exits with 0 as soon as the agent
 //! can start safely.
 
-use super::{install, variables, warn_of};
+use super::{install, log_config_warnings, variables};
 use crate::cli::InitArgs;
 use crate::server::cluster::pending_recovery::archive_log_if_at_risk;
 use crate::server::context::Context;
-use crate::server::run::process::Signals;
+use crate::server::run::process::SignalReceiver;
 use crate::server::run::{stand_in, until_stopped};
 use crate::server::start::overrides::add_bootstrap_flag_of_pod;
 use crate::server::start::prepare;
@@ -22,7 +22,7 @@ use tracing::info;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::install()?;
+    let mut signals = SignalReceiver::install()?;
     if let Some(directory) = &args.install {
         install::install(directory)?;
     }
@@ -33,8 +33,8 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     let is_known = ["server", "data_dir"]
         .iter()
         .all(|key| command.config.get(key).is_some());
-    if !command.keeps_data || !command.unclear.is_empty() && !is_known {
-        let unclear = command.unclear.join("; ");
+    if !command.persists_data || !command.read_errors.is_empty() && !is_known {
+        let unclear = command.read_errors.join("; ");
         let why = if unclear.is_empty() {
             "with -dev, Consul keeps no data"
         } else {
@@ -56,7 +56,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
              client, remove --expect",
         ));
     }
-    warn_of(&config);
+    log_config_warnings(&config);
     let mut context = Context::new(config).await?;
     let prepared = async {
         if let Some(pod) = read_this_pod(&context).await {
@@ -67,7 +67,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
             }
         }
         let _prepared = prepare(&context).await?;
-        stand_in::report_absence(&context.config);
+        stand_in::log_start_without_stand_in(&context.config);
         info!(
             role = ?context.config.role,
             "the agent's command must end with -config-file={}",

@@ -7,7 +7,7 @@ use crate::cli::RecoverArgs;
 use crate::recover::{accept_move, adopt, recover as recover_cluster};
 use crate::server::context::Context;
 use crate::settings::Config;
-use crate::volume::State;
+use crate::volume::PersistedState;
 use convene_report::{Code, Failure};
 use std::process::ExitCode;
 
@@ -17,14 +17,14 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     let done = if args.adopt {
         // Keep the ports and certificates of the volume's original server, but use this server's
         // name and namespace, and discard the original addresses.
-        let own = Config::of_started(None, None, &config.data_dir);
-        let state = state.map(|old| State {
+        let own = Config::for_started_agent(None, None, &config.data_dir);
+        let state = state.map(|old| PersistedState {
             node_name: Some(own.node_name),
             namespace: own.namespace,
             agent: None,
             ..old
         });
-        let config = Config::of_started(None, state.as_ref(), &config.data_dir);
+        let config = Config::for_started_agent(None, state.as_ref(), &config.data_dir);
         adopt(&Context::new(config).await?, args.yes, print).await?
     } else if args.moved {
         accept_move(&Context::new(config).await?, args.yes, print).await?

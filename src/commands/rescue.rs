@@ -4,7 +4,7 @@
 
 use super::doctor::collector;
 use crate::cli::tools::RescueArgs;
-use convene_consul::variable;
+use convene_consul::env_var;
 use convene_report::{Failure, Reason};
 use convene_tools::rescue::{Consent, RescueRequest, rescue as rescue_cluster};
 use std::process::ExitCode;
@@ -31,7 +31,7 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
             "CONVENE{}",
             flag.replace("--", "-").replace('-', "_").to_uppercase()
         );
-        if let Some(value) = variable(&name) {
+        if let Some(value) = env_var(&name) {
             print_line!("{name}={value} is set, which is equivalent to {flag}.");
         }
     }

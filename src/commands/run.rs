@@ -1,7 +1,7 @@
 //! `convene run -- consul agent …`, used as a container entrypoint. Exits with 0 after a graceful
 //! shutdown, with 75 to request a container restart, and otherwise with the agent's exit code.
 
-use super::{variables, warn_of};
+use super::{log_config_warnings, variables};
 use crate::cli::RunArgs;
 use crate::server::context::Context;
 use crate::server::executor::SerialExecutor;
@@ -9,7 +9,7 @@ use crate::server::monitor::auto_repair::AutoRepair;
 use crate::server::monitor::observer::AgentObserver;
 use crate::server::observe::disk::DiskWatcher;
 use crate::server::run::probes::{ProbePort, Probes};
-use crate::server::run::process::{Launch, Signals, exec, find};
+use crate::server::run::process::{Launch, SignalReceiver, exec, find};
 use crate::server::run::{Preparation, prepare_start, run as run_agent, run_unprepared, stand_in};
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
@@ -31,16 +31,16 @@ use tracing::warn;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::install()?;
+    let mut signals = SignalReceiver::install()?;
     let command = AgentCommand::read(args.command)?;
     find(&command.words)?;
-    variables::warn_of_own(&command);
-    if !command.keeps_data || !command.unclear.is_empty() {
+    variables::warn_for_own_environment(&command);
+    if !command.persists_data || !command.read_errors.is_empty() {
         return run_unchanged(signals, &command, args.exec, args.probe_port).await;
     }
     let context = Context::new(read_config(&args.start, &command)).await?;
     if args.exec {
-        stand_in::report_absence(&context.config);
+        stand_in::log_start_without_stand_in(&context.config);
         let (context, executor) = (Arc::new(context), SerialExecutor::default());
         return match prepare_start(&mut signals, &context, &executor, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
@@ -68,7 +68,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
 
 /// Reads the config, and logs any warnings about it.
 fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
-    let mut config = Config::read(args, command, Container::OfAgent);
+    let mut config = Config::read(args, command, Container::Agent);
     if !config.create_data_dir && !config.data_dir.exists() {
         // Only warn, because plain Consul would start here too.
         let directory = config.data_dir.display();
@@ -78,24 +78,24 @@ fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
         ));
         config.create_data_dir = true;
     }
-    warn_of(&config);
+    log_config_warnings(&config);
     config
 }
 
 /// Starts a command that persists no data, or that convene cannot parse. convene manages neither
 /// its startup nor its shutdown.
 async fn run_unchanged(
-    signals: Signals,
+    signals: SignalReceiver,
     command: &AgentCommand,
     must_exec: bool,
     probe_port: Option<ProbePort>,
 ) -> Result<ExitCode, Failure> {
-    let config = Config::of_started(None, None, Path::new(DEFAULT_DATA_DIR));
+    let config = Config::for_started_agent(None, None, Path::new(DEFAULT_DATA_DIR));
     let mut event = None;
-    if !command.unclear.is_empty() {
+    if !command.read_errors.is_empty() {
         let message = format!(
             "starting the command unchanged, without convene's preparation and shutdown: {}",
-            command.unclear.join("; ")
+            command.read_errors.join("; ")
         );
         warn!(reason = %Reason::ConfigurationUnclear, "{message}");
         METRICS.unprotected.set(1);

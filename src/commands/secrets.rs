@@ -3,11 +3,11 @@
 //! ConfigMap needs manual intervention.
 
 use crate::cli::secrets::SecretsArgs;
-use crate::server::run::process::Signals;
+use crate::server::run::process::SignalReceiver;
 use crate::server::run::until_stopped;
 use convene_consul::access::Endpoint;
-use convene_consul::variable;
-use convene_controllers::secrets::{Secrets, SecretsConfig};
+use convene_consul::env_var;
+use convene_controllers::secrets::{SecretsConfig, SecretsController};
 use convene_kubernetes::Kube;
 use convene_network::dns::Host;
 use convene_report::{Failure, Reason};
@@ -17,18 +17,18 @@ use std::process::ExitCode;
 const DEFAULT_CONSUL_ADDR: &str = "https://consul:8501";
 
 pub(super) async fn secrets(args: SecretsArgs) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::install()?;
+    let mut signals = SignalReceiver::install()?;
     let config = SecretsConfig {
         config_dir: args.config_dir,
         extra_config: args.extra_config,
-        policies: args.policies,
-        files: args.files,
+        policies_dir: args.policies,
+        credentials_dir: args.files,
         consul: consul_address()?,
         interval: args.interval,
     };
     let work = async {
         let kube = Kube::new(None, true).await?;
-        Err(Secrets::new(kube, config).run().await)
+        Err(SecretsController::new(kube, config).run().await)
     };
     until_stopped(&mut signals, work)
         .await
@@ -38,7 +38,7 @@ pub(super) async fn secrets(args: SecretsArgs) -> Result<ExitCode, Failure> {
 /// Returns the address of the servers' API. It must use HTTPS, because it receives the management
 /// token.
 fn consul_address() -> Result<Host, Failure> {
-    let text = variable("CONSUL_HTTP_ADDR").unwrap_or_else(|| DEFAULT_CONSUL_ADDR.to_owned());
+    let text = env_var("CONSUL_HTTP_ADDR").unwrap_or_else(|| DEFAULT_CONSUL_ADDR.to_owned());
     match Endpoint::parse(&text, false) {
         Ok(Endpoint::Tcp {
             tls: true, host, ..

@@ -2,13 +2,13 @@
 //! own Pod is not found, and 69 if it has no access to the Kubernetes API.
 
 use crate::cli::DataDirArg;
-use crate::server::run::process::Signals;
+use crate::server::run::process::SignalReceiver;
 use crate::server::run::until_stopped;
 use crate::settings::Config;
 use crate::volume::DataDir;
 use convene_consul::access::{AgentClient, Endpoint};
 use convene_consul::agent_config::DEFAULT_DATA_DIR;
-use convene_controllers::sync::Sync;
+use convene_controllers::sync::SyncController;
 use convene_kubernetes::Kube;
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
@@ -24,7 +24,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::install()?;
+    let mut signals = SignalReceiver::install()?;
     let data_dir = args.data_dir.as_deref();
     let data_dir = data_dir.unwrap_or(Path::new(DEFAULT_DATA_DIR));
     // Services stay registered with the agent when this process exits.
@@ -42,7 +42,7 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
     let pod = read_this_pod(&kube, &config.pod_name).await?;
     // Reload the agent's connection settings on every reconciliation, because its container may
     // start after this one.
-    let sync = Sync::new(kube, pod, || {
+    let sync = SyncController::new(kube, pod, || {
         read_config(data_dir).map_or_else(
             |_| config.agent_client.clone(),
             |current| current.agent_client,

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
 
 /// For `run`, whose environment the agent inherits.
-pub(super) fn warn_of_own(command: &AgentCommand) {
+pub(super) fn warn_for_own_environment(command: &AgentCommand) {
     command.ignored_variables().into_iter().for_each(ignored);
 }
 

@@ -6,10 +6,10 @@ use super::log_snapshot::{LogSnapshot, ReplayProtection};
 use super::preconditions::{PreconditionResult, others_found, print_preconditions};
 use super::replay::{self, ReplayBlocker};
 use crate::server::cluster::marker::{Marker, MarkerStatus, new_id};
-use crate::server::cluster::record::{Recorded, read_marker, try_record};
+use crate::server::cluster::record::{RecordOutcome, read_marker, try_record};
 use crate::server::context::Context;
 use crate::server::start::decide::is_another_server;
-use crate::volume::State;
+use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
 
 /// Prepares the copied volume to start a new cluster, if all preconditions are met and `yes` is
@@ -17,7 +17,7 @@ use convene_report::{Failure, Reason};
 pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Result<bool, Failure> {
     let Context { config, data, .. } = context;
     let old = data.state()?;
-    let claim_uid = context.claim().await.map(|claim| &claim.uid);
+    let claim_uid = context.pvc().await.map(|claim| &claim.uid);
     if let Some(old) = &old
         && !is_another_server(old, config.identity())
         && !has_new_claim(old, claim_uid)
@@ -58,7 +58,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
     let results = [
         ("ClusterData", has_data),
         ("NoLeader", leader),
-        ("OnlyCopy", only_copy(context, marker.content()).await),
+        ("OnlyCopy", only_copy(context, marker.marker()).await),
     ];
     if !print_preconditions(&results, &print) {
         return Ok(false);
@@ -78,7 +78,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         data.delete_directory("serf")?;
         let id = new_id();
         let recorded = try_record(context, marker, |ledger| ledger.adopt(&id));
-        if let Recorded::Changed(_) | Recorded::Refused(_) =
+        if let RecordOutcome::Retry(_) | RecordOutcome::Forbidden(_) =
             snapshot.install_with(recorded).await??
         {
             return Err(Failure::new(
@@ -109,7 +109,7 @@ async fn only_copy(context: &Context, marker: Option<&Marker>) -> PreconditionRe
                 .to_owned(),
         );
     };
-    let claim = context.claim().await;
+    let claim = context.pvc().await;
     let other = marker
         .owners
         .iter()
@@ -129,7 +129,7 @@ async fn only_copy(context: &Context, marker: Option<&Marker>) -> PreconditionRe
 }
 
 /// Whether the volume is known to be bound to a different PVC than at its last start.
-fn has_new_claim(old: &State, claim_uid: Option<&String>) -> bool {
+fn has_new_claim(old: &PersistedState, claim_uid: Option<&String>) -> bool {
     old.claim_uid
         .as_ref()
         .zip(claim_uid)

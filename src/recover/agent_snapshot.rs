@@ -6,11 +6,11 @@
 use super::this_server::ThisServer;
 use crate::server::context::Context;
 use crate::server::run::process::HAS_STAND_IN;
-use crate::volume::Space;
+use crate::volume::RecoverySpace;
 use convene_consul as consul;
 use convene_consul::agent_command::RunningAgent;
 use convene_consul::raft_files::Replay;
-use convene_report::chain;
+use convene_report::error_chain;
 use std::error::Error;
 use std::fs;
 use std::io::Write;
@@ -24,9 +24,9 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub async fn save_backup(context: &Context, this: &ThisServer, log: &Replay) -> String {
     let why = if this.log_end.is_none() {
         "the agent does not respond"
-    } else if Space::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
+    } else if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
         "the recovery may need the disk space"
-    } else if log.has_droppable() == Some(true) && !has_stub_api(context) {
+    } else if log.has_droppable() == Some(true) && !has_stand_in_api(context) {
         "the agent's state may lack intentions that are in its log"
     } else {
         return save(context, this).await;
@@ -48,7 +48,7 @@ pub async fn save(context: &Context, this: &ThisServer) -> String {
     if error.downcast_ref().is_some_and(consul::Error::is_denied) {
         return "could not save a snapshot: a management token is required".to_owned();
     }
-    format!("could not save a snapshot: {}", chain(&*error))
+    format!("could not save a snapshot: {}", error_chain(&*error))
 }
 
 /// Streams the snapshot to a file, because this process shares its memory limit with the agent.
@@ -63,7 +63,7 @@ async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
 }
 
 /// Whether the agent was started with the stand-in API, and so dropped no entries during replay.
-fn has_stub_api(context: &Context) -> bool {
+fn has_stand_in_api(context: &Context) -> bool {
     RunningAgent::find(&context.data.path)
         .and_then(|agent| fs::read(format!("/proc/{}/environ", agent.pid)).ok())
         .is_some_and(|variables| {

@@ -6,7 +6,7 @@ use crate::server::context::Context;
 use crate::server::peers::{Discovery, discover};
 use convene_consul::rpc::Connection;
 use convene_consul::source::{Host, Source};
-use convene_consul::survivors::{MEMBERS_FILE, remembered};
+use convene_consul::survivors::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_consul::{AgentClient, RaftPeer};
 use convene_kubernetes::this_pod::is_in_pod;
 use convene_report::Failure;
@@ -51,13 +51,13 @@ pub async fn gather_facts(context: &Context, stopped: &[String]) -> Result<Recov
         .collect();
     let discovery = discover_peers(context, &listed).await;
     let members = agent.servers().await.unwrap_or_default();
-    let gossip = std::fs::read(context.data.path.join(MEMBERS_FILE)).unwrap_or_default();
+    let gossip = std::fs::read(context.data.path.join(SERF_SNAPSHOT_FILE)).unwrap_or_default();
     let others = PeerInspector {
         context,
         this: &this,
         discovery: &discovery,
         members: &members,
-        remembered: &remembered(&String::from_utf8_lossy(&gossip)),
+        remembered: &parse_serf_snapshot(&String::from_utf8_lossy(&gossip)),
         stopped,
     };
     let others = others.inspect(&listed).await?;
@@ -97,7 +97,7 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
 /// is queried last, because the agent may have just won an election.
 async fn own_leader(agent: &AgentClient) -> Option<SocketAddr> {
     let leader = agent.leader().await.ok().flatten()?;
-    let described = agent.describe().await;
+    let described = agent.agent_self().await;
     let is_candidate = described.is_ok_and(|described| described.is_candidate());
     (!is_candidate).then_some(leader)
 }

@@ -11,12 +11,12 @@
 
 use crate::server::cluster::peers_json::{self, SNAPSHOTS};
 use crate::server::context::Context;
-use crate::server::run::recovery_agent::{Recovery, apply_peers_json};
-use crate::volume::{DataDir, LOG_COPY, RaftPeer, State};
+use crate::server::run::recovery_agent::{RecoveryOutcome, apply_peers_json};
+use crate::volume::{DataDir, LOG_COPY, PersistedState, RaftPeer};
 use convene_consul::agent_command::RunningAgent;
-use convene_consul::raft_files::{ELECT_INSTEAD, Replay};
+use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
 use convene_consul::survivors::{
-    CGROUP, MEMORY_FILES, Memory, SNAPSHOT_MARK, recovery_drops_entries,
+    CGROUP, ContainerMemory, MEMORY_FILES, SNAPSHOT_MARK, recovery_drops_entries,
 };
 use convene_report::{Failure, Reason};
 use serde_json::json;
@@ -46,7 +46,7 @@ pub struct LogSnapshot<'a> {
 
 impl ReplayProtection {
     /// Determines the protection needed. `state` is the state file from the volume's last start.
-    pub fn of(context: &Context, state: Option<&State>) -> Self {
+    pub fn of(context: &Context, state: Option<&PersistedState>) -> Self {
         if state.is_some_and(|state| state.node_name.is_some() && !state.by_init) {
             return Self::NotNeeded;
         }
@@ -118,7 +118,7 @@ impl<'a> LogSnapshot<'a> {
             peers_json::write_peers(&copy, peers)?;
         }
         let words = agent_command(consul, &copy).map_err(failed)?;
-        if let Recovery::Failed(code) = apply_peers_json(&[], &words, &copy, config).await? {
+        if let RecoveryOutcome::Failed(code) = apply_peers_json(&[], &words, &copy, config).await? {
             return Err(failed(format!("Consul exited with code {code}")));
         }
         let directory = peers_json::last_snapshot(&copy)?;
@@ -157,7 +157,7 @@ pub fn lacks_memory(log: &Replay) -> bool {
         .iter()
         .filter_map(|name| fs::read_to_string(Path::new(CGROUP).join(name)).ok())
         .collect();
-    Memory::parse(&text).is_some_and(|memory| !memory.holds_copy(log.size))
+    ContainerMemory::parse(&text).is_some_and(|memory| !memory.fits_copy(log.size))
 }
 
 /// Returns the command line of a server agent that runs on the copy, on a free loopback port.
@@ -178,7 +178,7 @@ fn failed(why: impl std::fmt::Display) -> Failure {
     let message = format!(
         "nothing was changed, because taking a snapshot of the Raft log failed: {why}. The real \
          recovery could fail in the same way. Give the server enough disk space and memory for a \
-         second copy of its data. {ELECT_INSTEAD}"
+         second copy of its data. {ELECTION_ADVICE}"
     );
     Failure::new(Reason::RecoveryDropsEntries, message)
 }

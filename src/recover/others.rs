@@ -4,9 +4,9 @@ use super::this_server::ThisServer;
 use crate::server::cluster::marker::Marker;
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
-use crate::server::peers::{Discovery, GREETING, Peer, Status, View, greeting};
-use convene_consul::rpc::{Connection, LogEnd};
-use convene_consul::survivors::{OldVolume, Remembered, is_lost, name_of_peer};
+use crate::server::peers::{Discovery, GREETING, Peer, PeerStatus, PeerView, greeting};
+use convene_consul::rpc::{Connection, LogPosition};
+use convene_consul::survivors::{KnownMembers, OldVolume, is_lost, name_of_peer};
 use convene_consul::{Member, RaftPeer};
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::{Failure, Reason};
@@ -27,7 +27,7 @@ pub struct OtherServer {
 #[derive(Debug, Clone)]
 pub enum DataStatus {
     /// The server responds and has its data. Holds its last log term and index, if known.
-    Intact(Option<LogEnd>),
+    Intact(Option<LogPosition>),
     /// The data is permanently lost: the PVC was deleted, or the volume is empty.
     Lost,
     /// The user declared the data lost, but this PVC still exists.
@@ -49,7 +49,7 @@ pub struct PeerInspector<'a> {
     pub discovery: &'a Discovery,
     /// The local agent's gossip members, which map node IDs to names.
     pub members: &'a [Member],
-    pub remembered: &'a Remembered,
+    pub remembered: &'a KnownMembers,
     /// The servers whose data the user has declared permanently lost.
     pub stopped: &'a [String],
 }
@@ -153,7 +153,7 @@ impl PeerInspector<'_> {
     fn name_of<'a>(
         &'a self,
         raft: &RaftPeer,
-        remembered: Option<&'a Remembered>,
+        remembered: Option<&'a KnownMembers>,
     ) -> Option<&'a String> {
         let members =
             (self.members.iter()).filter_map(|member| Some((member.tags.get("id")?, &member.name)));
@@ -187,10 +187,11 @@ impl PeerInspector<'_> {
             ClaimStatus::Deleted => OldVolume::Deleted,
             ClaimStatus::Exists(_) | ClaimStatus::Unknown => OldVolume::Unknown,
         };
-        let is_empty =
-            peer.is_some_and(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty));
+        let is_empty = peer.is_some_and(|peer| {
+            matches!(peer.status, PeerStatus::Uninitialized | PeerStatus::Empty)
+        });
         let problem = match (peer.map(|peer| &peer.status), address) {
-            (Some(Status::InCluster(view)), Some(address)) => {
+            (Some(PeerStatus::InCluster(view)), Some(address)) => {
                 return self.status_with_data(view, address).await;
             }
             // Trust `--stopped` outright only for an empty server. Any other may still be running.
@@ -240,12 +241,12 @@ impl PeerInspector<'_> {
     }
 
     /// Returns the status of a server that responds and has data.
-    async fn status_with_data(&self, view: &View, address: SocketAddr) -> DataStatus {
+    async fn status_with_data(&self, view: &PeerView, address: SocketAddr) -> DataStatus {
         let Ok(mut server) = Connection::connect(&self.context.config.agent_client, address).await
         else {
             return DataStatus::Intact(None);
         };
-        let log_end = server.log_end().await.ok();
+        let log_end = server.last_log_position().await.ok();
         // Log positions from different clusters are not comparable.
         match self.this.is_in_cluster_of(&mut server, view).await {
             Some(false) => DataStatus::Unverified(
@@ -270,7 +271,7 @@ async fn agent_may_be_running(context: &Context, address: SocketAddr) -> bool {
         return false;
     };
     let is_prepared = greeted.is_some_and(|text| text.starts_with(GREETING));
-    !is_prepared || matches!(context.try_claim().await, Ok(None))
+    !is_prepared || matches!(context.try_pvc().await, Ok(None))
 }
 
 /// The state of a server's PVC.
@@ -303,7 +304,7 @@ async fn claim(context: &Context, server: &str) -> ClaimStatus {
 /// if this server has no PVC.
 async fn claim_prefix(context: &Context) -> Option<&str> {
     context
-        .claim()
+        .pvc()
         .await?
         .name
         .strip_suffix(&context.config.pod_name)

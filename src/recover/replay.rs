@@ -4,8 +4,8 @@ use super::agent_snapshot;
 use super::log_snapshot::{ReplayProtection, lacks_memory};
 use super::this_server::ThisServer;
 use crate::server::context::Context;
-use crate::volume::Space;
-use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
+use crate::volume::RecoverySpace;
+use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_report::{Failure, Reason};
 use std::fs;
 
@@ -25,7 +25,7 @@ pub fn read(context: &Context) -> Result<Replay, Failure> {
 
 impl ReplayBlocker {
     pub fn of(log: &Replay, protection: &ReplayProtection) -> Option<Self> {
-        if log.crashes() {
+        if log.would_crash() {
             return Some(Self::ChunkedEntry);
         }
         protection.consul_for(log)?;
@@ -51,7 +51,7 @@ impl ReplayBlocker {
         protection: &ReplayProtection,
         print: &impl Fn(String),
     ) -> Result<Replay, Failure> {
-        if Space::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
+        if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
             return Err(self.refusal(
                 "The volume has no space to archive the log before a snapshot. `convene rescue` \
                  saves it on your machine instead",
@@ -83,7 +83,7 @@ impl ReplayBlocker {
             Self::InsufficientMemory => Reason::RecoveryDropsEntries,
         };
         let message = format!(
-            "recovery was not started, because this server {}. {why}. {ELECT_INSTEAD}",
+            "recovery was not started, because this server {}. {why}. {ELECTION_ADVICE}",
             self.problem()
         );
         Failure::new(reason, message)
@@ -91,7 +91,7 @@ impl ReplayBlocker {
 
     fn problem(self) -> &'static str {
         match self {
-            Self::ChunkedEntry => SPLIT_CRASHES,
+            Self::ChunkedEntry => CHUNKED_ENTRY_PROBLEM,
             Self::InsufficientMemory => {
                 "has too little memory for the second agent that is needed to preserve recent \
                  intentions"

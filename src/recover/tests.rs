@@ -2,10 +2,10 @@ use super::others::{DataStatus, OtherServer};
 use super::preconditions::PreconditionResult;
 use super::this_server::ThisServer;
 use super::*;
-use crate::server::cluster::ledger::Volume;
-use crate::server::cluster::pending_recovery::why_void;
-use crate::server::peers::{Discovery, Peer, Status, View};
-use crate::volume::{PendingRecovery, State};
+use crate::server::cluster::ledger::VolumeRecord;
+use crate::server::cluster::pending_recovery::cancellation_reason;
+use crate::server::peers::{Discovery, Peer, PeerStatus, PeerView};
+use crate::volume::{PendingRecovery, PersistedState};
 use convene_consul::RaftPeer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -110,9 +110,9 @@ fn server_without_cluster_data_cannot_recover() {
 #[test]
 fn any_leader_or_discovery_failure_blocks_recovery() {
     let mut found = facts(&[DataStatus::Lost, DataStatus::Lost]);
-    let view = View {
+    let view = PeerView {
         leader: Some(raft(3).address),
-        ..View::default()
+        ..PeerView::default()
     };
     found.discovery.peers.push(Peer {
         name: "consul-server-3".to_owned(),
@@ -121,7 +121,7 @@ fn any_leader_or_discovery_failure_blocks_recovery() {
         serf_port: None,
         is_discovered: true,
         node_name: None,
-        status: Status::InCluster(view),
+        status: PeerStatus::InCluster(view),
     });
     assert_unmet(&found, &["NoLeader"]);
     found = RecoveryFacts {
@@ -140,21 +140,21 @@ fn any_leader_or_discovery_failure_blocks_recovery() {
 
 #[test]
 fn server_that_left_does_not_count_as_a_quorum_against_its_recovery() {
-    let state = State {
+    let state = PersistedState {
         recovery: Some(PendingRecovery {
             id: "new".to_owned(),
             unrecorded: false,
         }),
         raft_peers: Some(vec![raft(0)]),
-        ..State::default()
+        ..PersistedState::default()
     };
     for (node_id, is_void) in [("0", true), ("1", false)] {
-        let volume = Volume {
+        let volume = VolumeRecord {
             state: Some(state.clone()),
             node_id: Some(node_id.to_owned()),
-            ..Volume::default()
+            ..VolumeRecord::default()
         };
-        let why = why_void(&volume, None, &Discovery::default());
+        let why = cancellation_reason(&volume, None, &Discovery::default());
         assert_eq!(why.is_some(), is_void, "{node_id}");
     }
 }

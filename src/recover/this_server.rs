@@ -2,9 +2,9 @@
 
 use crate::server::context::Context;
 use crate::server::observe::vote::check_name;
-use crate::server::peers::View;
+use crate::server::peers::PeerView;
 use convene_consul::raft_files::RaftFiles;
-use convene_consul::rpc::{Connection, LogEnd};
+use convene_consul::rpc::{Connection, LogPosition};
 use convene_consul::survivors::Membership;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftPeer};
 use convene_report::{Failure, Reason};
@@ -20,7 +20,7 @@ pub struct ThisServer {
     /// Whether the agent is running.
     pub is_running: bool,
     /// The last log term and index. `None` if the agent does not report them.
-    pub log_end: Option<LogEnd>,
+    pub log_end: Option<LogPosition>,
     /// This server's copy of the Raft configuration, including itself. Empty if it never joined a
     /// cluster.
     pub raft_peers: Vec<RaftPeer>,
@@ -30,13 +30,13 @@ pub struct ThisServer {
 impl ThisServer {
     /// Whether another server's data belongs to the same cluster, or `None` if unknown. The
     /// connection must not be reused afterwards.
-    pub async fn is_in_cluster_of(&self, server: &mut Connection, view: &View) -> Option<bool> {
+    pub async fn is_in_cluster_of(&self, server: &mut Connection, view: &PeerView) -> Option<bool> {
         let own = Membership {
             cluster_id: self.cluster_id.as_deref(),
             node_ids: self.raft_peers.iter().map(|peer| &*peer.id).collect(),
         };
         let cluster_id = server.cluster_id().await.ok();
-        own.is_same(&Membership {
+        own.is_same_cluster(&Membership {
             cluster_id: cluster_id.as_deref(),
             ..view.membership()
         })
@@ -96,20 +96,20 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
 
 async fn describe(agent: &AgentClient) -> Result<AgentSelf, Error> {
     for _ in 1..MAX_ATTEMPTS {
-        match agent.describe().await {
-            Err(error) if error.is_silent() => {}
+        match agent.agent_self().await {
+            Err(error) if error.is_unresponsive() => {}
             described => return described,
         }
     }
-    agent.describe().await
+    agent.agent_self().await
 }
 
 /// Queries the last log term and index over the server RPC port, which needs no ACL token.
-async fn own_log_end(context: &Context) -> Option<LogEnd> {
+async fn own_log_end(context: &Context) -> Option<LogPosition> {
     for ip in context.own_addresses() {
         let address = SocketAddr::new(ip, context.config.server_port);
         if let Ok(mut server) = Connection::connect(&context.config.agent_client, address).await {
-            return server.log_end().await.ok();
+            return server.last_log_position().await.ok();
         }
     }
     None

@@ -5,13 +5,13 @@
 
 use crate::server::kubernetes::{KubeApi, if_allowed};
 use crate::settings::{Advertise, Config, Role};
-use crate::volume::{DataDir, State, create};
-use convene_consul::access::{self, AgentClient, Token};
+use crate::volume::{DataDir, PersistedState, create};
+use convene_consul::access::{self, AgentClient, TokenSource};
 use convene_consul::agent_command::RunningAgent;
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
-use convene_report::log::Limit;
-use convene_report::{Failure, Reason, chain};
+use convene_report::log::LogRateLimiter;
+use convene_report::{Failure, Reason, error_chain};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -30,16 +30,16 @@ pub struct Context {
     pub kube: KubeApi,
     pub events: Events,
     /// What currently blocks the agent's start. Set during startup, and reported by the probes.
-    pub obstacle: watch::Sender<Option<Failure>>,
+    pub start_blocker: watch::Sender<Option<Failure>>,
     /// The PVC that holds the agent's data. `None` for any other volume, such as an emptyDir, whose
     /// data is meant to be deleted with the Pod.
-    claim: OnceCell<Option<OwnerReference>>,
+    pvc: OnceCell<Option<OwnerReference>>,
     /// Whether the Pod is known to have the label that its per-Pod Service selects.
     in_service: AtomicBool,
     /// Whether this process started the agent with an address that outlives the Pod.
     has_stable_address: AtomicBool,
     /// Rate-limits the log messages about retried calls.
-    log: Mutex<Limit>,
+    log: Mutex<LogRateLimiter>,
 }
 
 impl Context {
@@ -54,7 +54,10 @@ impl Context {
             .and_then(|()| DataDir::open(&config.data_dir))
             .map_err(|error| {
                 let fix = "mount a volume there, or set --create-data-dir";
-                Failure::new(Reason::DataDirUnusable, format!("{}; {fix}", chain(&error)))
+                Failure::new(
+                    Reason::DataDirUnusable,
+                    format!("{}; {fix}", error_chain(&error)),
+                )
             })?;
         // Only StatefulSet Pods keep their names. Any other server reuses the node name from its
         // state file.
@@ -80,8 +83,8 @@ impl Context {
             data,
             kube: KubeApi(kube),
             events,
-            obstacle: watch::Sender::new(None),
-            claim: OnceCell::new(),
+            start_blocker: watch::Sender::new(None),
+            pvc: OnceCell::new(),
             in_service: AtomicBool::new(false),
             has_stable_address: AtomicBool::new(false),
             log: Mutex::default(),
@@ -92,7 +95,7 @@ impl Context {
 
     /// Returns the contents of the state file. If it was corrupted or deleted after startup, the
     /// address is recovered from the running agent's command line.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> PersistedState {
         let state = self.data.state().ok().flatten().unwrap_or_default();
         if state.node_name.is_some() {
             return state;
@@ -103,7 +106,7 @@ impl Context {
         let advertised = settings
             .text("advertise_addr")
             .and_then(|ip| ip.parse().ok());
-        State {
+        PersistedState {
             node_name: Some(self.config.node_name.clone()),
             advertise: state.advertise.or(advertised),
             outlives_pod: state.outlives_pod
@@ -133,14 +136,14 @@ impl Context {
     }
 
     /// Returns the PVC that holds this server's data. `None` if there is none or it is unreadable.
-    pub async fn claim(&self) -> Option<&OwnerReference> {
-        self.try_claim().await.ok()?
+    pub async fn pvc(&self) -> Option<&OwnerReference> {
+        self.try_pvc().await.ok()?
     }
 
-    /// Like [`Self::claim`], but fails if the Kubernetes API is unavailable or denies the request.
+    /// Like [`Self::pvc_created_at`], but fails if the Kubernetes API is unavailable or denies the request.
     /// Failures are not cached, because the permission may be granted later.
-    pub async fn try_claim(&self) -> Result<Option<&OwnerReference>, Error> {
-        self.claim
+    pub async fn try_pvc(&self) -> Result<Option<&OwnerReference>, Error> {
+        self.pvc
             .get_or_try_init(|| self.find_claim())
             .await
             .map(Option::as_ref)
@@ -152,12 +155,12 @@ impl Context {
         }
         let found = self.stateful_set().await?;
         let spec = found.and_then(|found| found.spec).unwrap_or_default();
-        if let Some(name) = pod::claim_at(&spec, &self.config.pod_name, &self.data.path) {
+        if let Some(name) = pod::pvc_at(&spec, &self.config.pod_name, &self.data.path) {
             let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
             return owner.map(Some).ok_or(Error::Missing { name });
         }
-        if let Some((template, path)) = pod::any_claim(&spec) {
+        if let Some((template, path)) = pod::first_templated_volume(&spec) {
             let directory = self.data.path.display();
             let message = format!(
                 "{directory} is not on a persistent volume, so its data is lost with this Pod. \
@@ -226,7 +229,7 @@ impl Context {
             let token = secret
                 .data
                 .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
-            agent_client.token = token.map(|token| Token::Given(access::Secret(token)));
+            agent_client.token = token.map(|token| TokenSource::Inline(access::Secret(token)));
         }
         agent_client
     }

@@ -2,7 +2,7 @@
 //! gossip key, but no ACL token.
 
 use crate::server::context::Context;
-use convene_consul::gossip::{self, Encryption, Member};
+use convene_consul::gossip::{self, Encryption, GossipMember};
 use k8s_openapi::ByteString;
 use serde_json::json;
 use std::io;
@@ -20,15 +20,20 @@ pub const KEYRING: &str = "serf/local.keyring";
 /// on any error.
 pub async fn members(context: &Context, agent: SocketAddr) -> Option<Vec<convene_consul::Member>> {
     let members = exchange(agent, &encryption(context)?, &[]).await.ok()?;
-    Some(members.iter().filter_map(Member::listed).collect())
+    Some(
+        members
+            .iter()
+            .filter_map(GossipMember::to_api_member)
+            .collect(),
+    )
 }
 
 /// Calls [`gossip::exchange`] with connect and response timeouts.
 pub async fn exchange(
     agent: SocketAddr,
     encryption: &Encryption,
-    updates: &[Member],
-) -> Result<Vec<Member>, gossip::Error> {
+    updates: &[GossipMember],
+) -> Result<Vec<GossipMember>, gossip::Error> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(agent))
         .await
         .map_err(io::Error::from)??;

@@ -1,5 +1,5 @@
 //! Queries the local agent, its disk, the other servers and Kubernetes, and builds [a
-//! view](super::view) from the responses. [`answer_of`] classifies a failed request.
+//! view](super::view) from the responses. [`classify_leader_result`] classifies a failed request.
 //!
 //! The local agent can be queried in two ways: through its HTTP API or, as a fallback, through its
 //! server RPC port.
@@ -14,7 +14,7 @@ pub mod temp_snapshot;
 pub mod vote;
 
 use crate::server::context::Context;
-use crate::server::view::{Answer, ClusterView, Replicas, Report, Servers};
+use crate::server::view::{ClusterView, LeaderStatus, Replicas, ServerAddrs, ServerStatus};
 use crate::settings::Config;
 use convene_consul::{AgentClient, AgentSelf, Error, Member, RaftServer};
 use convene_kubernetes::{self as kubernetes, stateful_set::pod_names};
@@ -25,36 +25,36 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long a healthy follower may take to persist an entry that the leader already has.
-pub const REPLICATION_TIME: Duration = Duration::from_millis(300);
+pub const REPLICATION_TIMEOUT: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The HTTP API and the server port of the local agent.
 #[derive(Clone)]
-pub struct Local {
+pub struct LocalAgent {
     pub agent: AgentClient,
     /// All addresses at which the server port may be reachable.
-    pub own: Servers,
+    pub own: ServerAddrs,
     pub advertised: Option<SocketAddr>,
 }
 
 /// Classifies the result of a leader query.
-pub fn answer_of(result: &Result<Option<SocketAddr>, Error>) -> Answer {
+pub fn classify_leader_result(result: &Result<Option<SocketAddr>, Error>) -> LeaderStatus {
     match result {
         Ok(leader) => (*leader).into(),
-        Err(error) if error.is_refused() => Answer::Refused,
-        Err(Error::Timeout { .. }) => Answer::Silent,
+        Err(error) if error.is_refused() => LeaderStatus::Refused,
+        Err(Error::Timeout { .. }) => LeaderStatus::TimedOut,
         Err(Error::Status {
             status: 429 | 503, ..
-        }) => Answer::Limited,
-        Err(Error::Status { status: 500, .. }) => Answer::NoServer,
-        Err(_) => Answer::Unknown,
+        }) => LeaderStatus::RateLimited,
+        Err(Error::Status { status: 500, .. }) => LeaderStatus::NoServer,
+        Err(_) => LeaderStatus::Unknown,
     }
 }
 
 /// Turns an error from the agent's HTTP API into a failure with a suggested fix.
-pub fn unavailable(error: &Error) -> Failure {
+pub fn unavailable_failure(error: &Error) -> Failure {
     let fix = match error {
-        Error::Refused { .. } | Error::NotOpen { .. } => {
+        Error::Refused { .. } | Error::NotListening { .. } => {
             "check the container's log. If the agent is running, set CONSUL_HTTP_ADDR to the \
              address of its HTTP API"
         }
@@ -88,7 +88,7 @@ pub async fn check_members(agent: &AgentClient) -> Result<(), Failure> {
 /// resolves the token on a server, which may have just restarted.
 pub async fn describe(agent: &AgentClient, until: Instant) -> Result<AgentSelf, Error> {
     loop {
-        match agent.describe().await {
+        match agent.agent_self().await {
             Err(Error::Timeout { .. }) if Instant::now() < until => {}
             answer => return answer,
         }
@@ -98,7 +98,7 @@ pub async fn describe(agent: &AgentClient, until: Instant) -> Result<AgentSelf, 
 /// Whether the agent is leaving, for example after `consul leave`. Such an agent has no leader
 /// either, but rejoining would make it a failed member once it exits.
 pub async fn is_leaving(agent: &AgentClient) -> bool {
-    let member = agent.describe().await.ok().and_then(|agent| agent.member);
+    let member = agent.agent_self().await.ok().and_then(|agent| agent.member);
     member.is_some_and(|member| !member.is_alive())
 }
 
@@ -117,7 +117,7 @@ pub async fn replicas(context: &Context) -> Result<Replicas, kubernetes::Error> 
     })
 }
 
-impl Local {
+impl LocalAgent {
     pub fn new(config: &Config, advertise: Option<IpAddr>) -> Self {
         Self {
             agent: config.agent_client.clone(),
@@ -127,11 +127,12 @@ impl Local {
     }
 
     /// Queries the local server port, trying the advertised address first.
-    pub async fn report(&self) -> Option<Report> {
+    pub async fn report(&self) -> Option<ServerStatus> {
         let mut addresses = Vec::from_iter(&self.own);
         addresses.sort_by_key(|address| Some(**address) != self.advertised);
         for address in addresses {
-            if let Some(report) = port::report(&self.agent, *address, port::ANSWER_TIMEOUT).await {
+            if let Some(report) = port::report(&self.agent, *address, port::RESPONSE_TIMEOUT).await
+            {
                 return Some(report);
             }
         }
@@ -139,9 +140,9 @@ impl Local {
     }
 
     /// Returns the Raft peers. If the server port fails too, returns the HTTP API's error.
-    pub async fn raft_peers(&self) -> Result<Servers, Error> {
+    pub async fn raft_peers(&self) -> Result<ServerAddrs, Error> {
         match self.agent.raft_peers().await {
-            Ok(peers) => Ok(Servers::from_iter(peers)),
+            Ok(peers) => Ok(ServerAddrs::from_iter(peers)),
             Err(error) => self.report().await.and_then(|it| it.peers).ok_or(error),
         }
     }
@@ -149,17 +150,17 @@ impl Local {
     /// Queries this server, its current Raft peers, and the `earlier` ones.
     ///
     /// Followers that are behind are polled until they reach the leader's last log index, for at
-    /// most [`REPLICATION_TIME`], or for `patience` if there is no majority without them.
-    pub async fn cluster(&self, earlier: &Servers, patience: Duration) -> ClusterView {
+    /// most [`REPLICATION_TIMEOUT`], or for `patience` if there is no majority without them.
+    pub async fn cluster(&self, earlier: &ServerAddrs, patience: Duration) -> ClusterView {
         let mut view = self.own_view().await;
         let peers = view.peers.clone().unwrap_or_default();
-        let (leader, mut followers): (Servers, Servers) = (&peers | earlier)
+        let (leader, mut followers): (ServerAddrs, ServerAddrs) = (&peers | earlier)
             .difference(&self.own)
-            .partition(|server| view.answer == Answer::Leader(**server));
+            .partition(|server| view.leader_status == LeaderStatus::Leader(**server));
         // Use a shorter timeout without a leader. If this server is partitioned, it stays in its
         // Services and fails requests for as long as this query takes.
-        let wait = port::ANSWER_TIMEOUT
-            / if view.answer == Answer::NoLeader {
+        let wait = port::RESPONSE_TIMEOUT
+            / if view.leader_status == LeaderStatus::NoLeader {
                 2
             } else {
                 1
@@ -169,9 +170,9 @@ impl Local {
         loop {
             view.others
                 .extend(port::reports(&self.agent, &followers, wait).await);
-            followers = view.behind();
-            let limit = if view.majority_keeps_up() {
-                REPLICATION_TIME
+            followers = view.lagging_voters();
+            let limit = if view.is_majority_caught_up() {
+                REPLICATION_TIMEOUT
             } else {
                 patience
             };
@@ -192,14 +193,14 @@ impl Local {
         );
         let answer = match &report {
             Some(report) if leader.is_err() => report.leader.into(),
-            _ => answer_of(&leader),
+            _ => classify_leader_result(&leader),
         };
         let report = report.unwrap_or_default();
         ClusterView {
             own: self.own.clone(),
-            answer,
-            log_end: report.log_end,
-            peers: peers.ok().map(Servers::from_iter).or(report.peers),
+            leader_status: answer,
+            last_log: report.last_log,
+            peers: peers.ok().map(ServerAddrs::from_iter).or(report.peers),
             non_voters: configuration
                 .iter()
                 .flatten()

@@ -7,7 +7,7 @@
 mod candidates;
 
 pub use candidates::{PerPodService, service_addresses, service_by_api};
-pub use query::{EMPTY_GREETING, GREETING, Status, View, greeting};
+pub use query::{EMPTY_GREETING, GREETING, PeerStatus, PeerView, greeting};
 
 use crate::server::kubernetes::KubeApi;
 use crate::server::observe::query;
@@ -34,7 +34,7 @@ pub struct Peer {
     pub is_discovered: bool,
     /// The Consul node name, if the server reported it.
     pub node_name: Option<String>,
-    pub status: Status,
+    pub status: PeerStatus,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct Discovery {
     /// The StatefulSet's replicas, if the Kubernetes API could be read.
     pub replicas: Option<u32>,
     /// Whether `retry_join` names a server outside of this server's StatefulSet.
-    pub has_outsider: bool,
+    pub has_external_server: bool,
     /// Whether a source returned this server too. That proves its name or selector to be correct.
     pub includes_self: bool,
 }
@@ -56,7 +56,7 @@ pub struct Discovery {
 /// Discovers and queries the other servers, including any that appear only as their Raft peers.
 /// `own` holds this server's addresses.
 pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
-    let mut found = discover_within(config, kube, own, Duration::MAX).await;
+    let mut found = discover_with_timeout(config, kube, own, Duration::MAX).await;
     let views = found.peers.iter().filter_map(Peer::view);
     let listed: BTreeSet<IpAddr> = views
         .flat_map(|view| &view.raft_peers)
@@ -78,7 +78,7 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
     .await;
     for peer in &mut only_listed {
         if peer.view().is_some_and(|view| found.is_foreign(view)) {
-            peer.status = Status::Foreign("is in another cluster".to_owned());
+            peer.status = PeerStatus::Foreign("is in another cluster".to_owned());
         }
     }
     found.peers.extend(only_listed);
@@ -86,7 +86,7 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
 }
 
 /// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
-pub async fn discover_within(
+pub async fn discover_with_timeout(
     config: &Config,
     kube: &KubeApi,
     own: &BTreeSet<IpAddr>,
@@ -132,7 +132,7 @@ pub async fn merge_by_pod(config: &Config, kube: &KubeApi, found: &mut Discovery
             continue;
         };
         let same = found.peers.extract_if(.., |peer| pod.is_same(peer));
-        if let Some(best) = same.min_by_key(|peer| !peer.runs()) {
+        if let Some(best) = same.min_by_key(|peer| !peer.is_running()) {
             pod.status = best.status;
         }
         found.peers.insert(first, pod);
@@ -164,14 +164,14 @@ fn empty_source_hint(source: &Source) -> String {
 
 impl Discovery {
     /// Returns the servers that report Raft peers. They have data, but not necessarily a leader.
-    pub fn in_cluster(&self) -> impl Iterator<Item = (&Peer, &View)> {
+    pub fn in_cluster(&self) -> impl Iterator<Item = (&Peer, &PeerView)> {
         self.peers
             .iter()
             .filter_map(|peer| Some((peer, peer.view()?)))
     }
 
     /// Returns a server that reports itself as the leader, with its view and its Raft address.
-    pub fn leader(&self) -> Option<(&Peer, &View, SocketAddr)> {
+    pub fn leader(&self) -> Option<(&Peer, &PeerView, SocketAddr)> {
         self.in_cluster().find_map(|(peer, view)| {
             let leader = view.leader.filter(|leader| peer.is_at(leader.ip()))?;
             Some((peer, view, leader))
@@ -179,7 +179,7 @@ impl Discovery {
     }
 
     /// Returns the views reported from a Raft peer's address.
-    pub fn views_at(&self, server: &SocketAddr) -> impl Iterator<Item = &View> {
+    pub fn views_at(&self, server: &SocketAddr) -> impl Iterator<Item = &PeerView> {
         self.peers
             .iter()
             .filter(|peer| peer.is_at(server.ip()))
@@ -205,9 +205,9 @@ impl Discovery {
     }
 
     /// Whether `other` provably shares no node ID with any discovered server's view.
-    fn is_foreign(&self, other: &View) -> bool {
+    fn is_foreign(&self, other: &PeerView) -> bool {
         self.in_cluster()
-            .all(|(_, view)| view.membership().is_same(&other.membership()) == Some(false))
+            .all(|(_, view)| view.membership().is_same_cluster(&other.membership()) == Some(false))
     }
 
     /// Returns the node ID that the peers list for a node name.
@@ -230,8 +230,10 @@ impl Discovery {
         for (server, ip) in addresses {
             // Only use an address that is unresponsive and that no other server has taken over.
             let unknown = self.peers.iter().position(|peer| {
-                let is_unresponsive =
-                    matches!(peer.status, Status::NotRunning(_) | Status::Unknown(_));
+                let is_unresponsive = matches!(
+                    peer.status,
+                    PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
+                );
                 is_unresponsive && peer.name == ip.to_string()
             });
             let Some(unknown) = unknown else {
@@ -253,7 +255,7 @@ impl Discovery {
     /// [`Peer::join_address`].
     pub fn join_addresses(&self, config: &Config) -> Vec<String> {
         let mut peers: Vec<&Peer> = self.peers.iter().collect();
-        peers.sort_by_key(|peer| !peer.runs());
+        peers.sort_by_key(|peer| !peer.is_running());
         peers
             .iter()
             .filter_map(|peer| peer.join_address(config.serf_port))
@@ -272,7 +274,7 @@ impl Peer {
     fn new(name: String, addresses: impl IntoIterator<Item = IpAddr>, missing: &str) -> Self {
         let (addresses, status) = (
             addresses.into_iter().collect(),
-            Status::NotRunning(missing.to_owned()),
+            PeerStatus::NotRunning(missing.to_owned()),
         );
         Self {
             name,
@@ -295,7 +297,7 @@ impl Peer {
             .await
             .is_err()
         {
-            self.status = Status::Unknown("did not answer in time".to_owned());
+            self.status = PeerStatus::Unknown("did not answer in time".to_owned());
         }
     }
 
@@ -303,23 +305,29 @@ impl Peer {
     async fn query_each_address(&mut self, config: &Config) {
         for ip in &self.addresses {
             let serf_port = self.serf_port.unwrap_or(config.serf_port);
-            (self.status, self.node_name) = query::ask(config, *ip, serf_port).await;
-            if !matches!(self.status, Status::NotRunning(_) | Status::Unknown(_)) {
+            (self.status, self.node_name) = query::query_peer(config, *ip, serf_port).await;
+            if !matches!(
+                self.status,
+                PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
+            ) {
                 break;
             }
         }
     }
 
-    pub fn view(&self) -> Option<&View> {
+    pub fn view(&self) -> Option<&PeerView> {
         match &self.status {
-            Status::InCluster(view) => Some(view),
+            PeerStatus::InCluster(view) => Some(view),
             _ => None,
         }
     }
 
     /// Whether the server's agent responded and does not belong to another cluster.
-    pub fn runs(&self) -> bool {
-        matches!(self.status, Status::InCluster(_) | Status::Uninitialized)
+    pub fn is_running(&self) -> bool {
+        matches!(
+            self.status,
+            PeerStatus::InCluster(_) | PeerStatus::Uninitialized
+        )
     }
 
     /// Whether `ip` belongs to the server or its per-Pod Service.
@@ -353,7 +361,7 @@ impl Peer {
 
     /// The address to join, or `None` if the server may belong to another cluster.
     pub fn join_address(&self, serf_port: u16) -> Option<String> {
-        if !self.is_discovered || matches!(self.status, Status::Foreign(_)) {
+        if !self.is_discovered || matches!(self.status, PeerStatus::Foreign(_)) {
             return None;
         }
         Some(self.gossip_address(serf_port)?.to_string())

@@ -6,7 +6,7 @@
 
 use crate::server::context::Context;
 use crate::server::observe::is_leaving;
-use crate::server::peers::{Discovery, discover_within};
+use crate::server::peers::{Discovery, discover_with_timeout};
 use convene_consul::rpc::connect;
 use convene_consul::{AgentClient, Error};
 use convene_report::Reason;
@@ -22,11 +22,11 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 pub async fn join_running_servers(context: &Context) -> Discovery {
     let Context { config, kube, .. } = context;
     let own = context.own_addresses();
-    let discovery = discover_within(config, kube, &own, PEER_TIMEOUT).await;
+    let discovery = discover_with_timeout(config, kube, &own, PEER_TIMEOUT).await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()
-        .filter(|peer| peer.runs())
+        .filter(|peer| peer.is_running())
         .filter_map(|peer| peer.join_address(config.serf_port))
         .collect();
     if !addresses.is_empty() && !is_leaving(&config.agent_client).await {
@@ -53,13 +53,13 @@ pub async fn join(agent: &AgentClient, address: &str) -> Option<Result<(), Error
     let result = agent.join(address).await;
     match &result {
         Ok(()) => info!(address, "joined a server"),
-        Err(error) if error.is_about_missing_key() => warn!(
+        Err(error) if error.is_gossip_key_missing() => warn!(
             reason = %Reason::GossipKeyDiffers, address, %error,
             "could not join a server, because only one of the two agents has a gossip key. An \
              agent keeps its previous key in serf/*.keyring: see \
              docs/runbook.md#a-gossip-key-on-some-servers"
         ),
-        Err(error) if error.is_about_encryption() => warn!(
+        Err(error) if error.is_gossip_key_mismatch() => warn!(
             reason = %Reason::GossipKeyDiffers, address, %error,
             "could not join a server, because the two agents have different gossip keys: install \
              this agent's key on that server with `consul keyring -install`"

@@ -18,7 +18,7 @@ use crate::server::monitor::restart_cause::RestartCause;
 use crate::server::observe::disk::DiskWatcher;
 use crate::server::start::{Prepared, prepare};
 use crate::server::stop::rules::KILL_AFTER;
-use crate::server::stop::{Outcome, Trigger, shut_down};
+use crate::server::stop::{ShutdownOutcome, Trigger, shut_down};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::AgentClient;
@@ -27,8 +27,8 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
 use probes::{ProbePort, Probes};
-use process::{Launch, Process, Signals, exit_code_of};
-use recovery_agent::{Recovery, complete_recovery};
+use process::{Launch, Process, SignalReceiver, exit_code_of};
+use recovery_agent::{RecoveryOutcome, complete_recovery};
 use stand_in::StandIn;
 use std::ffi::OsString;
 use std::future::pending;
@@ -58,7 +58,7 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 struct Supervisor<'a> {
     process: Process,
     launch: Launch,
-    signals: &'a mut Signals,
+    signals: &'a mut SignalReceiver,
     monitor: &'a Monitor,
     args: &'a ShutdownArgs,
     /// Set if a termination signal arrived while the agent was already being stopped. convene then
@@ -91,7 +91,7 @@ pub enum Preparation {
 
 /// Prepares the agent's start, and completes a recovery if `peers.json` exists.
 pub async fn prepare_start(
-    signals: &mut Signals,
+    signals: &mut SignalReceiver,
     context: &Arc<Context>,
     executor: &SerialExecutor,
     command: &AgentCommand,
@@ -107,8 +107,8 @@ pub async fn prepare_start(
         );
         Ok(
             match complete_recovery(context, command, &prepared.config_argument).await? {
-                Recovery::Complete => Preparation::Recovered(prepared),
-                Recovery::Failed(code) => Preparation::Exit(code.into()),
+                RecoveryOutcome::Complete => Preparation::Recovered(prepared),
+                RecoveryOutcome::Failed(code) => Preparation::Exit(code.into()),
             },
         )
     };
@@ -120,7 +120,7 @@ pub async fn prepare_start(
 /// Runs `work` to completion, or returns an exit code as the error if a termination signal arrives
 /// first. Use this only while no agent is running, because it does not forward signals.
 pub async fn until_stopped<T>(
-    signals: &mut Signals,
+    signals: &mut SignalReceiver,
     work: impl Future<Output = T>,
 ) -> Result<T, ExitCode> {
     let mut work = pin!(work);
@@ -137,7 +137,7 @@ pub async fn until_stopped<T>(
 /// Runs the agent until it exits, restarting it whenever the monitor requires that. Returns 0 after
 /// a graceful shutdown, although Consul itself exits with 1 on SIGTERM.
 pub async fn run(
-    mut signals: Signals,
+    mut signals: SignalReceiver,
     context: Context,
     disk: DiskWatcher,
     probe_port: Option<ProbePort>,
@@ -153,7 +153,7 @@ pub async fn run(
     };
     let probes = Probes::start(
         probe_port,
-        monitor.context.obstacle.subscribe(),
+        monitor.context.start_blocker.subscribe(),
         monitor.observer.clone(),
     );
     // A server's first restart has no backoff, because the whole cluster may be waiting for it.
@@ -206,13 +206,13 @@ pub async fn run(
         }
         monitor.observer = AgentObserver::new(&monitor.context.config, disk.clone());
         probes.observer.send_replace(monitor.observer.clone());
-        monitor.context.obstacle.send_replace(None);
+        monitor.context.start_blocker.send_replace(None);
     }
 }
 
 /// Prepares, runs and stops the agent once.
 async fn run_once(
-    signals: &mut Signals,
+    signals: &mut SignalReceiver,
     monitor: &Monitor,
     command: &AgentCommand,
     args: &ShutdownArgs,
@@ -260,20 +260,23 @@ async fn run_once(
 
 /// Abandons the shutdown steps, which could block on the disk forever. A server with a hung disk
 /// does not contribute to the quorum anyway.
-fn skip_shutdown_steps() -> Outcome {
+fn skip_shutdown_steps() -> ShutdownOutcome {
     warn!(reason = %Reason::DiskHangs, "disk is hung; stopping the agent immediately");
-    Outcome::default()
+    ShutdownOutcome::default()
 }
 
 /// Waits until the HTTP API of a newly started agent responds.
 async fn until_responding(agent: &AgentClient) {
-    while agent.answers().await.is_err() {
+    while agent.ping().await.is_err() {
         sleep(START_POLL_INTERVAL).await;
     }
 }
 
 /// Runs a command without preparing it. Forwards all signals, and returns its exit code.
-pub async fn run_unprepared(mut signals: Signals, words: &[OsString]) -> Result<ExitCode, Failure> {
+pub async fn run_unprepared(
+    mut signals: SignalReceiver,
+    words: &[OsString],
+) -> Result<ExitCode, Failure> {
     let mut process = Process::start(words, Launch::Unchanged)?;
     loop {
         match signals.next().await {
@@ -339,7 +342,7 @@ impl Supervisor<'_> {
 
     /// Runs the steps of a shutdown that started at `started`, and then stops the agent. Returns
     /// `None` if the agent exited and the steps did not finish.
-    async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<Outcome> {
+    async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<ShutdownOutcome> {
         METRICS.enter("stopping");
         let (executor, disk) = (&self.monitor.executor, &self.monitor.observer.disk);
         let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
@@ -364,7 +367,7 @@ impl Supervisor<'_> {
         let Context {
             config,
             events,
-            obstacle,
+            start_blocker: obstacle,
             ..
         } = &*self.monitor.context;
         if let RestartCause::DiskHung(_) = restart {

@@ -27,7 +27,7 @@ mod state_file;
 use crate::server::cluster::claims::deleted_claim;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::cluster::pending_recovery;
-use crate::server::cluster::record::{read_marker, record_on, remember};
+use crate::server::cluster::record::{read_marker, record_on, update_volume};
 use crate::server::cluster::remove::remove_predecessor;
 use crate::server::context::Context;
 use crate::server::peers::find_for_client;
@@ -129,7 +129,7 @@ async fn wait_for_start<'a>(
     own: &BTreeSet<IpAddr>,
 ) -> Result<(Start, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
-    let fatal_recovery = pending_recovery::why_fatal(context);
+    let fatal_recovery = pending_recovery::predicted_crash(context);
     let mut has_announced = false;
     loop {
         let mut marker = read_marker(context).await;
@@ -235,12 +235,12 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
 /// Records whether this empty server's data is permanently lost, and returns the updated marker. A
 /// failure is safe, because the marker then still treats the data as recoverable.
 async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
-    let formed = marker.content().filter(|marker| marker.formed)?;
+    let formed = marker.marker().filter(|marker| marker.formed)?;
     let deleted = deleted_claim(context, formed, &context.config.pod_name)
         .await
         .ok()?;
     record_on(context, marker.clone(), |ledger| {
-        ledger.find_empty(deleted.as_deref())
+        ledger.found_empty(deleted.as_deref())
     })
     .await
     .ok()
@@ -249,8 +249,11 @@ async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<Mar
 /// Cancels a `convene recover` on this volume if this server would lead a second cluster.
 fn cancel_obsolete_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
     if facts.volume.has_peers_json
-        && let Some(why) =
-            pending_recovery::why_void(&facts.volume, facts.marker.content(), &facts.discovery)
+        && let Some(why) = pending_recovery::cancellation_reason(
+            &facts.volume,
+            facts.marker.marker(),
+            &facts.discovery,
+        )
     {
         pending_recovery::cancel(context, &why)?;
         facts.volume.has_peers_json = false;
@@ -285,7 +288,7 @@ async fn is_start_forced(context: &Context, obstacle: &Failure) -> Result<bool, 
 
 /// Warns that the cluster continues with the data of a minority of its servers.
 async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
-    let (with_data, why) = match facts.marker.content() {
+    let (with_data, why) = match facts.marker.marker() {
         Some(marker) => (
             servers_with_data(marker, &facts.discovery),
             "its PersistentVolumeClaim was deleted",
@@ -315,7 +318,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
     let discovery = find_for_client(&context.config, &context.kube).await;
     let address = advertise::for_client(&context.config);
-    let remembered = remember(context, |volume| {
+    let remembered = update_volume(context, |volume| {
         // Without an ID, Consul chooses a random one.
         let old = volume.node_id.take();
         let new = old.or_else(|| context.config.client_node_id());

@@ -27,15 +27,15 @@ pub mod stall;
 mod steps;
 pub mod timing;
 
-use crate::server::cluster::confirm::keep_votes;
-use crate::server::cluster::record::remember;
+use crate::server::cluster::confirm::disable_autopilot_cleanup;
+use crate::server::cluster::record::update_volume;
 use crate::server::cluster::remove::external_voters;
 use crate::server::context::Context;
-use crate::server::observe::Local;
-use crate::server::view::Servers;
+use crate::server::observe::LocalAgent;
+use crate::server::view::ServerAddrs;
 use crate::settings::Role;
 use crate::settings::args::{Leave, ShutdownArgs};
-use crate::volume::State;
+use crate::volume::PersistedState;
 use cause::{
     Cause, FoundCause, ShutdownMode, choose_mode, find_cause, force_leave_hint, leave_override,
     stay_explanation,
@@ -81,7 +81,7 @@ impl Trigger {
 
 /// The result of [`shut_down`], and how the caller should stop the agent.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct ShutdownOutcome {
     /// The signal that stops the agent.
     pub signal: Signal,
     /// How long the agent may take to exit after the signal.
@@ -93,7 +93,7 @@ pub struct Outcome {
     pub complete_before: Option<Instant>,
 }
 
-impl Default for Outcome {
+impl Default for ShutdownOutcome {
     fn default() -> Self {
         Self {
             // SIGINT would make the agent leave.
@@ -108,8 +108,8 @@ impl Default for Outcome {
 struct Shutdown<'a> {
     context: &'a Context,
     cause: Cause,
-    local: Local,
-    state: State,
+    local: LocalAgent,
+    state: PersistedState,
     started: Instant,
     progress: ShutdownProgress,
     /// The Raft peer with the first ordinal. Looked up only if the StatefulSet is not readable.
@@ -128,7 +128,7 @@ pub async fn shut_down(
     args: &ShutdownArgs,
     started: Instant,
     trigger: Trigger,
-) -> Outcome {
+) -> ShutdownOutcome {
     let signal = trigger.signal();
     // These agents leave the cluster on their own, so they need none of the steps below.
     if context.config.role == Role::Client
@@ -137,10 +137,10 @@ pub async fn shut_down(
         let signal = signal.unwrap_or(Signal::SIGTERM);
         let until = started + args.grace_period.saturating_sub(REPORT_TIMEOUT);
         self_leave::leave_before_signal(context, signal, until).await;
-        return Outcome {
+        return ShutdownOutcome {
             signal,
             kill_after: until - Instant::now(),
-            ..Outcome::default()
+            ..ShutdownOutcome::default()
         };
     }
     let FoundCause {
@@ -156,7 +156,7 @@ pub async fn shut_down(
         }
     };
     let state = context.state();
-    let mut local = Local::new(&context.config, state.advertise);
+    let mut local = LocalAgent::new(&context.config, state.advertise);
     local.agent = context.agent_client().await;
     // `kubectl delete -k` deletes the ServiceAccount and the Role first. A cluster marker ID on the
     // volume proves that this server once had its permissions.
@@ -164,7 +164,7 @@ pub async fn shut_down(
     let external_voters = if cause == Cause::TornDown || lost_access {
         healthy_external_voters(context, &local).await
     } else {
-        Servers::new()
+        ServerAddrs::new()
     };
     if !external_voters.is_empty() {
         cause = Cause::Replaced;
@@ -228,27 +228,32 @@ pub async fn shut_down(
         );
     }
     let is_interrupted = shutdown.leave_status == LeaveStatus::Interrupted;
-    Outcome {
+    ShutdownOutcome {
         result: result.map(drop),
         complete_before: is_interrupted
             .then(|| started + grace_period.saturating_sub(LEAVE_RESERVE)),
-        ..Outcome::default()
+        ..ShutdownOutcome::default()
     }
 }
 
 /// Returns the voters outside this StatefulSet that keep the cluster running without it. Empty if
 /// there are none, if they report no leader, or if they do not need this server to leave.
-async fn healthy_external_voters(context: &Context, local: &Local) -> Servers {
+async fn healthy_external_voters(context: &Context, local: &LocalAgent) -> ServerAddrs {
     let until = Instant::now() + QUICK_TIMEOUT;
     let voters = timeout_at(until, external_voters(context, &local.agent)).await;
-    let voters: Servers = voters
+    let voters: ServerAddrs = voters
         .iter()
         .flatten()
         .filter_map(RaftServer::socket)
         .collect();
-    while !voters.is_empty() && !local.cluster(&voters, Duration::ZERO).await.go_on(&voters) {
+    while !voters.is_empty()
+        && !local
+            .cluster(&voters, Duration::ZERO)
+            .await
+            .external_voters_have_quorum(&voters)
+    {
         if Instant::now() >= until {
-            return Servers::new();
+            return ServerAddrs::new();
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -276,7 +281,7 @@ impl Shutdown<'_> {
             ShutdownMode::Restart => {
                 let _ = timeout(
                     POLL_INTERVAL * 2,
-                    keep_votes(self.context, &self.local.agent),
+                    disable_autopilot_cleanup(self.context, &self.local.agent),
                 )
                 .await;
             }
@@ -346,7 +351,7 @@ impl Shutdown<'_> {
         }
         format!(
             "{} other servers were caught up with a leader, and the cluster has {} voters",
-            cluster.storing().len(),
+            cluster.healthy_voters().len(),
             cluster.voters().len()
         )
     }
@@ -390,8 +395,8 @@ impl Shutdown<'_> {
         reason
     }
 
-    fn update_state(&self, change: impl FnOnce(&mut State)) {
-        let written = remember(self.context, |volume| {
+    fn update_state(&self, change: impl FnOnce(&mut PersistedState)) {
+        let written = update_volume(self.context, |volume| {
             change(volume.state.get_or_insert_default());
         });
         if let Err(failure) = written.map_err(Failure::from) {

@@ -3,7 +3,7 @@
 //!
 //! `None` means unknown unless documented otherwise, and is never evidence of a fault.
 
-use convene_consul::rpc::LogEnd;
+use convene_consul::rpc::LogPosition;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,11 +11,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// A set of servers, identified by their RPC addresses.
-pub type Servers = BTreeSet<SocketAddr>;
+pub type ServerAddrs = BTreeSet<SocketAddr>;
 
 /// The result of querying the local agent for the leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Answer {
+pub enum LeaderStatus {
     Leader(SocketAddr),
     NoLeader,
     /// The agent is a client, and cannot reach any server.
@@ -23,9 +23,9 @@ pub enum Answer {
     /// The connection was refused: the agent is starting or has exited.
     Refused,
     /// The request timed out.
-    Silent,
+    TimedOut,
     /// The agent is running, but rejected the request because of a rate or connection limit.
-    Limited,
+    RateLimited,
     /// convene could not send the request, for example because it lacks a certificate.
     #[default]
     Unknown,
@@ -33,11 +33,11 @@ pub enum Answer {
 
 /// The Raft status that a server reported on its RPC port.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub struct ServerStatus {
     /// `None` if the server reports no leader.
     pub leader: Option<SocketAddr>,
-    pub peers: Option<Servers>,
-    pub log_end: Option<LogEnd>,
+    pub peers: Option<ServerAddrs>,
+    pub last_log: Option<LogPosition>,
     /// Whether the server was contacted by a leader, or granted a vote, within the last second.
     pub has_fresh_contact: bool,
 }
@@ -46,15 +46,15 @@ pub struct Report {
 #[derive(Debug, Clone, Default)]
 pub struct ClusterView {
     /// The addresses under which this server may appear in the Raft configuration.
-    pub own: Servers,
-    pub answer: Answer,
-    pub log_end: Option<LogEnd>,
+    pub own: ServerAddrs,
+    pub leader_status: LeaderStatus,
+    pub last_log: Option<LogPosition>,
     /// The Raft peers, including this server. Empty if it never joined a cluster.
-    pub peers: Option<Servers>,
+    pub peers: Option<ServerAddrs>,
     /// The peers that are known to be non-voters. With ACLs, this needs `operator:read`.
-    pub non_voters: Servers,
+    pub non_voters: ServerAddrs,
     /// The other servers that responded. The leader is queried before its followers.
-    pub others: BTreeMap<SocketAddr, Report>,
+    pub others: BTreeMap<SocketAddr, ServerStatus>,
     /// Whether the leader is known not to process writes, for example while it waits for its disk.
     pub is_leader_blocked: bool,
 }
@@ -70,9 +70,9 @@ pub struct Replicas {
 
 /// How this server's log compares with the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Position {
-    Leads,
-    Level,
+pub enum ReplicationStatus {
+    Leader,
+    CaughtUp,
     Behind,
     NoLeader,
     Unknown,
@@ -84,7 +84,7 @@ pub enum Commits {
     /// A majority has the leader's whole log. This includes an idle cluster.
     Working,
     /// No majority has entries beyond this one, and the leader is ahead, blocked or missing.
-    StalledAt(LogEnd),
+    StalledAt(LogPosition),
     Unknown,
 }
 
@@ -104,7 +104,7 @@ pub struct DiskView {
     pub device_idle: Option<Duration>,
 }
 
-impl Answer {
+impl LeaderStatus {
     pub fn leader(self) -> Option<SocketAddr> {
         match self {
             Self::Leader(leader) => Some(leader),
@@ -113,51 +113,55 @@ impl Answer {
     }
 
     pub fn is_unknown(self) -> bool {
-        matches!(self, Self::Limited | Self::Unknown)
+        matches!(self, Self::RateLimited | Self::Unknown)
     }
 }
 
-impl From<Option<SocketAddr>> for Answer {
+impl From<Option<SocketAddr>> for LeaderStatus {
     fn from(leader: Option<SocketAddr>) -> Self {
         leader.map_or(Self::NoLeader, Self::Leader)
     }
 }
 
 impl ClusterView {
-    pub fn leads(&self) -> bool {
-        self.answer
+    pub fn is_leader(&self) -> bool {
+        self.leader_status
             .leader()
             .is_some_and(|leader| self.own.contains(&leader))
     }
 
     /// The term of the last entry in this server's log.
     pub fn term(&self) -> Option<u64> {
-        self.log_end.map(|(term, _)| term)
+        self.last_log.map(|(term, _)| term)
     }
 
-    pub fn leaders_end(&self) -> Option<LogEnd> {
-        if self.leads() {
-            return self.log_end;
+    pub fn leader_last_log(&self) -> Option<LogPosition> {
+        if self.is_leader() {
+            return self.last_log;
         }
-        self.leaders_report()?.log_end
+        self.leaders_report()?.last_log
     }
 
-    fn leaders_report(&self) -> Option<&Report> {
-        self.others.get(&self.answer.leader()?)
+    fn leaders_report(&self) -> Option<&ServerStatus> {
+        self.others.get(&self.leader_status.leader()?)
     }
 
-    pub fn position(&self) -> Position {
+    pub fn replication_status(&self) -> ReplicationStatus {
         match self.leaders_report() {
-            _ if self.leads() => Position::Leads,
-            None if self.answer == Answer::NoLeader => Position::NoLeader,
-            Some(leader) if self.log_end.is_some() && self.log_end < leader.log_end => {
-                Position::Behind
+            _ if self.is_leader() => ReplicationStatus::Leader,
+            None if self.leader_status == LeaderStatus::NoLeader => ReplicationStatus::NoLeader,
+            Some(leader) if self.last_log.is_some() && self.last_log < leader.last_log => {
+                ReplicationStatus::Behind
             }
             // A server that cannot persist entries steps down as soon as it is elected, but its
             // followers still report it as the leader.
-            Some(leader) if leader.leader != self.answer.leader() => Position::NoLeader,
-            Some(leader) if self.log_end.and(leader.log_end).is_some() => Position::Level,
-            _ => Position::Unknown,
+            Some(leader) if leader.leader != self.leader_status.leader() => {
+                ReplicationStatus::NoLeader
+            }
+            Some(leader) if self.last_log.and(leader.last_log).is_some() => {
+                ReplicationStatus::CaughtUp
+            }
+            _ => ReplicationStatus::Unknown,
         }
     }
 }
@@ -165,7 +169,7 @@ impl ClusterView {
 impl DiskView {
     pub const WINDOW: Duration = Duration::from_secs(10);
 
-    pub fn hangs(&self) -> bool {
+    pub fn is_hung(&self) -> bool {
         self.timeout.is_some_and(|timeout| self.waited >= timeout)
     }
 

@@ -5,7 +5,7 @@
 //! affects a decision.
 
 use crate::server::kubernetes::KubeApi;
-use crate::server::peers::{Discovery, Peer, Status};
+use crate::server::peers::{Discovery, Peer, PeerStatus};
 use crate::settings::{Config, Role};
 use convene_consul::access::{HTTP_PORT, HTTPS_PORT};
 use convene_consul::agent_config::SERVER_PORT;
@@ -55,7 +55,8 @@ pub fn diagnose_discovery(
     let expected = bootstrap_expect(config.expect, discovery.replicas);
     // A single server needs no peers, Consul's cloud auto-join may find others, and a peer in a
     // cluster proves that discovery works.
-    if expected == Some(1) || config.left_to_consul || discovery.in_cluster().next().is_some() {
+    if expected == Some(1) || config.has_unresolved_joins || discovery.in_cluster().next().is_some()
+    {
         return None;
     }
     let with_address = |peer: &&Peer| !peer.addresses.is_empty();
@@ -97,7 +98,10 @@ pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure>
 
 /// Whether Consul or convene responded at the peer's server port.
 fn responds(peer: &Peer) -> bool {
-    !matches!(peer.status, Status::NotRunning(_) | Status::Unknown(_))
+    !matches!(
+        peer.status,
+        PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
+    )
 }
 
 fn wrong_gossip_port(config: &Config, discovery: &Discovery) -> Option<Failure> {
@@ -124,7 +128,7 @@ async fn gossip_blocked(config: &Config, discovery: &Discovery) -> Option<Failur
     let addresses: Vec<_> = discovery
         .peers
         .iter()
-        .filter(|peer| peer.is_discovered && peer.runs())
+        .filter(|peer| peer.is_discovered && peer.is_running())
         .filter_map(|peer| peer.gossip_address(config.serf_port))
         .collect();
     let address = addresses.first()?;
@@ -174,7 +178,7 @@ fn peers_unreachable(config: &Config, discovery: &Discovery) -> Option<Failure> 
         return None;
     }
     let mut peers = discovery.peers.iter();
-    let peer = peers.find(|peer| matches!(peer.status, Status::Unknown(_)))?;
+    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::Unknown(_)))?;
     let message = format!(
         "no other server responds: {} {}. If you use a NetworkPolicy, allow TCP port {} and TCP \
          and UDP port {} between the servers",

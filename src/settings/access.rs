@@ -2,9 +2,9 @@
 //! environment variables that override it.
 
 use super::address::{address, interfaces};
-use convene_consul::access::{AgentClient, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Token};
+use convene_consul::access::{AgentClient, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, TokenSource};
 use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
-use convene_consul::variable;
+use convene_consul::env_var;
 use convene_network::dns::Host;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -51,13 +51,13 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
 
 pub(super) fn http_addr() -> Result<Option<Endpoint>, String> {
     let ssl = env_bool("CONSUL_HTTP_SSL") == Some(true);
-    variable("CONSUL_HTTP_ADDR")
+    env_var("CONSUL_HTTP_ADDR")
         .map(|text| Endpoint::parse(&text, ssl))
         .transpose()
 }
 
 fn env_bool(name: &str) -> Option<bool> {
-    parse_bool(&variable(name)?)
+    parse_bool(&env_var(name)?)
 }
 
 /// Whether the endpoint is local to this Pod or, outside Kubernetes, to this host.
@@ -77,7 +77,7 @@ pub(super) fn apply_env_overrides(mut agent_client: AgentClient) -> AgentClient 
         agent_client.listener_of = None;
     }
     let path = |name: &str, value: &mut Option<PathBuf>| {
-        *value = variable(name).map(PathBuf::from).or(value.take());
+        *value = env_var(name).map(PathBuf::from).or(value.take());
     };
     path("CONSUL_CACERT", &mut agent_client.tls.ca_file);
     path("CONSUL_CAPATH", &mut agent_client.tls.ca_path);
@@ -86,13 +86,13 @@ pub(super) fn apply_env_overrides(mut agent_client: AgentClient) -> AgentClient 
     agent_client.tls.unverified =
         env_bool("CONSUL_HTTP_SSL_VERIFY").map_or(agent_client.tls.unverified, |verify| !verify);
     agent_client.token = match (
-        variable("CONSUL_HTTP_TOKEN_FILE"),
-        variable("CONSUL_HTTP_TOKEN"),
+        env_var("CONSUL_HTTP_TOKEN_FILE"),
+        env_var("CONSUL_HTTP_TOKEN"),
     ) {
-        (Some(file), _) => Some(Token::File(file.into())),
-        (None, token) => token.map(|token| Token::Given(Secret(token))),
+        (Some(file), _) => Some(TokenSource::File(file.into())),
+        (None, token) => token.map(|token| TokenSource::Inline(Secret(token))),
     };
-    agent_client.basic_auth = variable("CONSUL_HTTP_AUTH").map(Secret);
+    agent_client.basic_auth = env_var("CONSUL_HTTP_AUTH").map(Secret);
     agent_client
 }
 

@@ -3,8 +3,8 @@
 use super::{Config, Role};
 use crate::volume::{DataDir, RENDERED_CONFIG};
 use convene_consul::agent_config::AgentConfig;
+use convene_consul::env_var;
 use convene_consul::sockets::Listeners;
-use convene_consul::variable;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -68,7 +68,7 @@ impl Config {
             .filter(|ip| !ip.is_unspecified())
             .map_or_else(|| self.pod_ips.clone(), |ip| vec![ip])
             .into_iter()
-            .chain(self.second_ip)
+            .chain(self.dual_stack_ipv6)
             .chain(self.advertise.given())
             .collect()
     }
@@ -188,7 +188,7 @@ pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
 /// these variables.
 pub(super) fn pod_ips(warnings: &mut Vec<String>) -> Option<Vec<IpAddr>> {
     for name in ["POD_IPS", "POD_IP"] {
-        if let Some(text) = variable(name) {
+        if let Some(text) = env_var(name) {
             match text
                 .split(',')
                 .map(|ip| ip.trim().trim_matches(['[', ']']).parse())

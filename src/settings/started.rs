@@ -3,7 +3,7 @@
 use super::Config;
 use super::access::{apply_env_overrides, http_addr, is_on_this_host};
 use super::args::DiscoveryArgs;
-use crate::volume::State;
+use crate::volume::PersistedState;
 use convene_consul::access::Tls;
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::agent_config::AgentConfig;
@@ -23,9 +23,9 @@ impl Config {
     /// Prefers the settings persisted at the last start, because the config files may have changed
     /// since. Uses the `running` agent's command if none were persisted, or if `convene init`
     /// persisted them and the files are unchanged.
-    pub fn of_started(
+    pub fn for_started_agent(
         running: Option<AgentCommand>,
-        state: Option<&State>,
+        state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
         Self::started(&DiscoveryArgs::default(), running, state, data_dir)
@@ -34,14 +34,14 @@ impl Config {
     fn started(
         args: &DiscoveryArgs,
         running: Option<AgentCommand>,
-        state: Option<&State>,
+        state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
         // `convene init` cannot inspect the agent's container, so a fully parsed command takes
         // precedence.
         let is_command_known = running
             .as_ref()
-            .is_some_and(|running| running.is_in_force && running.unclear.is_empty());
+            .is_some_and(|running| running.is_config_current && running.read_errors.is_empty());
         let by_init = state.is_some_and(|state| state.by_init);
         let init_mistake = running
             .as_ref()
@@ -89,8 +89,8 @@ impl Config {
 
     /// Returns the config for `convene sync`. If the node's agent runs in another Pod,
     /// `CONSUL_HTTP_ADDR` must point to it.
-    pub fn for_sync(state: Option<&State>, data_dir: &Path) -> Result<Self, String> {
-        let mut config = Self::of_started(None, state, data_dir);
+    pub fn for_sync(state: Option<&PersistedState>, data_dir: &Path) -> Result<Self, String> {
+        let mut config = Self::for_started_agent(None, state, data_dir);
         let given = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
         if let Some(given) = given {
             config.agent_client.local = given;
@@ -105,7 +105,7 @@ impl Config {
     pub fn for_discovery(
         args: &DiscoveryArgs,
         running: Option<AgentCommand>,
-        state: Option<&State>,
+        state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
         let has_api_settings =
@@ -121,7 +121,7 @@ impl Config {
 
 /// Prefers the settings persisted at startup, because the config files may have changed since.
 fn known_settings(
-    saved: Option<&State>,
+    saved: Option<&PersistedState>,
     running: Option<AgentCommand>,
     is_server: bool,
 ) -> KnownSettings {
@@ -129,7 +129,7 @@ fn known_settings(
         return KnownSettings::Complete(agent.into());
     }
     match running {
-        Some(running) if running.unclear.is_empty() => KnownSettings::Complete(running.config),
+        Some(running) if running.read_errors.is_empty() => KnownSettings::Complete(running.config),
         Some(running) => KnownSettings::Partial(running.config),
         None => {
             let mut role = AgentConfig::default();

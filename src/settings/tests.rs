@@ -1,6 +1,6 @@
 use super::address::host_ips;
 use super::*;
-use crate::volume::State;
+use crate::volume::PersistedState;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
@@ -72,7 +72,7 @@ fn dead_servers_are_kept_unless_the_user_may_have_decided() {
             .into_iter()
             .chain(words.split_whitespace());
         let command = AgentCommand::read(words.map(OsString::from).collect()).unwrap();
-        let mut config = Config::read(&StartArgs::default(), &command, Container::OfAgent);
+        let mut config = Config::read(&StartArgs::default(), &command, Container::Agent);
         config.ordinal = Ordinal::of_pod("consul-server-0");
         assert_eq!(
             config.keeps_dead_servers(true),
@@ -97,17 +97,17 @@ fn another_server_may_share_the_address() {
 
 #[test]
 fn a_token_is_needed_unless_it_is_known_that_there_are_no_acls() {
-    let saved = |words: &str| State {
+    let saved = |words: &str| PersistedState {
         agent: Some(agent(words).without_secrets()),
-        ..State::default()
+        ..PersistedState::default()
     };
     for (state, expected) in [
         (saved("-server"), false),
         (saved("-server -hcl=acl{enabled=true}"), true),
         // The settings are not known.
-        (State::default(), true),
+        (PersistedState::default(), true),
     ] {
-        let mut config = Config::of_started(None, Some(&state), Path::new("/missing"));
+        let mut config = Config::for_started_agent(None, Some(&state), Path::new("/missing"));
         config.ordinal = Ordinal::of_pod("consul-server-0");
         assert_eq!(config.chart_secret().is_some(), expected, "{state:?}");
     }
@@ -117,14 +117,14 @@ fn a_token_is_needed_unless_it_is_known_that_there_are_no_acls() {
 #[test]
 fn state_file_without_agent_settings_overrides_nothing() {
     let file = r#"{"node_name": "", "server": false, "server_port": 0, "raft_peers": []}"#;
-    let state = State::parse(file.as_bytes()).unwrap();
+    let state = PersistedState::parse(file.as_bytes()).unwrap();
     let running = || {
         let words = ["consul", "agent", "-server", "-node=a", "-server-port=8310"];
         AgentCommand::read(words.map(OsString::from).to_vec()).ok()
     };
-    let config = Config::of_started(running(), Some(&state), Path::new("/tmp"));
+    let config = Config::for_started_agent(running(), Some(&state), Path::new("/tmp"));
     assert_eq!((config.node_name.as_str(), config.server_port), ("a", 8310));
-    let config = Config::of_started(None, Some(&state), Path::new("/tmp"));
+    let config = Config::for_started_agent(None, Some(&state), Path::new("/tmp"));
     assert_eq!((config.role, config.server_port), (Role::Server, 8300));
     // Unknown values round-trip unchanged.
     let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
@@ -138,12 +138,15 @@ fn state_file_without_agent_settings_overrides_nothing() {
 fn settings_changed_after_startup_are_ignored() {
     let words = ["consul", "agent", "-bind=127.0.0.3", "-data-dir=/tmp"];
     let running = || AgentCommand::read(words.map(OsString::from).to_vec()).ok();
-    let started = State {
+    let started = PersistedState {
         agent: Some(agent("-bind=127.0.0.2").without_secrets()),
-        ..State::default()
+        ..PersistedState::default()
     };
-    for (state, expected) in [(started, "127.0.0.2"), (State::default(), "127.0.0.3")] {
-        let config = Config::of_started(running(), Some(&state), Path::new("/tmp"));
+    for (state, expected) in [
+        (started, "127.0.0.2"),
+        (PersistedState::default(), "127.0.0.3"),
+    ] {
+        let config = Config::for_started_agent(running(), Some(&state), Path::new("/tmp"));
         assert_eq!(config.agent.text("bind_addr"), Some(expected));
     }
 }
@@ -156,11 +159,11 @@ fn previous_pod_ip_is_never_queried() {
         ("127.0.0.9", "http://127.0.0.9:8500"),
     ] {
         let agent_client = access::agent_client(&agent(&format!("-client={client}")));
-        let state = State {
+        let state = PersistedState {
             agent_client: Some(agent_client),
-            ..State::default()
+            ..PersistedState::default()
         };
-        let config = Config::of_started(None, Some(&state), directory.path());
+        let config = Config::for_started_agent(None, Some(&state), directory.path());
         assert_eq!(config.agent_client.local.to_string(), expected);
     }
 }

@@ -13,7 +13,7 @@ use std::io;
 use std::path::Path;
 
 /// The directories that may be symlinks, because users move Raft's data to another disk that way.
-const LINKABLE: [&str; 3] = ["raft", "raft/snapshots", "raft/wal"];
+const ALLOWED_SYMLINKS: [&str; 3] = ["raft", "raft/snapshots", "raft/wal"];
 
 /// A name in an open directory. The file need not exist.
 pub struct PathAt<'a> {
@@ -32,7 +32,7 @@ impl<'a> PathAt<'a> {
             });
         };
         let entry = PathAt::resolve(root, parent)?;
-        let directory = if is_linkable(parent) {
+        let directory = if may_be_symlink(parent) {
             entry.open(OFlag::O_DIRECTORY, Mode::empty())?
         } else {
             entry.open_directory()?
@@ -107,6 +107,6 @@ impl<'a> PathAt<'a> {
 }
 
 /// Whether this directory may be a symlink.
-pub fn is_linkable(path: &str) -> bool {
-    LINKABLE.contains(&path)
+pub fn may_be_symlink(path: &str) -> bool {
+    ALLOWED_SYMLINKS.contains(&path)
 }

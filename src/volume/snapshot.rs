@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Snapshot {
+pub struct SnapshotFile {
     pub term: u64,
     pub index: u64,
     pub bytes: u64,
     pub is_partial: bool,
 }
 
-impl Snapshot {
+impl SnapshotFile {
     /// Returns `None` if `directory` is not a snapshot, or if it was created before `start`.
     pub(super) fn read(directory: &Path, start: SystemTime) -> Option<Self> {
         let (term, rest) = directory.file_stem()?.to_str()?.split_once('-')?;

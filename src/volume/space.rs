@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 /// The volume's free space and the size of the Raft data, in bytes.
 #[derive(Debug)]
-pub struct Space {
+pub struct RecoverySpace {
     free: u64,
     /// The size of the directory `raft`, including its snapshots.
     raft: u64,
     snapshots: Vec<u64>,
 }
 
-impl Space {
+impl RecoverySpace {
     /// Returns `None` if the free space is unknown.
     pub fn of(data: &DataDir) -> Option<Self> {
         let raft = data.path.join("raft");
@@ -64,7 +64,7 @@ fn size(path: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use convene_consul::survivors::SEGMENT;
+    use convene_consul::survivors::WAL_SEGMENT_SIZE;
 
     #[test]
     fn copy_needs_room_beyond_the_log_and_one_snapshot() {
@@ -78,8 +78,8 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, vec![0; length]).unwrap();
         }
-        let mut space = Space::of(&DataDir::open(data.path()).unwrap()).unwrap();
-        let needed = 27 + SEGMENT;
+        let mut space = RecoverySpace::of(&DataDir::open(data.path()).unwrap()).unwrap();
+        let needed = 27 + WAL_SEGMENT_SIZE;
         for (free, expected) in [
             (needed - 1, (true, false)),
             (needed, (false, false)),

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 /// The state that convene persists across restarts.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct State {
+pub struct PersistedState {
     /// The Consul node name, used to detect a volume that belongs to another server. `None` if only
     /// `convene recover` has run here, and the agent has never been started.
     pub node_name: Option<String>,
@@ -88,7 +88,7 @@ pub struct PendingRecovery {
     pub unrecorded: bool,
 }
 
-impl State {
+impl PersistedState {
     pub fn parse(stored: &[u8]) -> serde_json::Result<Self> {
         from_value(formats::read_state(from_slice(stored)?).into())
     }
@@ -109,7 +109,7 @@ mod tests {
     fn state_file_round_trips() {
         let fixture = "tests/fixtures/format-3/volume/convene/state.json";
         let stored = std::fs::read_to_string(fixture).unwrap();
-        let state = State::parse(stored.as_bytes()).unwrap();
+        let state = PersistedState::parse(stored.as_bytes()).unwrap();
         let text = state.to_text().unwrap();
         // The stored file may lack fields that were added later.
         let mut lines = text.lines().map(|line| line.trim_end_matches(','));
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn fields_of_earlier_formats_are_preserved() {
         let stored = json!({"left": true, "recovery": {"id": "a"}}).to_string();
-        let state = State::parse(stored.as_bytes()).unwrap();
+        let state = PersistedState::parse(stored.as_bytes()).unwrap();
         assert!(state.is_outdated);
         let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
         let recovery = json!({"id": "a", "unrecorded": false, "earlier_ids": [], "left_out": []});

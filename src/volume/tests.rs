@@ -117,7 +117,7 @@ fn no_write_or_delete_follows_a_symlink() {
         (
             LOG_APPLIED,
             "file",
-            |data| data.note(LOG_APPLIED, "a").is_ok(),
+            |data| data.write_without_fsync(LOG_APPLIED, "a").is_ok(),
             true,
         ),
         (

@@ -1,9 +1,9 @@
 //! Tests `convene check` with simulated agents: HTTP servers with fixed answers.
 
 use crate::common::commands::init;
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{MARKER, one, set_probe_timeout};
+use crate::common::setup::{MARKER, set_probe_timeout, single_server};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use support::http::{accept, serve};
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// How Consul refuses a token that it does not know, and one that lacks a right.
 const UNKNOWN_TOKEN: &str = "ACL not found";
@@ -19,18 +19,18 @@ const UNKNOWN_TOKEN: &str = "ACL not found";
 const DENIED: &str = "Permission denied";
 
 /// Returns a server, and the address at which a test can simulate the server's agent.
-fn server() -> (Server, SocketAddr) {
-    let mut server = Server::new("consul-server-0");
+fn server() -> (LocalServer, SocketAddr) {
+    let mut server = LocalServer::new("consul-server-0");
     let address = SocketAddr::new(server.ip, 8500);
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     (server, address)
 }
 
 #[track_caller]
-fn assert_check(server: &mut Server, what: &str, code: i32, prefix: &str) {
+fn assert_check(server: &mut LocalServer, what: &str, code: i32, prefix: &str) {
     let before = server.output().len();
     server.spawn(server.convene(["check", what]));
-    assert_eq!(server.end(), code, "{what}: {}", server.output());
+    assert_eq!(server.wait_for_exit(), code, "{what}: {}", server.output());
     let line = server.output().split_off(before);
     assert!(line.starts_with(prefix), "{what}: {line}");
 }
@@ -125,17 +125,17 @@ fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
 }
 
 /// Returns a server for which `convene init` has run.
-fn started() -> Server {
+fn started() -> LocalServer {
     let mut server = fake("");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     server
 }
 
 /// Simulates an agent with ACLs. `local` is how it refuses the token, and `on_leader` how its leader
 /// does.
 fn serve_with_acls(
-    server: &Server,
+    server: &LocalServer,
     responses: Value,
     local: &'static str,
     on_leader: Option<&'static str>,
@@ -155,7 +155,7 @@ fn serve_with_acls(
 
 /// Checks the result of `convene check ready`, beside the server's own process.
 #[track_caller]
-fn assert_ready_probe(server: &Server, code: i32, prefix: &str) {
+fn assert_ready_probe(server: &LocalServer, code: i32, prefix: &str) {
     let output = server.convene(["check", "ready"]).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     assert!(output.stdout.starts_with(prefix.as_bytes()), "{output:?}");
@@ -163,7 +163,7 @@ fn assert_ready_probe(server: &Server, code: i32, prefix: &str) {
 
 /// A server beside a leader whose log ends at entry 9.
 struct Follower {
-    server: Server,
+    server: LocalServer,
     responses: Arc<Mutex<Value>>,
     /// The agent's server port. After a restart, it is another socket.
     port: Option<TcpListener>,
@@ -295,16 +295,16 @@ fn a_healthy_voter_is_ready_while_the_kubernetes_api_hangs() {
 #[test]
 fn a_longer_probe_timeout_lets_a_slow_api_server_record_readiness() {
     for (timeout_seconds, is_recorded) in [(5, false), (60, true)] {
-        let (kubernetes, mut server) = one();
+        let (kubernetes, mut server) = single_server();
         let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
-        assert_eq!(init(&mut server, &ALONE, &command), 0);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
         serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
         set_probe_timeout(&kubernetes, &server, timeout_seconds);
         let slow = kubernetes.at(SocketAddr::new(new_ip(), 6443), |api, request| {
             if request.method != "GET" && request.path.contains("/configmaps") {
                 std::thread::sleep(Duration::from_secs(5));
             }
-            Some(api.answer(request))
+            Some(api.handle(request))
         });
         server.in_kubernetes(&slow);
         // On a busy machine, a probe can time out before it has read its Pod.
@@ -346,7 +346,7 @@ fn the_address_of_a_service_is_for_applications() {
     let mut server = fake("");
     server.set("CONSUL_HTTP_ADDR", "https://consul.example");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
     for what in ["ready", "joined"] {
         let output = server.convene(["check", what]).output().unwrap();
@@ -365,7 +365,7 @@ fn the_agent_of_another_server_is_a_configuration_error() {
     // Before `convene init`, `check` accepts an agent with any name.
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     assert_check(&mut server, "ready", 0, "ready");
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     // `check live` still succeeds. If it failed, Kubernetes would restart the container, which
     // would not help.
     assert!(

@@ -1,7 +1,7 @@
 //! Tests `convene discover` against mock agents, a mock Kubernetes API and a mock nameserver.
 
 use crate::common::commands::init;
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::healthy;
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, listen, socket,
@@ -16,13 +16,13 @@ use support::dns::serve_names;
 use support::http::accept;
 use support::kubernetes::Kubernetes;
 use support::rpc::{serve_peer, serve_peer_recording};
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 use support::wait::until;
 
 /// Runs `convene discover`, and returns the exit code and the output.
-fn discover(server: &mut Server, options: &[&str]) -> (i32, Value) {
+fn discover(server: &mut LocalServer, options: &[&str]) -> (i32, Value) {
     server.spawn(server.convene(["discover", "--output=json"].iter().chain(options)));
-    let code = server.end();
+    let code = server.wait_for_exit();
     (
         code,
         serde_json::from_str(&std::fs::read_to_string(server.file("stdout")).unwrap()).unwrap(),
@@ -31,7 +31,7 @@ fn discover(server: &mut Server, options: &[&str]) -> (i32, Value) {
 
 #[test]
 fn reports_a_status_for_each_server() {
-    let [member, empty, intercepted, absent] = ["a", "b", "c", "d"].map(Server::new);
+    let [member, empty, intercepted, absent] = ["a", "b", "c", "d"].map(LocalServer::new);
     serve_peer(member.ip, healthy(&member));
     serve_peer(
         empty.ip,
@@ -46,7 +46,7 @@ fn reports_a_status_for_each_server() {
     let all = format!("--discover=static:{}", all.join(","));
     // On a busy machine, the proxy may close the connection too late for convene to notice.
     let (code, found) = until("the service mesh hint", || {
-        let result = discover(&mut Server::new("e"), &[&all]);
+        let result = discover(&mut LocalServer::new("e"), &[&all]);
         let message = result.1["peers"][2]["message"].as_str()?;
         message.contains("8301").then_some(result)
     });
@@ -93,7 +93,7 @@ fn table_lists_each_server_once_in_aligned_columns() {
         json!({"spec": {"clusterIPs": [service]}}),
     );
     kubernetes.apply(&format!("pods/{}", names[2]), json!({}));
-    let mut server = Server::new(&names[0]);
+    let mut server = LocalServer::new(&names[0]);
     server.in_kubernetes(&kubernetes);
     for sources in [
         "k8s:app=consul",
@@ -121,13 +121,13 @@ fn table_lists_each_server_once_in_aligned_columns() {
 
 #[test]
 fn datacenter_is_taken_from_the_local_agent() {
-    let peer = Server::new("a");
+    let peer = LocalServer::new("a");
     let mut responses = healthy(&peer);
     responses["/v1/catalog/datacenters"] = json!(["eu-west"]);
     serve_peer(peer.ip, responses);
     let mut server = fake("exit 7");
     let command = [agent(&server), vec!["-datacenter=eu-west".to_owned()]].concat();
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     let (_, found) = discover(&mut server, &[&format!("--discover=static:{}", peer.ip)]);
     assert_eq!(found["peers"][0]["status"], "InCluster", "{found:#}");
 }
@@ -160,7 +160,7 @@ fn service_without_the_server_port_is_reported_as_not_running() {
             accept(SocketAddr::new(peer, 8301), drop);
         }
         let (_, found) = discover(
-            &mut Server::new("a"),
+            &mut LocalServer::new("a"),
             &[&format!("--discover=static:{peer}")],
         );
         assert_eq!(found["peers"][0]["status"], "NotRunning", "{found:#}");
@@ -180,11 +180,14 @@ fn host_port_is_used_on_the_host_network() {
             "spec": {"containers": [{"name": "consul", "ports": ports}]},
         }),
     );
-    let mut client = Server::new("client");
+    let mut client = LocalServer::new("client");
     client.in_kubernetes(&kubernetes).fake_agent("exit 7");
     let data = format!("-data-dir={}", client.data.display());
     let join = "-retry-join=provider=k8s label_selector=\"app=consul\" host_network=true";
-    assert_eq!(client.run_to_end(&[], &["consul", "agent", join, &data]), 7);
+    assert_eq!(
+        client.run_to_exit(&[], &["consul", "agent", join, &data]),
+        7
+    );
     assert_eq!(
         client.rendered()["retry_join"],
         json!([format!("{node}:9301")])
@@ -193,7 +196,7 @@ fn host_port_is_used_on_the_host_network() {
 
 #[test]
 fn kubernetes_api_is_reached_through_https_proxy() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     server.in_kubernetes(&Kubernetes::start(SocketAddr::new(new_ip(), 6443)));
     let config = std::fs::read_to_string(server.file("kubeconfig")).unwrap();
     let (prefix, _) = config.split_once("http://").unwrap();
@@ -233,7 +236,7 @@ fn nxdomain_for_every_name_is_a_failure_not_an_empty_result() {
             let _ = nameserver.send_to(&message[..length], from);
         }
     });
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     server.set("POD_NAMESPACE", "demo").fake_agent("exit 7");
     let data = format!("-data-dir={}", server.data.display());
     server.run(
@@ -261,7 +264,7 @@ fn empty_result_names_the_source() {
         ("--discover=srv:consull.test", "consull.test"),
         ("--discover=k8s:app=consull", "app=consull"),
     ] {
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         server.in_kubernetes(&kubernetes);
         let (code, found) = discover(&mut server, &[source, &nameserver]);
         assert_eq!((code, &found["failures"]), (1, &json!([])), "{found}");
@@ -278,7 +281,7 @@ fn empty_result_names_the_source() {
             init(&mut server, &["--expect=3", source, &nameserver], &command),
             0
         );
-        assert_eq!(server.count_naming("NoServerFound", name), 1);
+        assert_eq!(server.count_mentioning("NoServerFound", name), 1);
     }
 }
 
@@ -287,13 +290,13 @@ fn empty_result_names_the_source() {
 #[test]
 fn raft_configuration_is_not_queried_from_a_server_without_leader_contact() {
     for (contact, expects_query) in [("never", false), ("1m3s", true)] {
-        let other = Server::new("a");
+        let other = LocalServer::new("a");
         let mut responses = healthy(&other);
         responses["/v1/status/leader"] = json!("");
         responses["Status.RaftStats"] = json!({"LastContact": contact});
         let calls = serve_peer_recording(other.ip, responses);
         let source = format!("--discover=static:{}", other.ip);
-        let (_, found) = discover(&mut Server::new("b"), &[&source]);
+        let (_, found) = discover(&mut LocalServer::new("b"), &[&source]);
         assert_eq!(found["peers"][0]["status"], "InCluster");
         let was_queried = calls
             .try_iter()

@@ -3,7 +3,7 @@
 use serde_json::json;
 use std::net::SocketAddr;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 #[test]
 fn reports_servers_that_run_in_a_deployment() {
@@ -13,9 +13,9 @@ fn reports_servers_that_run_in_a_deployment() {
         let deployment = json!({"spec": {"selector": {}, "template": pod}});
         kubernetes.apply(&format!("deployments/{name}"), deployment);
     }
-    let mut workstation = Server::new("person");
+    let mut workstation = LocalServer::new("person");
     let doctor = workstation.in_kubernetes(&kubernetes).convene(["doctor"]);
     workstation.spawn(doctor);
-    assert_eq!(workstation.end(), 64);
+    assert_eq!(workstation.wait_for_exit(), 64);
     assert!(workstation.output().contains("deployment/ring"));
 }

@@ -3,16 +3,16 @@
 
 use crate::common::fake_agent::{agent, fake};
 use std::process::Command;
-use support::server::{BIN, Server};
+use support::server::{BIN, LocalServer};
 
 /// Runs the image's entrypoint with these arguments, and returns the exit code. `/usr/local` is
 /// laid out as in the image that `Dockerfile` builds.
-fn run(server: &mut Server, words: &[String]) -> i32 {
+fn run(server: &mut LocalServer, words: &[String]) -> i32 {
     run_wrapped(server, &[], words)
 }
 
 /// Like [`run`], but with the wrapper command `wrapper` in front of the entrypoint.
-fn run_wrapped(server: &mut Server, wrapper: &[&str], words: &[String]) -> i32 {
+fn run_wrapped(server: &mut LocalServer, wrapper: &[&str], words: &[String]) -> i32 {
     let image = "mount -t tmpfs none /usr/local && mkdir /usr/local/bin /usr/local/libexec && ln -s \"$1\" /usr/local/libexec && \
                  ln -s \"$2\" /usr/local/bin/docker-entrypoint.sh && shift 2 && exec \"$@\"";
     server
@@ -39,7 +39,7 @@ fn run_wrapped(server: &mut Server, wrapper: &[&str], words: &[String]) -> i32 {
             .filter_map(|(name, value)| Some((name, value?))),
     );
     server.spawn(command);
-    server.end()
+    server.wait_for_exit()
 }
 
 #[test]

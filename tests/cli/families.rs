@@ -51,7 +51,7 @@ fn server_advertises_its_service_only_in_the_pods_ip_family() {
         assert_eq!(init(&mut server, &[], &command), 0);
         assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
         assert_eq!(server.json("convene/state.json")["outlives_pod"], has_ipv4);
-        let warnings = server.count_naming("ServiceUnreachable", "ipFamilyPolicy");
+        let warnings = server.count_mentioning("ServiceUnreachable", "ipFamilyPolicy");
         assert_eq!(warnings, usize::from(!has_ipv4));
     }
 }

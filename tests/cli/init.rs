@@ -1,7 +1,7 @@
 //! Tests `convene init`, which prepares the start of an agent that convene does not run itself.
 
-use crate::common::commands::{begin_init, init};
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::commands::{init, spawn_init};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::healthy;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Returns the files that convene wrote, with their content.
-fn written(server: &Server) -> BTreeMap<PathBuf, String> {
+fn written(server: &LocalServer) -> BTreeMap<PathBuf, String> {
     let files = fs::read_dir(server.data.join("convene"))
         .unwrap()
         .map(|entry| entry.unwrap().path());
@@ -26,10 +26,10 @@ fn written(server: &Server) -> BTreeMap<PathBuf, String> {
 fn init_is_idempotent() {
     let mut server = fake("");
     let command = agent(&server);
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     let first = written(&server);
     assert_eq!(server.rendered()["bootstrap_expect"], 1);
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     assert_eq!(written(&server), first);
 }
 
@@ -38,7 +38,7 @@ fn init_is_idempotent() {
 fn leave_settings_are_untouched_outside_kubernetes() {
     let mut server = fake("");
     let command = agent(&server);
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     let rendered = server.rendered();
     for key in [
         "leave_on_terminate",
@@ -58,14 +58,14 @@ fn renamed_server_keeps_its_volume() {
     server.in_namespace("demo");
     for pod in ["consul-1-5d8f9c7b6d-x2k9p", "consul-1-5d8f9c7b6d-q7w4z"] {
         server.set("POD_NAME", pod);
-        assert_eq!(init(&mut server, &ALONE, &command), 0, "{pod}");
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0, "{pod}");
     }
     command.push("-node=consul-2".to_owned());
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     // Outside Kubernetes, a container without a fixed hostname gets a new name on each start.
     server.set("POD_NAMESPACE", "");
     command.truncate(command.len() - 2);
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn unreadable_volume_is_not_treated_as_empty() {
     let mut server = fake("");
     std::os::unix::fs::symlink("raft", server.data.join("raft")).unwrap();
     let command = agent(&server);
-    assert_eq!(init(&mut server, &ALONE, &command), 78);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 78);
     server.until_logged("DataDirUnusable");
 }
 
@@ -83,7 +83,7 @@ fn missing_volume_is_an_error_in_a_pod() {
     fs::remove_dir(&server.data).unwrap();
     let command = agent(&server);
     // Outside Kubernetes, convene creates the missing directory, as Consul does.
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     server.set("POD_NAMESPACE", "demo");
     let missing = [
         "consul",
@@ -92,16 +92,16 @@ fn missing_volume_is_an_error_in_a_pod() {
         "-data-dir=/no-such-volume/data",
     ]
     .map(str::to_owned);
-    assert_eq!(init(&mut server, &ALONE, &missing), 78);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &missing), 78);
     server.until_logged("DataDirUnusable");
 }
 
 /// Returns the second server of a StatefulSet whose first server is the leader, and its
 /// `--discover` flag.
-fn next_to_leader() -> (Server, String) {
-    let first = Server::new("consul-server-0");
+fn next_to_leader() -> (LocalServer, String) {
+    let first = LocalServer::new("consul-server-0");
     serve_peer(first.ip, healthy(&first));
-    let mut second = Server::new("consul-server-1");
+    let mut second = LocalServer::new("consul-server-1");
     second.in_namespace("demo");
     (second, format!("--discover=static:{}", first.ip))
 }
@@ -115,7 +115,7 @@ fn empty_server_waits_if_a_flag_would_bootstrap_a_second_cluster() {
     ] {
         let (mut server, discover) = next_to_leader();
         let command = [agent(&server), vec![flag.to_owned()]].concat();
-        begin_init(&mut server, &[&discover], &command);
+        spawn_init(&mut server, &[&discover], &command);
         server.until_logged("BootstrapForced");
         assert!(server.rendered().is_null(), "{flag}");
     }
@@ -138,7 +138,7 @@ fn bootstrap_flag_is_detected_in_the_agent_containers_command() {
     );
     server.in_kubernetes(&kubernetes);
     let command = agent(&server);
-    begin_init(&mut server, &[&discover], &command);
+    spawn_init(&mut server, &[&discover], &command);
     server.until_logged("BootstrapForced");
 }
 
@@ -167,7 +167,7 @@ fn other_ways_to_set_bootstrap_expect_still_work() {
     let mut alone = fake("");
     alone.in_namespace("demo");
     let command = [agent(&alone), vec!["-bootstrap-expect=1".to_owned()]].concat();
-    assert_eq!(init(&mut alone, &ALONE[1..], &command), 0);
+    assert_eq!(init(&mut alone, &SINGLE_SERVER[1..], &command), 0);
     assert_eq!(alone.logged("SettingOverridden"), None);
 }
 
@@ -181,7 +181,7 @@ fn server_that_advertises_its_pod_ip_has_no_stable_address() {
     );
     server.in_kubernetes(&kubernetes);
     let command = [agent(&server), vec![format!("-advertise={}", server.ip)]].concat();
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     assert_eq!(
         server.logged("SettingOverridden").unwrap()["setting"],
         "advertise_addr"
@@ -191,11 +191,11 @@ fn server_that_advertises_its_pod_ip_has_no_stable_address() {
 
 #[test]
 fn datacenter_in_an_unreadable_file_is_not_guessed() {
-    let first = Server::new("consul-server-0");
+    let first = LocalServer::new("consul-server-0");
     let mut responses = healthy(&first);
     responses["/v1/catalog/datacenters"] = json!(["eu1"]);
     serve_peer(first.ip, responses);
-    let mut server = Server::new("consul-server-1");
+    let mut server = LocalServer::new("consul-server-1");
     let command = [agent(&server), vec!["-config-dir=/missing".to_owned()]].concat();
     let discover = format!("--discover=static:{}", first.ip);
     assert_eq!(init(&mut server, &[&discover], &command), 0);
@@ -213,7 +213,7 @@ fn wait_for_an_unreachable_api_suggests_fixes() {
     let mut server = fake("");
     server.in_namespace("demo").in_kubernetes(&kubernetes);
     let command = agent(&server);
-    begin_init(
+    spawn_init(
         &mut server,
         &["--expect=3", "--discover=k8s:app=consul"],
         &command,

@@ -12,7 +12,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const IMAGE: &str = "registry.example/convene:0.1.0";
 
@@ -487,10 +487,10 @@ fn leader_for_doctor(set: &Value) -> Value {
             // With ACLs, all other endpoints require a token.
             Some(_) => (403, json!("Permission denied")),
             None if request.path.ends_with("/log") => (200, json!("")),
-            None => api.answer(request),
+            None => api.handle(request),
         })
     });
-    let mut machine = Server::new("doctor");
+    let mut machine = LocalServer::new("doctor");
     machine.in_kubernetes(&proxy);
     let mut doctor = machine.convene(["doctor", "--stateful-set=consul", "--output=json"]);
     let output = doctor.output().unwrap();

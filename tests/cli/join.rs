@@ -10,7 +10,7 @@ use support::dns::serve_names;
 use support::http::accept;
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 pub const SELECTOR: &str = "--discover=k8s:app=consul";
 
@@ -18,7 +18,7 @@ pub const SELECTOR: &str = "--discover=k8s:app=consul";
 pub const PROVIDER: &str = r#"provider=k8s namespace="demo" label_selector="app=consul""#;
 
 /// Returns a server that has data and was a cluster member.
-fn member() -> Server {
+fn member() -> LocalServer {
     let server = fake("");
     let state = json!({"node_name": server.name, "server": true, "in_cluster": true});
     for (file, text) in [
@@ -33,7 +33,7 @@ fn member() -> Server {
 }
 
 /// Runs `convene init`, and returns the agent's `retry_join`.
-fn join_list(server: &mut Server, options: &[&str]) -> Value {
+fn join_list(server: &mut LocalServer, options: &[&str]) -> Value {
     let command = agent(server);
     assert_eq!(init(server, options, &command), 0);
     server.rendered()["retry_join"].clone()
@@ -45,7 +45,7 @@ fn serf(ip: IpAddr) -> String {
 
 #[test]
 fn unresponsive_server_stays_in_the_join_list() {
-    let (running, unresponsive) = (Server::new("running"), new_ip());
+    let (running, unresponsive) = (LocalServer::new("running"), new_ip());
     serve_peer(running.ip, healthy(&running));
     accept(SocketAddr::new(unresponsive, 8300), std::mem::forget);
     let source = format!("--discover=static:{},{unresponsive}", running.ip);
@@ -91,7 +91,7 @@ fn join_list_has_every_name_except_the_servers_own() {
 }
 
 /// Returns a server with data, whose Pod has no address in the Kubernetes API yet.
-fn member_in_kubernetes() -> (Kubernetes, Server) {
+fn member_in_kubernetes() -> (Kubernetes, LocalServer) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let mut server = member();
     server.in_kubernetes(&kubernetes);
@@ -127,7 +127,7 @@ fn forbidden_error_names_the_missing_rbac_rule() {
 #[test]
 fn client_keeps_discovered_servers_if_another_source_is_slow() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let (mut client, other) = (Server::new("client"), new_ip());
+    let (mut client, other) = (LocalServer::new("client"), new_ip());
     kubernetes.pod("consul-server-0", other);
     let unresponsive = std::net::UdpSocket::bind((new_ip(), 0)).unwrap();
     client.in_kubernetes(&kubernetes).fake_agent("");

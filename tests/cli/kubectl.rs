@@ -5,31 +5,31 @@ use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use support::http::Request;
+use support::http::MockRequest;
 use support::kubernetes::{Kubernetes, NAMESPACE};
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 use support::wait::until;
 
 /// Returns an operator's workstation, whose kubeconfig file `config` points to an API server with
 /// an empty StatefulSet.
-fn workstation() -> (Server, Kubernetes) {
+fn workstation() -> (LocalServer, Kubernetes) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let template = json!({"spec": {"containers": [{"name": "consul", "image": "consul"}]}});
     let spec = json!({"replicas": 0, "selector": {}, "template": template});
     kubernetes.apply("statefulsets/consul", json!({ "spec": spec }));
-    let mut workstation = Server::new("laptop");
+    let mut workstation = LocalServer::new("laptop");
     fs::write(workstation.file("config"), kubernetes.kubeconfig()).unwrap();
     use_files(&mut workstation, &["config"]);
     (workstation, kubernetes)
 }
 
-fn use_files(workstation: &mut Server, names: &[&str]) {
+fn use_files(workstation: &mut LocalServer, names: &[&str]) {
     let files = std::env::join_paths(names.iter().map(|name| workstation.file(name))).unwrap();
     workstation.set("KUBECONFIG", files.to_str().unwrap());
 }
 
 #[track_caller]
-fn assert_reaches(workstation: &Server) {
+fn assert_reaches(workstation: &LocalServer) {
     let output = workstation
         .convene(["doctor", "-o", "json"])
         .output()
@@ -75,7 +75,7 @@ fn path_prefix_in_the_api_server_url_is_kept() {
     let gateway = SocketAddr::new(new_ip(), 6443);
     let proxied = kubernetes.at(gateway, |api, request| {
         let path = request.path.strip_prefix("/clusters/one")?.to_owned();
-        Some(api.answer(&Request {
+        Some(api.handle(&MockRequest {
             path,
             ..request.clone()
         }))

@@ -1,9 +1,9 @@
 //! Tests `convene leave`, which shuts a server down in a preStop hook.
 
 use crate::common::commands::init;
-use crate::common::fake_agent::{ALONE, agent, fake, write_file};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake, write_file};
 use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{api, one};
+use crate::common::setup::{api, single_server};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use support::http::serve;
 use support::rpc::{serve_peer, serve_peer_until, serve_peer_while};
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Starts a mock agent, and returns a live list of the paths of its non-GET requests.
 fn serve_recording(address: SocketAddr, responses: Value) -> Arc<Mutex<Vec<String>>> {
@@ -28,14 +28,14 @@ fn serve_recording(address: SocketAddr, responses: Value) -> Arc<Mutex<Vec<Strin
 
 #[test]
 fn leave_is_not_sent_to_another_servers_agent() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let address = SocketAddr::new(server.ip, 8500);
     let mut responses = healthy(&server);
     responses["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
     let changes = serve_recording(address, responses);
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=always"]));
-    assert_eq!(server.end(), 64, "{}", server.output());
+    assert_eq!(server.wait_for_exit(), 64, "{}", server.output());
     server.until_logged("AgentNotLocal");
     assert!(changes.lock().unwrap().is_empty(), "{changes:?}");
 }
@@ -55,7 +55,7 @@ fn client_leaves_in_its_hook() {
     responses["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
     let changes = serve_recording(SocketAddr::new(client.ip, 8500), responses);
     client.spawn(client.convene(["leave"]));
-    assert_eq!(client.end(), 0, "{}", client.output());
+    assert_eq!(client.wait_for_exit(), 0, "{}", client.output());
     assert_eq!(*changes.lock().unwrap(), ["/v1/agent/leave"]);
 }
 
@@ -64,7 +64,7 @@ fn client_leaves_in_its_hook() {
 #[test]
 fn last_server_waits_only_until_its_peer_has_exited() {
     const ROUNDS: usize = 3;
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let other = new_ip();
     let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
     let leave_requested = Arc::new(AtomicBool::new(false));
@@ -88,7 +88,7 @@ fn last_server_waits_only_until_its_peer_has_exited() {
     });
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=always", "--grace-period=1h"]));
-    assert_eq!(server.end(), 0, "{}", server.output());
+    assert_eq!(server.wait_for_exit(), 0, "{}", server.output());
     server.until_logged("Stopping");
     assert!(rounds.load(SeqCst) > ROUNDS);
 }
@@ -97,7 +97,7 @@ fn last_server_waits_only_until_its_peer_has_exited() {
 /// lease.
 #[test]
 fn server_retries_its_removal_while_peers_still_list_it() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let other = new_ip();
     let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
     let mut responses = healthy(&server);
@@ -121,10 +121,10 @@ fn server_retries_its_removal_while_peers_still_list_it() {
 /// is the index of the last applied change on each server. The first `losers` targets lose their
 /// election.
 fn transfer_targets(data: [u64; 3], losers: usize) -> Vec<String> {
-    transfer_targets_of(Server::new("consul-server-0"), data, losers)
+    transfer_targets_of(LocalServer::new("consul-server-0"), data, losers)
 }
 
-fn transfer_targets_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<String> {
+fn transfer_targets_of(mut server: LocalServer, data: [u64; 3], losers: usize) -> Vec<String> {
     let ips = [server.ip, new_ip(), new_ip()];
     let addresses = ips.map(|ip| format!("{ip}:8300"));
     let raft = |(number, address): (usize, &String)| json!({"ID": number.to_string(), "Node": format!("consul-server-{number}"), "Address": address, "Leader": number == 0, "Voter": true});
@@ -160,7 +160,7 @@ fn transfer_targets_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec
     });
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=never"]));
-    assert_eq!(server.end(), 0, "{}", server.output());
+    assert_eq!(server.wait_for_exit(), 0, "{}", server.output());
     transfers.lock().unwrap().clone()
 }
 
@@ -180,7 +180,7 @@ fn leadership_transfer_prefers_a_server_that_has_applied_its_log() {
 fn leadership_transfer_avoids_a_recently_restarted_server() {
     for (second, third, expected) in [(2001, 2999, "id=1"), (2001, 2002, "id=2")] {
         let kubernetes = api();
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         kubernetes.stateful_set("consul-server", &[server.ip; 3]);
         for (number, year) in [(0, 2000), (1, second), (2, third)] {
             let state = json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
@@ -200,13 +200,13 @@ fn leadership_transfer_avoids_a_recently_restarted_server() {
 
 #[test]
 fn manual_leave_logs_how_to_force_it() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     let address = SocketAddr::new(server.ip, 8500);
     let leader = json!(format!("{}:8300", new_ip()));
     serve(address, move |_| Some((200, leader.clone())));
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave"]));
-    assert_eq!(server.end(), 0, "{}", server.output());
+    assert_eq!(server.wait_for_exit(), 0, "{}", server.output());
     let log = server.log();
     let fix = log.iter().find_map(|line| line["fix"].as_str());
     assert_eq!(fix, Some("convene leave --leave=always"));
@@ -222,12 +222,12 @@ fn leave_annotation_is_case_insensitive_and_validated() {
         ("auto", "Leave", 0),
         ("no", "Leave", 1),
     ] {
-        let (kubernetes, mut server) = one();
+        let (kubernetes, mut server) = single_server();
         let annotations = json!({"metadata": {"annotations": {"convene.dev/leave": value}}});
         kubernetes.apply("pods/consul-server-0", annotations);
         kubernetes.terminate(&server.name);
         server.spawn(server.convene(["leave"]));
-        server.end();
+        server.wait_for_exit();
         let log = server.log();
         let found = log.iter().find_map(|line| line["plan"].as_str());
         assert_eq!(found, Some(plan), "{value:?}");
@@ -241,10 +241,10 @@ fn flags_and_environment_variables_are_case_insensitive() {
     server
         .set("CONVENE_LEAVE", "Never")
         .set("CONVENE_LOG_FORMAT", "JSON");
-    let options = [ALONE[1], "--expect=Auto", "--adopt-volume=Fresh"];
-    assert_eq!(server.run_to_end(&options, &agent(&server)), 7);
+    let options = [SINGLE_SERVER[1], "--expect=Auto", "--adopt-volume=Fresh"];
+    assert_eq!(server.run_to_exit(&options, &agent(&server)), 7);
     server.spawn(server.convene(["leave"]));
-    server.end();
+    server.wait_for_exit();
     let log = server.log();
     assert_eq!(
         log.iter().find_map(|line| line["plan"].as_str()),
@@ -254,10 +254,10 @@ fn flags_and_environment_variables_are_case_insensitive() {
 
 #[test]
 fn missing_permissions_are_logged_when_a_server_leaves() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     server.in_namespace("demo");
     server.spawn(server.convene(["leave"]));
-    server.end();
+    server.wait_for_exit();
     assert_eq!(server.count("KubernetesForbidden"), 1);
 }
 
@@ -265,7 +265,7 @@ fn missing_permissions_are_logged_when_a_server_leaves() {
 #[test]
 fn server_does_not_wait_once_its_role_and_service_are_deleted() {
     for (has_service, reason) in [(false, "Stopping"), (true, "Restarting")] {
-        let ((kubernetes, mut server), service) = (one(), new_ip());
+        let ((kubernetes, mut server), service) = (single_server(), new_ip());
         let state =
             json!({"server": true, "outlives_pod": true, "advertise": service, "marker_id": "a"});
         write_file(&server, "convene/state.json", state.to_string());
@@ -280,7 +280,7 @@ fn server_does_not_wait_once_its_role_and_service_are_deleted() {
         server.set("CONSUL_HTTP_ADDR", &address.to_string());
         kubernetes.fail("GET", "", 403);
         server.spawn(server.convene(["leave", "--grace-period=12s"]));
-        assert_eq!((server.end(), server.count(reason)), (0, 1));
+        assert_eq!((server.wait_for_exit(), server.count(reason)), (0, 1));
     }
 }
 
@@ -295,7 +295,7 @@ fn leader_waits_for_the_election_only_while_another_voter_is_running() {
         ([false, true], true),
         ([true, true], false),
     ] {
-        let (mut server, others) = (Server::new("consul-server-0"), [new_ip(), new_ip()]);
+        let (mut server, others) = (LocalServer::new("consul-server-0"), [new_ip(), new_ip()]);
         write_file(
             &server,
             "convene/state.json",
@@ -336,7 +336,7 @@ fn leader_waits_for_the_election_only_while_another_voter_is_running() {
         });
         server.set("CONSUL_HTTP_ADDR", &address.to_string());
         server.spawn(server.convene(["leave", "--leave=never"]));
-        assert_eq!(server.end(), 0);
+        assert_eq!(server.wait_for_exit(), 0);
         let has_waited = queries.lock().unwrap().unwrap() > LEADERLESS_RESPONSES;
         assert_eq!(has_waited, waits, "{stop:?}");
     }

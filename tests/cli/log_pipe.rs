@@ -1,6 +1,6 @@
 //! Tests how a container command logs to a pipe, including one whose reader has stalled.
 
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::Value;
 use std::fs::{self, Permissions};
 use std::io::Write;
@@ -10,11 +10,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use support::http::request;
-use support::server::Server;
+use support::server::LocalServer;
 
-fn run(server: &Server, options: &[&str], agent: &[String]) -> Command {
+fn run(server: &LocalServer, options: &[&str], agent: &[String]) -> Command {
     let mut command = server.convene(["run"]);
-    command.args(ALONE).args(options).arg("--").args(agent);
+    command
+        .args(SINGLE_SERVER)
+        .args(options)
+        .arg("--")
+        .args(agent);
     command
 }
 

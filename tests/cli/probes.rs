@@ -1,11 +1,11 @@
 //! Tests the HTTP probes of `convene run --probe-port` against mock agents.
 
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::{healthy, serve_agent};
 use serde_json::{Value, json};
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use support::http::{accept, exchange, request};
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const RUNS: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";
 
@@ -20,7 +20,7 @@ fn free_port() -> u16 {
 
 /// Starts a server with a fake agent, and returns it with the address of its HTTP probes. The fake
 /// agent has no HTTP API, so a test can start a mock in its place.
-pub fn start(options: &[&str], command: &[&str]) -> (Server, SocketAddr) {
+pub fn start(options: &[&str], command: &[&str]) -> (LocalServer, SocketAddr) {
     let mut server = fake(RUNS);
     server.in_namespace("demo");
     let port = free_port();
@@ -36,7 +36,7 @@ pub fn start(options: &[&str], command: &[&str]) -> (Server, SocketAddr) {
     (server, probes)
 }
 
-pub fn ask(probes: SocketAddr, path: &str) -> (u16, String) {
+pub fn get_probe(probes: SocketAddr, path: &str) -> (u16, String) {
     let (status, body) = request(probes, "GET", path, "").unwrap();
     assert!(path == "/metrics" || body.lines().count() == 1, "{body}");
     (status, body.split([':', '\n']).next().unwrap().to_owned())
@@ -51,9 +51,9 @@ fn waiting_server_is_live_and_reports_why_it_is_not_ready() {
         &[],
     );
     server.until_logged("PeerUnknown");
-    assert_eq!(ask(probes, "/live").0, 200);
+    assert_eq!(get_probe(probes, "/live").0, 200);
     for path in ["/ready", "/serving"] {
-        assert_eq!(ask(probes, path), (503, "PeerUnknown".to_owned()));
+        assert_eq!(get_probe(probes, path), (503, "PeerUnknown".to_owned()));
     }
     let (head, metrics) = exchange(probes, "GET", "/metrics", "").unwrap();
     // Prometheus 3 rejects a response without this header.
@@ -71,23 +71,26 @@ fn waiting_server_is_live_and_reports_why_it_is_not_ready() {
         metrics.contains("convene_phase{phase=\"preparing\"} 1\n"),
         "{metrics}"
     );
-    assert_eq!(ask(probes, "/other").0, 404);
+    assert_eq!(get_probe(probes, "/other").0, 404);
 }
 
 #[test]
 fn probes_reflect_agent_health() {
-    let (server, probes) = start(&ALONE, &[]);
+    let (server, probes) = start(&SINGLE_SERVER, &[]);
     server.until("its start", || {
         server.output().contains("up\n").then_some(())
     });
-    assert_eq!(ask(probes, "/ready"), (503, "AgentUnavailable".to_owned()));
-    assert_eq!(ask(probes, "/live").0, 200);
+    assert_eq!(
+        get_probe(probes, "/ready"),
+        (503, "AgentUnavailable".to_owned())
+    );
+    assert_eq!(get_probe(probes, "/live").0, 200);
     let mut responses = healthy(&server);
     responses["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
     serve_agent(SocketAddr::new(server.ip, 8500), responses);
     // convene serves the cached result while a slow check is in progress.
     for path in ["/ready", "/serving", "/joined", "/live"] {
-        server.until(path, || (ask(probes, path).0 == 200).then_some(()));
+        server.until(path, || (get_probe(probes, path).0 == 200).then_some(()));
     }
     // `convene doctor` uses these if Consul's own API listens only on 127.0.0.1.
     let address = format!("{}:8300", server.ip);
@@ -98,27 +101,27 @@ fn probes_reflect_agent_health() {
         let (_, body) = request(probes, "GET", path, "").unwrap();
         assert_eq!(serde_json::from_str::<Value>(&body).unwrap(), expected);
     }
-    assert_eq!(ask(probes, "/v1/agent/self").0, 404);
+    assert_eq!(get_probe(probes, "/v1/agent/self").0, 404);
 }
 
 #[test]
 fn hung_agent_does_not_delay_probe_responses() {
-    let (server, probes) = start(&ALONE, &[]);
+    let (server, probes) = start(&SINGLE_SERVER, &[]);
     server.until("its start", || {
         server.output().contains("up\n").then_some(())
     });
     accept(SocketAddr::new(server.ip, 8500), std::mem::forget);
     // convene responds immediately, although its check of the hung agent is still in progress.
-    assert_eq!(ask(probes, "/live").0, 200);
+    assert_eq!(get_probe(probes, "/live").0, 200);
     server.until("/live to fail", || {
-        (ask(probes, "/live") == (503, "AgentHangs".to_owned())).then_some(())
+        (get_probe(probes, "/live") == (503, "AgentHangs".to_owned())).then_some(())
     });
 }
 
 #[test]
 fn passthrough_command_also_gets_probes() {
     let (_server, probes) = start(&[], &["sh", "-c", "exec sleep 60"]);
-    assert_eq!(ask(probes, "/live").0, 200);
+    assert_eq!(get_probe(probes, "/live").0, 200);
 }
 
 #[test]

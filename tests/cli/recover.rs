@@ -15,15 +15,15 @@ use std::time::Duration;
 use support::http::serve;
 use support::kubernetes::{Kubernetes, NAMESPACE};
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const MARKER: &str = "configmaps/consul-server-cluster";
 
 /// Returns three stopped servers of one StatefulSet. Their volumes hold the data of one cluster,
 /// with the node IDs "0", "1" and "2".
-fn three() -> (Kubernetes, [Server; 3]) {
+fn three() -> (Kubernetes, [LocalServer; 3]) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
+    let mut servers = [0, 1, 2].map(|number| LocalServer::new(&format!("consul-server-{number}")));
     let ips = servers.each_ref().map(|server| server.ip);
     kubernetes.stateful_set("consul-server", &ips);
     for (number, server) in servers.iter_mut().enumerate() {
@@ -51,7 +51,7 @@ fn three() -> (Kubernetes, [Server; 3]) {
 }
 
 /// Writes the state file of a server that was in a cluster. `change` replaces or adds fields.
-fn write_state(server: &Server, change: Value) {
+fn write_state(server: &LocalServer, change: Value) {
     let mut state = json!({
         "node_name": server.name, "namespace": NAMESPACE, "stateful_set": "consul-server", "server": true,
         "claim_uid": format!("data-{}", server.name), "in_cluster": true, "outlives_pod": true, "server_port": 8300,
@@ -65,7 +65,7 @@ fn write_state(server: &Server, change: Value) {
 }
 
 /// Returns the responses of an agent that has data but no leader, keyed by HTTP API path.
-fn leaderless(server: &Server, last_log_index: u32) -> Value {
+fn leaderless(server: &LocalServer, last_log_index: u32) -> Value {
     json!({
         "/v1/status/leader": "",
         "/v1/status/peers": [format!("{}:8300", server.ip)],
@@ -291,7 +291,7 @@ fn refuses_if_the_data_is_in_the_container_file_system() {
 
 /// Returns three servers of the cluster "first". `convene recover` has run on the first server, but
 /// its agent has not started since.
-fn recovered() -> (Kubernetes, [Server; 3]) {
+fn recovered() -> (Kubernetes, [LocalServer; 3]) {
     let (kubernetes, servers) = three();
     for server in &servers {
         let peers = server.json("convene/state.json")["raft_peers"].clone();
@@ -304,7 +304,7 @@ fn recovered() -> (Kubernetes, [Server; 3]) {
 }
 
 /// Starts a server, and returns whether it uses its data.
-fn starts_with_data(server: &mut Server) -> bool {
+fn starts_with_data(server: &mut LocalServer) -> bool {
     let command = agent(server);
     server.run(&[], &command);
     let decided = || {
@@ -397,11 +397,11 @@ fn only_one_copy_is_adopted_and_only_if_it_was_in_a_cluster() {
         servers[1].file("peers.json"),
     )
     .unwrap();
-    assert_eq!(servers[1].run_to_end(&[], &command), 78);
+    assert_eq!(servers[1].run_to_exit(&[], &command), 78);
     fs::rename(
         servers[1].file("peers.json"),
         servers[1].data.join("raft/peers.json"),
     )
     .unwrap();
-    assert_eq!(servers[1].run_to_end(&[], &command), 7);
+    assert_eq!(servers[1].run_to_exit(&[], &command), 7);
 }

@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 use support::command::run;
-use support::http::{Request, serve};
+use support::http::{MockRequest, serve};
 use support::kubernetes::Kubernetes;
 use support::server::new_ip;
 use tempfile::TempDir;
@@ -210,7 +210,12 @@ impl Cluster {
     }
 }
 
-fn agent(request: &Request, ips: [IpAddr; 3], has_data: bool, has_leader: bool) -> (u16, Value) {
+fn agent(
+    request: &MockRequest,
+    ips: [IpAddr; 3],
+    has_data: bool,
+    has_leader: bool,
+) -> (u16, Value) {
     let peers = ips.map(|ip| format!("{ip}:8300"));
     match request.path.as_str() {
         "/v1/status/leader" => (200, json!(if has_leader { &peers[0] } else { "" })),
@@ -228,7 +233,7 @@ fn agent(request: &Request, ips: [IpAddr; 3], has_data: bool, has_leader: bool) 
 }
 
 /// Responds as the first server, after the second one failed while transferring leadership to it.
-fn candidate_with_old_leader(request: &Request, ips: [IpAddr; 3]) -> (u16, Value) {
+fn candidate_with_old_leader(request: &MockRequest, ips: [IpAddr; 3]) -> (u16, Value) {
     match request.path.as_str() {
         "/v1/status/leader" => (200, json!(format!("{}:8300", ips[1]))),
         "/v1/agent/self" => {

@@ -9,7 +9,8 @@ mod stand_in;
 mod stateful_sets;
 
 use crate::common::fake_agent::{
-    ALONE, RUNS, agent, agent_with, fake, run_fake, run_unshared, trapping, until_printed, until_up,
+    RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, agent_with, fake, run_fake, run_unshared, trapping,
+    until_printed, until_up,
 };
 use crate::common::mock_agent::healthy;
 use nix::sys::signal::{Signal, kill, killpg};
@@ -21,31 +22,35 @@ use std::os::unix::process::CommandExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use support::http::serve;
-use support::server::{Server, descendants, has_ended, new_ip};
+use support::server::{LocalServer, descendants, has_exited, new_ip};
 
 #[test]
 fn exits_with_the_agents_exit_code() {
     for (script, code) in [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
         let mut server = fake(script);
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), code, "{script}");
+        assert_eq!(
+            server.run_to_exit(&SINGLE_SERVER, &agent(&server)),
+            code,
+            "{script}"
+        );
     }
 }
 
 #[test]
 fn signals_are_forwarded_and_sigterm_exits_with_0() {
     let mut server = trapping("trap 'echo hup' HUP; trap 'echo term; exit 1' TERM");
-    run_fake(&mut server, &ALONE);
+    run_fake(&mut server, &SINGLE_SERVER);
     server.signal(Signal::SIGHUP);
     until_printed(&server, "\nhup\n");
     server.signal(Signal::SIGTERM);
     until_printed(&server, "\nterm\n");
-    assert_eq!(server.end(), 0);
+    assert_eq!(server.wait_for_exit(), 0);
 }
 
 #[test]
 fn agent_that_ignores_sigterm_is_killed() {
     let mut server = trapping("trap '' TERM");
-    run_fake(&mut server, &ALONE);
+    run_fake(&mut server, &SINGLE_SERVER);
     assert_eq!(server.stop(), 0);
     server.until_logged("AgentKilled");
 }
@@ -56,7 +61,7 @@ fn agent_that_ignores_sigterm_is_killed() {
 fn agent_under_dumb_init_is_killed_too() {
     let mut server = fake("trap '' TERM; echo up; for _ in $(seq 600); do sleep 1; done");
     server.run(
-        &ALONE,
+        &SINGLE_SERVER,
         &[vec!["dumb-init".to_owned()], agent(&server)].concat(),
     );
     until_up(&server);
@@ -64,7 +69,7 @@ fn agent_under_dumb_init_is_killed_too() {
     assert!(processes.len() > 2, "{processes:?}");
     assert_eq!(server.stop(), 0);
     server.until("all processes to exit", || {
-        processes.iter().all(|pid| has_ended(*pid)).then_some(())
+        processes.iter().all(|pid| has_exited(*pid)).then_some(())
     });
 }
 
@@ -73,7 +78,7 @@ fn agent_under_dumb_init_is_killed_too() {
 fn agent_with_leave_on_terminate_gets_time_to_leave() {
     let mut server = trapping("trap 'sleep 4; echo left; exit 0' TERM");
     let command = agent_with(&server, &["-hcl=leave_on_terminate = true"]);
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     until_up(&server);
     assert_eq!(server.stop(), 0);
     assert!(server.output().contains("left\n"));
@@ -87,7 +92,7 @@ fn client_receives_the_same_signal_as_convene() {
     client.run(&[], &["consul", "agent", &command]);
     until_up(&client);
     client.signal(Signal::SIGINT);
-    assert_eq!(client.end(), 0);
+    assert_eq!(client.wait_for_exit(), 0);
     assert!(client.output().contains("interrupted\n"));
 }
 
@@ -122,7 +127,7 @@ fn client_leaves_through_the_api_before_it_is_signalled() {
         client.run(&[], &["consul", "agent", &data, &api]);
         until_up(&client);
         client.signal(signal);
-        assert_eq!(client.end(), 0);
+        assert_eq!(client.wait_for_exit(), 0);
         assert!(client.output().contains("signal\n"));
         assert_eq!(left.load(Ordering::Relaxed), expected, "{settings}");
     }
@@ -147,12 +152,12 @@ fn second_signal_stops_a_leaving_agent() {
     let client = format!("-client={}", server.ip);
     let command = agent_with(&server, &["-hcl=leave_on_terminate = true", &client]);
     server.set("CONVENE_GRACE_PERIOD", "600s");
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     until_up(&server);
     server.signal(Signal::SIGTERM);
     leaves.recv().unwrap();
     server.signal(Signal::SIGINT);
-    assert_eq!(server.end(), 0);
+    assert_eq!(server.wait_for_exit(), 0);
 }
 
 /// The agent may run as another user, who can write to a parent directory such as /tmp.
@@ -164,7 +169,7 @@ fn new_data_directory_inherits_its_parents_permissions() {
     fs::set_permissions(&parent, Permissions::from_mode(0o1777)).unwrap();
     server.data = parent.join("consul/data");
     let command = [vec!["env".to_owned()], agent(&server)].concat();
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     for directory in [parent.join("consul"), server.data.clone()] {
         assert_eq!(
             fs::metadata(&directory).unwrap().permissions().mode() & 0o7777,
@@ -175,12 +180,12 @@ fn new_data_directory_inherits_its_parents_permissions() {
 
 #[test]
 fn agent_exits_when_convene_is_killed() {
-    let mut server = fake(RUNS);
-    run_fake(&mut server, &ALONE);
+    let mut server = fake(RUN_UNTIL_SIGTERM);
+    run_fake(&mut server, &SINGLE_SERVER);
     let agent = descendants(server.pid())[1];
     server.signal(Signal::SIGKILL);
-    assert_eq!(server.end(), -9);
-    server.until("the agent to exit", || has_ended(agent).then_some(()));
+    assert_eq!(server.wait_for_exit(), -9);
+    server.until("the agent to exit", || has_exited(agent).then_some(()));
 }
 
 #[test]
@@ -192,9 +197,14 @@ fn reaps_orphans_as_pid_1() {
         "orphan=$( (sleep 0.1 >/dev/null & echo $!) ); while [ -e /proc/$orphan ]; do sleep 0.05; done; exit $((9 + PPID))",
     );
     let command = agent(&server);
-    run_unshared(&mut server, &["-pf", "--mount-proc"], &ALONE, &command);
+    run_unshared(
+        &mut server,
+        &["-pf", "--mount-proc"],
+        &SINGLE_SERVER,
+        &command,
+    );
     // The agent exits with 9 plus its parent's PID, which is 1.
-    assert_eq!(server.end(), 10);
+    assert_eq!(server.wait_for_exit(), 10);
 }
 
 #[test]
@@ -202,8 +212,8 @@ fn unusable_command_is_reported_before_anything_is_written() {
     let mut server = fake("");
     let data = format!("-data-dir={}", server.data.display());
     assert_eq!(
-        server.run_to_end(
-            &ALONE,
+        server.run_to_exit(
+            &SINGLE_SERVER,
             &["no-such-wrapper", "consul", "agent", "-server", &data]
         ),
         127
@@ -211,7 +221,10 @@ fn unusable_command_is_reported_before_anything_is_written() {
     server.until_logged("CommandNotFound");
     let file = server.file("tuning.hcl").display().to_string();
     assert_eq!(
-        server.run_to_end(&ALONE, &[&file, "consul", "agent", "-server", &data]),
+        server.run_to_exit(
+            &SINGLE_SERVER,
+            &[&file, "consul", "agent", "-server", &data]
+        ),
         126
     );
     server.until_logged("CommandNotExecutable");
@@ -222,7 +235,7 @@ fn unusable_command_is_reported_before_anything_is_written() {
 fn server_without_expect_only_joins() {
     let mut server = fake("exit 7");
     assert_eq!(
-        server.run_to_end(&["--discover=static:127.0.0.1"], &agent(&server)),
+        server.run_to_exit(&["--discover=static:127.0.0.1"], &agent(&server)),
         7
     );
     server.until_logged("ExpectUnknown");
@@ -239,20 +252,20 @@ fn agent_without_a_parent_death_signal_does_not_outlive_convene() {
         agent(&server),
     ]
     .concat();
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     until_up(&server);
     let all = descendants(server.pid());
     assert!(all.len() > 1, "{all:?}");
     kill(server.pid(), Signal::SIGKILL).unwrap();
     server.until("all processes to exit", || {
-        all.iter().all(|pid| has_ended(*pid)).then_some(())
+        all.iter().all(|pid| has_exited(*pid)).then_some(())
     });
 }
 
 /// Ctrl-C and supervisord's `stopasgroup` send a signal to the whole process group.
 #[test]
 fn script_receives_process_group_signals() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     // The outer shell is already waiting for the inner one, so neither misses the signal.
     let script = "sh -c 'echo up; exec sleep 1000'; true";
     let mut command = server.convene(["run", "--", "sh", "-c", script]);
@@ -261,7 +274,7 @@ fn script_receives_process_group_signals() {
     until_up(&server);
     let group = server.pid();
     killpg(group, Signal::SIGINT).unwrap();
-    server.end();
+    server.wait_for_exit();
     server.until("the process group to exit", || {
         killpg(group, None).is_err().then_some(())
     });
@@ -293,10 +306,10 @@ fn search_domains_alone_do_not_indicate_a_pod() {
         run_unshared(
             &mut server,
             &["-m", "sh", "-c", &script, "sh"],
-            &ALONE,
+            &SINGLE_SERVER,
             &command,
         );
-        assert_eq!(server.end(), 7, "{}", server.output());
+        assert_eq!(server.wait_for_exit(), 7, "{}", server.output());
         assert_eq!(server.json("convene/state.json")["namespace"], namespace);
     }
 }
@@ -305,7 +318,7 @@ fn search_domains_alone_do_not_indicate_a_pod() {
 fn unresponsive_address_does_not_block_other_joins() {
     let mut server = fake("exec sleep 600");
     let (unresponsive, other) = (new_ip(), new_ip());
-    let _silence = failover::silence(unresponsive, 8301);
+    let _silence = failover::blackhole(unresponsive, 8301);
     let (sender, joins) = mpsc::channel();
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         if let Some(address) = request.path.strip_prefix("/v1/agent/join/") {

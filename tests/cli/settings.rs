@@ -2,7 +2,7 @@
 //! is a leader.
 
 use crate::common::commands::init;
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,16 +10,16 @@ use std::time::Duration;
 use support::http::{accept, request};
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Returns how many times convene logged that the agent requires a client certificate.
-pub fn missed_certificates(server: &Server) -> usize {
-    server.count_naming("AgentUnavailable", "CONSUL_CLIENT_CERT")
+pub fn client_cert_warnings(server: &LocalServer) -> usize {
+    server.count_mentioning("AgentUnavailable", "CONSUL_CLIENT_CERT")
 }
 
-pub fn until_certificate_missed(server: &Server) {
+pub fn until_client_cert_warning(server: &LocalServer) {
     server.until("the client certificate warning", || {
-        (missed_certificates(server) > 0).then_some(())
+        (client_cert_warnings(server) > 0).then_some(())
     });
 }
 
@@ -27,11 +27,11 @@ pub fn until_certificate_missed(server: &Server) {
 fn missing_client_certificate_is_reported_if_the_api_opens_late() {
     let mut server = fake("sleep 1000");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     server.until_logged("AgentUnavailable");
-    assert_eq!(missed_certificates(&server), 0);
+    assert_eq!(client_cert_warnings(&server), 0);
     accept(SocketAddr::new(server.ip, 8500), drop);
-    until_certificate_missed(&server);
+    until_client_cert_warning(&server);
 }
 
 #[test]
@@ -44,11 +44,11 @@ fn missing_client_certificate_is_reported_if_the_agent_is_slow_at_first() {
         }
     });
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     server.until_logged("AgentUnavailable");
-    assert_eq!(missed_certificates(&server), 0);
+    assert_eq!(client_cert_warnings(&server), 0);
     IS_SLOW.store(false, Ordering::Relaxed);
-    until_certificate_missed(&server);
+    until_client_cert_warning(&server);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn unprotected_agent_is_reported() {
         "-config-file=/dev/null".to_owned(),
         "-config-format=hcl".to_owned(),
     ];
-    server.run(&ALONE, &[agent(&server), unclear].concat());
+    server.run(&SINGLE_SERVER, &[agent(&server), unclear].concat());
     server.until_logged("ConfigurationUnclear");
     server.until("the Event", || {
         let events = kubernetes.events();

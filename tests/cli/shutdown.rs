@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{SystemTime, UNIX_EPOCH};
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const NAME: &str = "consul-server-2";
 const SIBLINGS: [&str; 2] = ["consul-server-0", "consul-server-1"];
@@ -20,7 +20,7 @@ const EXTERNAL: [&str; 3] = ["vm-a", "vm-b", "vm-c"];
 /// A mock leader in a StatefulSet of three, whose Pod is being deleted.
 struct Terminating {
     kubernetes: Kubernetes,
-    server: Server,
+    server: LocalServer,
     /// Counts the requests for the Pod. A waiting shutdown makes one per observation.
     polls: Arc<AtomicUsize>,
 }
@@ -28,7 +28,7 @@ struct Terminating {
 impl Terminating {
     /// The leader's log ends at index 9, and those of its `followers` at `replicated`.
     fn new(followers: &[&str], replicated: u64) -> Self {
-        let (kubernetes, mut server) = (api(), Server::new(NAME));
+        let (kubernetes, mut server) = (api(), LocalServer::new(NAME));
         let mut peers = vec![(NAME, server.ip)];
         peers.extend(followers.iter().map(|name| (*name, new_ip())));
         let mut responses = responses(&server, &peers);
@@ -46,7 +46,7 @@ impl Terminating {
         let counter = Arc::clone(&polls);
         let counting = kubernetes.at(SocketAddr::new(new_ip(), 6443), move |api, request| {
             counter.fetch_add(usize::from(request.path.ends_with(NAME)), SeqCst);
-            Some(api.answer(request))
+            Some(api.handle(request))
         });
         // A snapshot of another test in the shared temporary directory would mask a stall.
         let temp_dir = server.file("").display().to_string();
@@ -95,7 +95,7 @@ impl Terminating {
     }
 }
 
-fn responses(leader: &Server, peers: &[(&str, IpAddr)]) -> Value {
+fn responses(leader: &LocalServer, peers: &[(&str, IpAddr)]) -> Value {
     let mut responses = healthy(leader);
     responses["/v1/status/peers"] = peers.iter().map(|(_, ip)| format!("{ip}:8300")).collect();
     responses["/v1/agent/members"] = peers
@@ -126,7 +126,7 @@ fn leader_that_cannot_commit_stops_unless_it_restores_or_must_leave() {
         pod.start_hook();
         pod.cause_and_plan();
     }
-    assert_eq!(stalled.server.end(), 0);
+    assert_eq!(stalled.server.wait_for_exit(), 0);
     assert_eq!(stalled.server.count("Restarting"), 1);
     restoring.assert_waits();
     scaled_down.assert_waits();
@@ -142,7 +142,7 @@ fn scale_down_is_recognized_after_a_long_throttle() {
     pod.server.until("more retries", || {
         (pod.kubernetes.failed() > 16).then_some(())
     });
-    pod.kubernetes.recover();
+    pod.kubernetes.clear_failures();
     assert_eq!(pod.cause_and_plan(), ["ScaledDown", "Leave"]);
 }
 
@@ -154,8 +154,8 @@ fn throttled_lock_request_is_retried() {
     pod.server.until("more retries", || {
         (pod.kubernetes.failed() > 20).then_some(())
     });
-    pod.kubernetes.recover();
-    assert_eq!(pod.server.end(), 0);
+    pod.kubernetes.clear_failures();
+    assert_eq!(pod.server.wait_for_exit(), 0);
     assert_eq!(pod.lock_holder(), NAME);
 }
 

@@ -1,7 +1,7 @@
 //! Tests that commands leave the user's files and the targets of symlinks alone.
 
 use crate::common::commands::init;
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use std::fs;
 use std::os::unix::fs::symlink;
 
@@ -12,7 +12,7 @@ fn first_start_keeps_a_symlinked_raft_directory() {
     fs::create_dir(&disk).unwrap();
     symlink(&disk, &link).unwrap();
     let command = agent(&server);
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     assert_eq!(fs::read_link(link).unwrap(), disk);
     assert_eq!(server.count("DataArchived"), 0);
 }

@@ -5,17 +5,17 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use support::http::{Request, serve};
-use support::server::{Server, new_ip};
+use support::http::{MockRequest, serve};
+use support::server::{LocalServer, new_ip};
 
 /// Creates a node with a mock agent. `handler` returns a status code and a body, or `None` for the
 /// response of a healthy agent without services.
-fn node(handler: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static) -> Node {
+fn node(handler: impl Fn(&MockRequest) -> Option<(u16, Value)> + Send + Sync + 'static) -> Node {
     let address = SocketAddr::new(new_ip(), 8500);
     serve(address, move |request| {
         handler(request).or_else(|| Some((200, healthy(&request.path))))
     });
-    Node::beside(Server::new("agent"), address)
+    Node::with_agent(LocalServer::new("agent"), address)
 }
 
 fn healthy(path: &str) -> Value {
@@ -122,7 +122,7 @@ fn missing_permissions_are_logged_once_for_all_pods() {
     node.kubernetes.fail("GET", "pods/", 403);
     node.start_sync();
     node.sync.until_logged("KubernetesForbidden");
-    node.kubernetes.recover();
+    node.kubernetes.clear_failures();
     node.kubernetes.fail("PATCH", "pods/", 403);
     let before = node.kubernetes.failed();
     node.sync.until("three rounds", || {
@@ -130,7 +130,7 @@ fn missing_permissions_are_logged_once_for_all_pods() {
     });
     let lines = node.sync.count("KubernetesForbidden");
     assert!(lines <= 3, "{lines}");
-    node.kubernetes.recover();
+    node.kubernetes.clear_failures();
     node.until_gate_is_open("web-1");
     node.until_gate_is_open("web-2");
 }
@@ -144,7 +144,7 @@ fn failed_watch_is_logged_with_its_reason() {
     for (status, reason) in [(403, "KubernetesForbidden"), (503, "KubernetesUnavailable")] {
         node.kubernetes.fail("GET", "pods", status);
         node.sync.until_logged(reason);
-        node.kubernetes.recover();
+        node.kubernetes.clear_failures();
     }
     // The client library adds no lines of its own.
     let log = node.sync.log();
@@ -162,7 +162,7 @@ fn watch_is_renewed_within_a_minute() {
         if request.query.contains("watch=true") {
             seen.lock().unwrap().push(request.query.clone());
         }
-        Some(api.answer(request))
+        Some(api.handle(request))
     });
     node.sync.in_kubernetes(&proxy);
     node.start_sync();
@@ -188,10 +188,10 @@ fn https_to_another_host_without_a_ca_warns() {
             .set("CONSUL_HTTP_ADDR", "https://agent.invalid")
             .set(variable, value);
         node.start_sync();
-        assert_eq!(node.sync.end(), 64);
+        assert_eq!(node.sync.wait_for_exit(), 64);
         assert_eq!(
             node.sync
-                .count_naming("ConfigurationUnclear", "CONSUL_CACERT"),
+                .count_mentioning("ConfigurationUnclear", "CONSUL_CACERT"),
             warnings
         );
     }

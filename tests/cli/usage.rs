@@ -1,10 +1,10 @@
 //! Tests convene's flags and environment variables.
 
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use convene::cli;
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// A secret that no output may contain.
 const SECRET: &str = "pUqJrVyVRj5jsiYEkM";
@@ -21,10 +21,10 @@ fn usage_error_is_a_single_log_line() {
         &["leave", "--grace-period=soon"],
         &["inject", "--image=convene", "missing.yaml"],
     ] {
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         server.spawn(server.convene(args));
         assert_eq!(
-            (server.end(), server.output().lines().count()),
+            (server.wait_for_exit(), server.output().lines().count()),
             (64, 1),
             "{args:?}: {}",
             server.output()
@@ -34,10 +34,10 @@ fn usage_error_is_a_single_log_line() {
 
 /// Runs convene as a user would in a terminal. Returns the exit code and the output.
 fn run_interactively(args: &[&str]) -> (i32, String) {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     server.set("CONVENE_LOG_FORMAT", "");
     server.spawn(server.convene(args));
-    (server.end(), server.output())
+    (server.wait_for_exit(), server.output())
 }
 
 #[test]
@@ -108,18 +108,18 @@ fn aliases_are_equivalent() {
 
 #[test]
 fn prints_help_without_a_subcommand() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     server.spawn(server.convene::<&str>([]));
-    assert_eq!(server.end(), 64);
+    assert_eq!(server.wait_for_exit(), 64);
     assert!(server.output().contains("doctor"), "{}", server.output());
 }
 
 #[test]
 fn cli_error_is_plain_text() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     server.set("CONVENE_LOG_FORMAT", "");
     server.spawn(server.convene(["inject", "--image=convene", "missing.yaml"]));
-    assert_eq!(server.end(), 64);
+    assert_eq!(server.wait_for_exit(), 64);
     assert!(
         server.output().starts_with("error: missing.yaml"),
         "{}",
@@ -142,7 +142,7 @@ fn empty_environment_variable_counts_as_unset() {
         server.set(name, "");
     }
     server.set("CONVENE_DISCOVER", "static:127.0.0.1");
-    assert_eq!(server.run_to_end(&["--expect=1"], &agent(&server)), 7);
+    assert_eq!(server.run_to_exit(&["--expect=1"], &agent(&server)), 7);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn invalid_variable_that_the_agent_ignores_does_not_block_the_start() {
     for name in ["CONSUL_HTTP_ADDR", "POD_IP", "POD_IPS"] {
         let mut server = fake("exit 7");
         server.set(name, "$(HOST_IP):8500");
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
         assert!(
             server.until_logged("ConfigurationUnclear")["message"]
                 .as_str()
@@ -167,7 +167,7 @@ fn misspelled_environment_variable_is_reported() {
     server
         .set("CONVENE_EXPCT", "3")
         .set("CONVENE_SERVICE_HOST", "10.0.0.1");
-    assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
     let unclear: Vec<_> = server
         .log()
         .into_iter()
@@ -194,13 +194,13 @@ fn secrets_appear_in_no_output_or_file() {
         format!("-encrypt={SECRET}"),
         format!("-hcl=acl {{ tokens {{ agent = \"{SECRET}\" }} }}"),
     ]);
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     let files =
         ["convene/agent.json", "convene/state.json"].map(|file| server.json(file).to_string());
     assert!(files.iter().all(|file| file != "null"));
     // This setting has a syntax error. convene must warn about it without printing the secret.
     command.push(format!("-hcl=node_name = {SECRET}"));
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     server.until_logged("ConfigurationUnclear");
     assert!(
         !files.concat().contains(SECRET) && !server.output().contains(SECRET),
@@ -214,7 +214,7 @@ fn flag_and_value_in_one_argument_is_rejected_without_echoing_the_value() {
     let mut server = fake("exit 7");
     let mut command = agent(&server);
     command.push(format!("-encrypt {SECRET}"));
-    assert_eq!(server.run_to_end(&ALONE, &command), 64);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 64);
     server.until_logged("InvalidConfiguration");
     assert!(!server.output().contains(SECRET));
 }
@@ -223,7 +223,7 @@ fn flag_and_value_in_one_argument_is_rejected_without_echoing_the_value() {
 fn rejected_value_with_a_secret_is_not_echoed() {
     let mut server = fake("exit 7");
     let source = format!("--discover=provider=aws secret_access_key={SECRET}");
-    assert_eq!(server.run_to_end(&[&source], &agent(&server)), 64);
+    assert_eq!(server.run_to_exit(&[&source], &agent(&server)), 64);
     assert!(server.output().contains("--discover"));
     assert!(!server.output().contains(SECRET));
 }
@@ -234,7 +234,7 @@ fn log_format_follows_the_agents() {
         let mut server = fake("exit 7");
         server.set("CONVENE_LOG_FORMAT", "");
         let command = [agent(&server), vec![flag.to_owned()]].concat();
-        assert_eq!(server.run_to_end(&ALONE, &command), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
         assert_eq!(server.log().is_empty(), !is_json, "{}", server.output());
         assert!(!server.output().is_empty());
     }
@@ -242,7 +242,7 @@ fn log_format_follows_the_agents() {
 
 #[test]
 fn connection_error_names_the_api_server_and_context() {
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let api = SocketAddr::new(server.ip, 6443);
     let kubeconfig = server.file("kubeconfig");
     let context = r#"{"name": "prod", "context": {"cluster": "prod", "user": "prod"}}"#;
@@ -255,7 +255,7 @@ fn connection_error_names_the_api_server_and_context() {
         .set("KUBECONFIG", &kubeconfig.display().to_string())
         .set("CONVENE_LOG_FORMAT", "");
     server.spawn(server.convene(["doctor"]));
-    assert_eq!(server.end(), 69);
+    assert_eq!(server.wait_for_exit(), 69);
     let output = server.output();
     assert!(server.log().is_empty(), "{output}");
     assert!(
@@ -269,7 +269,7 @@ fn accepts_value_formats_common_in_manifests() {
     let mut server = fake("exit 7");
     server.set("CONVENE_CREATE_DATA_DIR", "1");
     server.set("CONVENE_EXEC", "0");
-    assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
 
     let args = "convene run --grace-period=45 --nameserver=10.0.0.1 --nameserver=[::1] \
                  --nameserver=10.0.0.2:5353 -- consul";
@@ -285,10 +285,10 @@ fn accepts_value_formats_common_in_manifests() {
 
 #[test]
 fn audience_depends_only_on_the_subcommand() {
-    use cli::Audience::{self, Container, Person};
+    use cli::Audience::{self, Container, User};
     for (args, expected) in [
-        ("convene doctor sync", Person),
-        ("convene rescue -n secrets", Person),
+        ("convene doctor sync", User),
+        ("convene rescue -n secrets", User),
         ("convene --log-level debug sync", Container),
         ("convene run --wrong -- doctor", Container),
     ] {
@@ -299,7 +299,7 @@ fn audience_depends_only_on_the_subcommand() {
 
 #[test]
 fn overflowing_duration_is_rejected() {
-    let server = Server::new("consul-server-0");
+    let server = LocalServer::new("consul-server-0");
     for flag in ["--grace-period", "--disk-timeout"] {
         let mut run = server.convene(["run", flag, &u64::MAX.to_string(), "--", "true"]);
         // The exit code does not depend on whether the message can be written.

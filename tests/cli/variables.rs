@@ -1,12 +1,12 @@
 //! Tests the warnings about environment variables that only the Consul image's entrypoint reads.
 
 use crate::common::commands::init;
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const LOCAL: &str = "CONSUL_LOCAL_CONFIG";
 
@@ -14,13 +14,13 @@ const BIND: &str = "CONSUL_BIND_INTERFACE";
 
 const SETTINGS: &str = r#"{"datacenter": "s3cret"}"#;
 
-fn with_variables() -> Server {
+fn with_variables() -> LocalServer {
     let mut server = fake("exit 0");
     server.set(LOCAL, SETTINGS).set(BIND, "lo");
     server
 }
 
-fn warned_variables(server: &Server) -> Vec<String> {
+fn warned_variables(server: &LocalServer) -> Vec<String> {
     assert!(!server.output().contains("s3cret"));
     let lines = server.log().into_iter();
     lines
@@ -31,9 +31,12 @@ fn warned_variables(server: &Server) -> Vec<String> {
 
 #[test]
 fn run_warns_about_each_variable_and_applies_none() {
-    for options in [&ALONE[..], &[ALONE[0], ALONE[1], "--exec"]] {
+    for options in [
+        &SINGLE_SERVER[..],
+        &[SINGLE_SERVER[0], SINGLE_SERVER[1], "--exec"],
+    ] {
         let mut server = with_variables();
-        assert_eq!(server.run_to_end(options, &agent(&server)), 0);
+        assert_eq!(server.run_to_exit(options, &agent(&server)), 0);
         assert_eq!(warned_variables(&server), [LOCAL, BIND]);
         let written = [server.rendered(), server.json("convene/state.json")];
         assert!(!json!(written).to_string().contains("s3cret"));
@@ -49,12 +52,12 @@ fn run_does_not_warn_about_a_variable_that_takes_effect() {
     // A script wrote the file before it started convene.
     fs::write(directory.join("local.json"), format!("{SETTINGS}\n")).unwrap();
     command.push(format!("-config-dir={}", directory.display()));
-    assert_eq!(server.run_to_end(&ALONE, &command), 0);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 0);
     assert_eq!(warned_variables(&server), [BIND]);
 
     let mut server = with_variables();
     server.set("CONSUL_CONFIG_DIR", directory.to_str().unwrap());
-    server.run_to_end(&ALONE, &agent(&server)[1..]);
+    server.run_to_exit(&SINGLE_SERVER, &agent(&server)[1..]);
     assert_eq!(warned_variables(&server), [""; 0]);
 }
 
@@ -65,7 +68,7 @@ fn init_warns_about_its_own_variables_unless_the_command_uses_the_entrypoint() {
         // convene's own image has no entrypoint script.
         server.set("PATH", "/usr/bin:/bin");
         let command = agent(&server);
-        assert_eq!(init(&mut server, &ALONE, &command[first_word..]), 0);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command[first_word..]), 0);
         assert_eq!(warned_variables(&server), expected);
     }
 }
@@ -85,7 +88,7 @@ fn init_warns_about_variables_of_the_agent_container() {
         kubernetes.apply(&format!("pods/{}", server.name), spec);
         server.in_kubernetes(&kubernetes);
         let command = agent(&server);
-        assert_eq!(init(&mut server, &ALONE, &command), 0);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
         assert_eq!(warned_variables(&server), expected, "{key}");
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that the log, the probe and `convene discover` name the cause of a wiring mistake.
 
-use crate::common::commands::{begin_init, init};
-use crate::common::fake_agent::{ALONE, RUNS, agent, fake};
+use crate::common::commands::{init, spawn_init};
+use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::serve_agent;
 use serde_json::{Value, json};
 use std::fs;
@@ -11,9 +11,9 @@ use std::process::Command;
 use support::dns::serve_names;
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
-fn client(server: &Server) -> Vec<String> {
+fn client(server: &LocalServer) -> Vec<String> {
     let mut command = agent(server);
     command.retain(|arg| arg != "-server");
     command
@@ -25,7 +25,7 @@ fn not_bootstrapped() -> Value {
 }
 
 /// Starts a process that has the agent's command line, and a mock of its API.
-fn start_leaderless_agent(server: &mut Server, command: &[String]) {
+fn start_leaderless_agent(server: &mut LocalServer, command: &[String]) {
     // `sh` runs the script that its first argument, `agent`, names.
     fs::write(server.file("agent"), "sleep 600; exit").unwrap();
     let mut shell = Command::new("sh");
@@ -42,7 +42,7 @@ fn reason(object: &Value) -> String {
 }
 
 /// Returns the reasons of the warnings of a failing `convene check ready`.
-fn probe_warnings(server: &Server) -> Vec<String> {
+fn probe_warnings(server: &LocalServer) -> Vec<String> {
     let output = server.convene(["check", "ready"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(output.stdout.starts_with(b"NoLeader"), "{output:?}");
@@ -54,7 +54,7 @@ fn probe_warnings(server: &Server) -> Vec<String> {
 }
 
 /// Returns the reasons that `convene discover` reports to `convene doctor`.
-fn discovered_problems(server: &Server) -> Vec<String> {
+fn discovered_problems(server: &LocalServer) -> Vec<String> {
     let output = server.convene(["discover", "-o", "json"]).output().unwrap();
     let output: Value = serde_json::from_slice(&output.stdout).unwrap();
     let problems = output["problems"].as_array().unwrap();
@@ -70,7 +70,7 @@ fn only_init_with_the_expect_flag_rejects_a_client() {
         assert_eq!(init(&mut server, &["--expect=3"], &command), 64);
         assert!(server.rendered().is_null());
     }
-    assert_eq!(server.count_naming("NotAServer", "-server"), 2);
+    assert_eq!(server.count_mentioning("NotAServer", "-server"), 2);
 
     let mut inherits = fake("");
     let command = client(&inherits);
@@ -78,9 +78,12 @@ fn only_init_with_the_expect_flag_rejects_a_client() {
     assert_eq!(init(&mut inherits, &[], &command), 0);
 
     let mut runs = fake("exit 7");
-    assert_eq!(runs.run_to_end(&["--expect=3"], &client(&runs)), 7);
+    assert_eq!(runs.run_to_exit(&["--expect=3"], &client(&runs)), 7);
     for client in [inherits, runs] {
-        assert_eq!(client.count_naming("ConfigurationUnclear", "-server"), 1);
+        assert_eq!(
+            client.count_mentioning("ConfigurationUnclear", "-server"),
+            1
+        );
     }
 }
 
@@ -102,9 +105,9 @@ fn missing_config_path_is_named_in_both_forms() {
     let mut server = fake("exit 7");
     let command = ["consul", "agent", "-config-dir=/missing"].map(str::to_owned);
     assert_eq!(init(&mut server, &[], &command), 64);
-    assert_eq!(server.run_to_end(&[], &command), 7);
+    assert_eq!(server.run_to_exit(&[], &command), 7);
     for reason in ["InvalidConfiguration", "ConfigurationUnclear"] {
-        assert_eq!(server.count_naming(reason, "/missing"), 1, "{reason}");
+        assert_eq!(server.count_mentioning(reason, "/missing"), 1, "{reason}");
     }
 }
 
@@ -115,7 +118,7 @@ fn first_warning_names_the_cause_and_does_not_offer_start_now() {
         // With OrderedReady, the first Pod is alone.
         ("consul.test", "TooFewServers", "podManagementPolicy"),
     ] {
-        let mut server = fake(RUNS);
+        let mut server = fake(RUN_UNTIL_SIGTERM);
         let names = serve_names(&[("typo.test", &[]), ("consul.test", &[server.ip])]);
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         server.in_kubernetes(&kubernetes);
@@ -141,7 +144,7 @@ fn unreachable_kubernetes_api_is_the_cause_of_the_wait() {
     let mut server = fake("");
     server.in_namespace("demo").in_kubernetes(&kubernetes);
     let command = agent(&server);
-    begin_init(&mut server, &["--expect=3", ALONE[1]], &command);
+    spawn_init(&mut server, &["--expect=3", SINGLE_SERVER[1]], &command);
     let wait = server.until_logged("ClusterMarkerUnreadable");
     assert_eq!(wait["cause"], "KubernetesUnavailable");
 }
@@ -157,8 +160,11 @@ fn init_warns_if_its_pod_does_not_load_the_rendered_config() {
     let mut server = fake("");
     server.in_kubernetes(&kubernetes);
     let command = agent(&server);
-    assert_eq!(init(&mut server, &ALONE, &command), 0);
-    assert_eq!(server.count_naming("ConfigNotLoaded", "-config-file="), 1);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+    assert_eq!(
+        server.count_mentioning("ConfigNotLoaded", "-config-file="),
+        1
+    );
 }
 
 #[test]
@@ -168,8 +174,8 @@ fn probe_and_discover_report_the_same_cause() {
     serve_peer(peer, not_bootstrapped());
     let discover = format!("--discover=static:{peer}");
     for (options, loads_config, expected) in [
-        (&ALONE[..], true, &[][..]),
-        (&ALONE, false, &["ConfigNotLoaded"]),
+        (&SINGLE_SERVER[..], true, &[][..]),
+        (&SINGLE_SERVER, false, &["ConfigNotLoaded"]),
         (&["--expect=3", &discover], true, &["TooFewServers"]),
         (&["--expect=2", &discover], true, &["GossipUnreachable"]),
         (&[&discover], true, &["ExpectUnknown"]),
@@ -195,7 +201,7 @@ fn probe_and_discover_report_the_same_cause() {
 
 #[test]
 fn run_logs_the_cause_while_there_is_no_leader() {
-    let (mut server, peer) = (fake(RUNS), new_ip());
+    let (mut server, peer) = (fake(RUN_UNTIL_SIGTERM), new_ip());
     serve_peer(peer, not_bootstrapped());
     let address = SocketAddr::new(server.ip, 8500);
     serve_agent(address, not_bootstrapped());

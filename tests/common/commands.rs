@@ -1,10 +1,10 @@
 //! Helpers that run `convene init` and `convene recover`.
 
 use std::process::Command;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// Starts `convene init OPTIONS -- AGENT`.
-pub fn begin_init(server: &mut Server, options: &[&str], agent: &[String]) {
+pub fn spawn_init(server: &mut LocalServer, options: &[&str], agent: &[String]) {
     server.spawn(
         server.convene(
             ["init"]
@@ -18,13 +18,13 @@ pub fn begin_init(server: &mut Server, options: &[&str], agent: &[String]) {
 }
 
 /// Runs `convene init OPTIONS -- AGENT` to completion and returns the exit code.
-pub fn init(server: &mut Server, options: &[&str], agent: &[String]) -> i32 {
-    begin_init(server, options, agent);
-    server.end()
+pub fn init(server: &mut LocalServer, options: &[&str], agent: &[String]) -> i32 {
+    spawn_init(server, options, agent);
+    server.wait_for_exit()
 }
 
 /// Starts an agent with the config file that `convene init` rendered, as the agent container does.
-pub fn start_agent(server: &mut Server, agent: &[String]) {
+pub fn start_agent(server: &mut LocalServer, agent: &[String]) {
     let rendered = server.data.join("convene/agent.json");
     let mut command = Command::new(&agent[0]);
     command
@@ -34,7 +34,7 @@ pub fn start_agent(server: &mut Server, agent: &[String]) {
 }
 
 /// Runs `convene recover`. Returns the exit code and the names of the failed preconditions.
-pub fn recover(server: &Server, arguments: &[&str]) -> (i32, Vec<String>) {
+pub fn recover(server: &LocalServer, arguments: &[&str]) -> (i32, Vec<String>) {
     let output = server
         .convene(["recover"].iter().chain(arguments))
         .output()

@@ -2,20 +2,20 @@
 
 use std::fs;
 use std::process::Command;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// Flags for a single-server cluster, whose agent starts without waiting for peers.
-pub const ALONE: [&str; 2] = ["--expect=1", "--discover=static:127.0.0.1"];
+pub const SINGLE_SERVER: [&str; 2] = ["--expect=1", "--discover=static:127.0.0.1"];
 
 /// Returns a server whose agent is this shell script.
-pub fn fake(script: &str) -> Server {
-    let mut server = Server::new("consul-server-0");
+pub fn fake(script: &str) -> LocalServer {
+    let mut server = LocalServer::new("consul-server-0");
     server.fake_agent(script);
     server
 }
 
 /// Returns the command that starts a server's agent.
-pub fn agent(server: &Server) -> Vec<String> {
+pub fn agent(server: &LocalServer) -> Vec<String> {
     vec![
         "consul".to_owned(),
         "agent".to_owned(),
@@ -25,36 +25,36 @@ pub fn agent(server: &Server) -> Vec<String> {
 }
 
 /// A fake agent that runs until it gets SIGTERM.
-pub const RUNS: &str = "trap 'exit 1' TERM; echo up; while :; do sleep 0.05; done";
+pub const RUN_UNTIL_SIGTERM: &str = "trap 'exit 1' TERM; echo up; while :; do sleep 0.05; done";
 
 /// Returns a server whose fake agent installs these signal `traps`, prints `up` and keeps running.
-pub fn trapping(traps: &str) -> Server {
+pub fn trapping(traps: &str) -> LocalServer {
     fake(&format!("{traps}; echo up; while :; do sleep 0.05; done"))
 }
 
 /// Returns the command that starts a server's agent, with extra flags.
-pub fn agent_with(server: &Server, flags: &[&str]) -> Vec<String> {
+pub fn agent_with(server: &LocalServer, flags: &[&str]) -> Vec<String> {
     let mut command = agent(server);
     command.extend(flags.iter().map(ToString::to_string));
     command
 }
 
 /// Starts a server with a fake agent, and waits until that agent has printed `up`.
-pub fn run_fake(server: &mut Server, options: &[&str]) {
+pub fn run_fake(server: &mut LocalServer, options: &[&str]) {
     server.run(options, &agent(server));
     until_up(server);
 }
 
-pub fn until_up(server: &Server) {
+pub fn until_up(server: &LocalServer) {
     until_printed(server, "up\n");
 }
 
-pub fn until_printed(server: &Server, text: &str) {
+pub fn until_printed(server: &LocalServer, text: &str) {
     server.until(text, || server.output().contains(text).then_some(()));
 }
 
 /// Starts `unshare WORDS convene run OPTIONS -- AGENT`.
-pub fn run_unshared(server: &mut Server, args: &[&str], options: &[&str], agent: &[String]) {
+pub fn run_unshared(server: &mut LocalServer, args: &[&str], options: &[&str], agent: &[String]) {
     let run = server.convene([&["run"], options, &["--"]].concat());
     let variables = run
         .get_envs()
@@ -71,7 +71,7 @@ pub fn run_unshared(server: &mut Server, args: &[&str], options: &[&str], agent:
 }
 
 /// Writes a file into a server's data directory, creating parent directories as needed.
-pub fn write_file(server: &Server, name: &str, content: impl AsRef<[u8]>) {
+pub fn write_file(server: &LocalServer, name: &str, content: impl AsRef<[u8]>) {
     let path = server.data.join(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, content).unwrap();

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use support::http::serve;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// Returns the responses of a healthy server agent, as a JSON object keyed by HTTP API path.
-pub fn healthy(server: &Server) -> Value {
+pub fn healthy(server: &LocalServer) -> Value {
     let address = format!("{}:8300", server.ip);
     let raft_server =
         json!({"ID": "id", "Node": server.name, "Address": address, "Leader": true, "Voter": true});

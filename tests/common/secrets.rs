@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use support::http::request;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 use support::wait::until;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
@@ -16,7 +16,7 @@ pub const MANAGEMENT: &str = "secrets/consul-management-acl";
 
 pub const CERTIFICATE: &str = "secrets/consul-server-tls";
 
-pub const AUTHORITY: &str = "secrets/consul-ca-key";
+pub const CA_SECRET: &str = "secrets/consul-ca-key";
 
 pub const TRUSTED: &str = "configmaps/consul-ca";
 
@@ -25,16 +25,16 @@ pub const SERVER: &str = "secrets/consul-server-acl";
 /// `convene secrets` as it runs in its Pod, and a server that mounts the Secrets.
 pub struct Cluster {
     pub kubernetes: Kubernetes,
-    pub secrets: Server,
-    pub server: Server,
+    pub secrets: LocalServer,
+    pub server: LocalServer,
     /// Whether the server's HTTPS API requires a client certificate.
-    pub verifies_callers: bool,
+    pub requires_client_cert: bool,
 }
 
 impl Cluster {
     pub fn new() -> Self {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 80));
-        let (mut secrets, server) = (Server::new("secrets"), Server::new("server"));
+        let (mut secrets, server) = (LocalServer::new("secrets"), LocalServer::new("server"));
         for name in ["config", "tmp"] {
             fs::create_dir(secrets.file(name)).unwrap();
         }
@@ -45,13 +45,13 @@ impl Cluster {
             kubernetes,
             secrets,
             server,
-            verifies_callers: false,
+            requires_client_cert: false,
         }
     }
 
     /// Starts convene, and then the server with the Secrets that convene has created.
     pub fn start(&mut self, consul: &Path) {
-        self.secure();
+        self.start_secrets();
         self.restart(consul);
     }
 
@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     /// Starts or restarts `convene secrets` with an empty log.
-    pub fn secure(&mut self) {
+    pub fn start_secrets(&mut self) {
         self.secrets.kill();
         fs::write(self.path("stderr"), "").unwrap();
         let option = |name: &str, path: &Path| format!("--{name}={}", path.display());
@@ -75,7 +75,7 @@ impl Cluster {
     }
 
     /// Waits until a full reconciliation has run from start to finish.
-    pub fn round(&self) {
+    pub fn until_reconciled(&self) {
         for _ in 0..2 {
             let _ = fs::remove_file(self.path("tmp/complete"));
             until("a round", || {
@@ -129,7 +129,7 @@ impl Cluster {
             file("ca.pem"),
             file("tls.crt"),
             file("tls.key"),
-            self.verifies_callers,
+            self.requires_client_cert,
         );
         fs::write(mounted.join("settings.hcl"), settings).unwrap();
         let directory = format!("-config-dir={}", mounted.display());
@@ -139,7 +139,7 @@ impl Cluster {
 
     /// Sends a request to the ACL token API, retrying until Consul has a leader. Returns the
     /// response, or `None` if Consul rejects the token.
-    pub fn ask(&self, method: &str, path: &str, token: &str) -> Option<Value> {
+    pub fn token_request(&self, method: &str, path: &str, token: &str) -> Option<Value> {
         let url = format!("/v1/acl/token/{path}?token={token}");
         let address = SocketAddr::new(self.server.ip, 8500);
         until("a response", || match request(address, method, &url, "")? {
@@ -151,13 +151,13 @@ impl Cluster {
 
     /// Returns the accessor ID of a token, or `None` if the token does not exist.
     pub fn id(&self, token: &str) -> Option<String> {
-        let info = self.ask("GET", "self", token)?;
+        let info = self.token_request("GET", "self", token)?;
         Some(info["AccessorID"].as_str().unwrap().to_owned())
     }
 
     /// Waits until the management token is rotated in both Consul and the servers' Secret. Returns
     /// the new token.
-    pub fn replaced(&self, old: &str) -> String {
+    pub fn until_token_rotated(&self, old: &str) -> String {
         until("a new management token", || {
             let token = self.value(MANAGEMENT, "token").trim().to_owned();
             let is_everywhere = self.value(SERVER, "token.hcl").contains(&token);

@@ -7,9 +7,9 @@ use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
-pub const SET: &str = "statefulsets/consul-server";
+pub const STATEFUL_SET: &str = "statefulsets/consul-server";
 
 pub const MARKER: &str = "configmaps/consul-server-cluster";
 
@@ -24,8 +24,8 @@ pub fn stateful_set<const N: usize>(
     kubernetes: &Kubernetes,
     name: &str,
     grace_period: &str,
-) -> [Server; N] {
-    let mut servers = std::array::from_fn(|number| Server::new(&format!("{name}-{number}")));
+) -> [LocalServer; N] {
+    let mut servers = std::array::from_fn(|number| LocalServer::new(&format!("{name}-{number}")));
     kubernetes.stateful_set(name, &servers.each_ref().map(|server| server.ip));
     for server in &mut servers {
         kubernetes.claim(&server.name, &server.data);
@@ -37,14 +37,14 @@ pub fn stateful_set<const N: usize>(
 }
 
 /// Starts a mock API server with the StatefulSet `consul-server`. The servers are not started.
-pub fn installed<const N: usize>(grace_period: &str) -> (Kubernetes, [Server; N]) {
+pub fn installed<const N: usize>(grace_period: &str) -> (Kubernetes, [LocalServer; N]) {
     let kubernetes = api();
     let servers = stateful_set(&kubernetes, "consul-server", grace_period);
     (kubernetes, servers)
 }
 
 /// Returns a StatefulSet of one server whose fake agent exits with 7.
-pub fn one() -> (Kubernetes, Server) {
+pub fn single_server() -> (Kubernetes, LocalServer) {
     let (kubernetes, mut server) = (api(), fake("exit 7"));
     kubernetes.stateful_set("consul-server", &[server.ip]);
     kubernetes.claim(&server.name, &server.data);
@@ -53,26 +53,26 @@ pub fn one() -> (Kubernetes, Server) {
 }
 
 /// Returns a StatefulSet of three ready servers with real agents.
-pub fn formed(consul: &Path, grace_period: &str) -> (Kubernetes, [Server; 3]) {
+pub fn formed(consul: &Path, grace_period: &str) -> (Kubernetes, [LocalServer; 3]) {
     let (kubernetes, mut servers) = installed(grace_period);
     form(&mut servers, consul, &[]);
     (kubernetes, servers)
 }
 
 /// Starts real agents with these flags, and waits until all are ready.
-pub fn form(servers: &mut [Server], consul: &Path, flags: &[&str]) {
+pub fn form(servers: &mut [LocalServer], consul: &Path, flags: &[&str]) {
     for server in servers.iter_mut() {
         start_with(server, consul, &[], flags);
     }
     until_all_ready(servers);
 }
 
-pub fn start(server: &mut Server, consul: &Path) {
+pub fn start(server: &mut LocalServer, consul: &Path) {
     start_with(server, consul, &[], &[]);
 }
 
 /// Gives a server's Pod a `convene check ready` probe with this `timeoutSeconds`.
-pub fn set_probe_timeout(kubernetes: &Kubernetes, server: &Server, seconds: u32) {
+pub fn set_probe_timeout(kubernetes: &Kubernetes, server: &LocalServer, seconds: u32) {
     let command = ["convene", "check", "ready"];
     let probe = json!({"exec": {"command": command}, "timeoutSeconds": seconds});
     let spec = json!({"containers": [{"name": "consul", "readinessProbe": probe}]});
@@ -80,17 +80,17 @@ pub fn set_probe_timeout(kubernetes: &Kubernetes, server: &Server, seconds: u32)
 }
 
 pub fn scale(kubernetes: &Kubernetes, replicas: u32) {
-    kubernetes.apply(SET, json!({"spec": {"replicas": replicas}}));
+    kubernetes.apply(STATEFUL_SET, json!({"spec": {"replicas": replicas}}));
 }
 
 /// Deletes a server's Pod, and waits until the server has stopped.
-pub fn delete(kubernetes: &Kubernetes, server: &mut Server) {
+pub fn delete(kubernetes: &Kubernetes, server: &mut LocalServer) {
     kubernetes.terminate(&server.name);
     assert_eq!(server.stop(), 0);
 }
 
 /// Deletes the Pods of these servers simultaneously, and waits until the servers have exited.
-pub fn delete_all(kubernetes: &Kubernetes, servers: &mut [Server]) {
+pub fn delete_all(kubernetes: &Kubernetes, servers: &mut [LocalServer]) {
     for server in servers.iter() {
         kubernetes.terminate(&server.name);
     }
@@ -98,17 +98,17 @@ pub fn delete_all(kubernetes: &Kubernetes, servers: &mut [Server]) {
 }
 
 /// Sends SIGTERM to all servers, and waits until they have exited.
-pub fn stop_all(servers: &mut [Server]) {
+pub fn stop_all(servers: &mut [LocalServer]) {
     for server in servers.iter() {
         server.signal(Signal::SIGTERM);
     }
     for server in servers {
-        assert_eq!(server.end(), 0);
+        assert_eq!(server.wait_for_exit(), 0);
     }
 }
 
 /// Returns the sorted names of the PVCs that own the cluster marker.
-pub fn owners(kubernetes: &Kubernetes) -> Vec<String> {
+pub fn marker_owners(kubernetes: &Kubernetes) -> Vec<String> {
     let marker = kubernetes.get(MARKER);
     let owners = marker["metadata"]["ownerReferences"].as_array().unwrap();
     let mut names: Vec<String> = owners

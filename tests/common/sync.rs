@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use support::http::request;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 pub const NODE: &str = "node1";
 
@@ -14,8 +14,8 @@ const GATE: &str = "convene.dev/registered";
 /// A node running `convene sync` and an agent. The agent is a single-server cluster.
 pub struct Node {
     pub kubernetes: Kubernetes,
-    pub agent: Server,
-    pub sync: Server,
+    pub agent: LocalServer,
+    pub sync: LocalServer,
 }
 
 impl Node {
@@ -26,19 +26,19 @@ impl Node {
 
     /// Like `new`, with extra agent flags.
     pub fn with(consul: &Path, flags: &[&str]) -> Self {
-        let mut agent = Server::new("agent");
+        let mut agent = LocalServer::new("agent");
         start(&mut agent, consul, flags);
         let address = SocketAddr::new(agent.ip, 8500);
-        Self::beside(agent, address)
+        Self::with_agent(agent, address)
     }
 
-    pub fn beside(agent: Server, address: SocketAddr) -> Self {
+    pub fn with_agent(agent: LocalServer, address: SocketAddr) -> Self {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         kubernetes.apply(
             "pods/consul-client-1",
             json!({"metadata": {"uid": "own"}, "spec": {"nodeName": NODE}}),
         );
-        let mut sync = Server::new("consul-client-1");
+        let mut sync = LocalServer::new("consul-client-1");
         sync.in_kubernetes(&kubernetes)
             .set("CONSUL_HTTP_ADDR", &format!("http://{address}"));
         Self {
@@ -142,7 +142,7 @@ impl Node {
 }
 
 /// Starts a single-server cluster and waits for its leader.
-pub fn start(agent: &mut Server, consul: &Path, flags: &[&str]) {
+pub fn start(agent: &mut LocalServer, consul: &Path, flags: &[&str]) {
     let base_flags = ["-server", "-bootstrap-expect=1", "-node=agent"];
     agent.run_plain(consul, &[&base_flags, flags].concat());
     agent.until("a leader", || agent.leader());

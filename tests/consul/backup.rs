@@ -8,7 +8,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use support::command::{consul_binary, run};
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 use support::wait::until;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/components/backup");
@@ -21,7 +21,7 @@ const RESTORE: [&str; 4] = ["save.sh before.snap", "fetch.sh", "test.sh", "resto
 struct Job {
     consul: PathBuf,
     /// Runs `rclone serve`. Its data directory is the shared directory.
-    bucket: Server,
+    bucket: LocalServer,
     /// The prefix of the KV keys to restore. Empty restores everything.
     keys: &'static str,
     /// The backup to restore. Empty selects the newest.
@@ -32,7 +32,7 @@ impl Job {
     fn new() -> Self {
         let mut job = Self {
             consul: consul_binary(),
-            bucket: Server::new("bucket"),
+            bucket: LocalServer::new("bucket"),
             keys: "",
             name: String::new(),
         };
@@ -102,29 +102,29 @@ impl Job {
     }
 
     /// Starts a server without convene, with one extra flag.
-    fn server(&self, name: &str, flag: &str) -> Server {
-        let mut server = Server::new(name);
+    fn server(&self, name: &str, flag: &str) -> LocalServer {
+        let mut server = LocalServer::new(name);
         server.run_plain(&self.consul, &["-server", &format!("-node={name}"), flag]);
         server
     }
 
     /// Starts a single-server cluster and writes a KV entry.
-    fn cluster(&self, key: &str) -> Server {
+    fn cluster(&self, key: &str) -> LocalServer {
         let server = self.server("server", "-bootstrap");
         server.put(key, "value");
         server
     }
 
     /// Runs steps until one fails. Returns whether all of them succeeded.
-    fn run(&self, steps: &[&str], server: &Server) -> bool {
+    fn run(&self, steps: &[&str], server: &LocalServer) -> bool {
         steps.iter().all(|step| self.succeeds(step, server))
     }
 
-    fn succeeds(&self, step: &str, server: &Server) -> bool {
+    fn succeeds(&self, step: &str, server: &LocalServer) -> bool {
         self.output(step, server).status.success()
     }
 
-    fn output(&self, step: &str, server: &Server) -> Output {
+    fn output(&self, step: &str, server: &LocalServer) -> Output {
         let mut args = step.split(' ');
         let path = std::env::var("PATH").unwrap();
         let output = Command::new("sh")
@@ -287,7 +287,7 @@ fn old_backups_are_pruned_before_the_upload() {
     }
     fs::write(job.file("name"), name(5)).unwrap();
     // The upload fails because there is no snapshot. KEEP is 2.
-    assert!(!job.succeeds("upload.sh", &Server::new("unused")));
+    assert!(!job.succeeds("upload.sh", &LocalServer::new("unused")));
     assert_eq!(job.backups(), [name(3), name(4)]);
 }
 
@@ -304,9 +304,9 @@ fn garbled_file_name_is_not_mistaken_for_an_empty_bucket() {
     fs::write(job.file("backup.snap"), "").unwrap();
     let (random, other) = ("bucket:consul/dc1/\u{e9}k", "bucket:consul/dc1/README");
     job.rclone(&["touch", random]);
-    assert!(!job.succeeds("upload.sh", &Server::new("unused")));
+    assert!(!job.succeeds("upload.sh", &LocalServer::new("unused")));
     job.rclone(&["moveto", random, other]);
-    assert!(job.succeeds("upload.sh", &Server::new("unused")));
+    assert!(job.succeeds("upload.sh", &LocalServer::new("unused")));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// `kubectl exec POD -- convene check live` runs without any of the agent's flags.
 #[test]
@@ -11,7 +11,7 @@ fn finds_the_agent_in_the_same_container() {
     let consul = consul_binary();
     let convene = env!("CARGO_BIN_EXE_convene");
     for start in ["", "$CONVENE run --expect=1 --discover=static:127.0.0.1 --"] {
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         let command = server.consul(
             &consul,
             &["-server", "-bootstrap-expect=1", "-http-port=9500"],
@@ -26,6 +26,6 @@ fn finds_the_agent_in_the_same_container() {
             .env("CONVENE", convene)
             .env_remove("CONVENE_DATA_DIR");
         server.spawn(unshare);
-        assert_eq!(server.end(), 0, "{start}");
+        assert_eq!(server.wait_for_exit(), 0, "{start}");
     }
 }

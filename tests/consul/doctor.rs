@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::Command;
 use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Starts Consul without convene, under a parent process that stands in for the image's dumb-init.
-fn start(server: &mut Server, consul: &Path, join: &[String]) {
+fn start(server: &mut LocalServer, consul: &Path, join: &[String]) {
     let name = format!("-node={}", server.name);
     let mut options = vec!["-server", "-bootstrap-expect=3", &name];
     options.extend(join.iter().map(String::as_str));
@@ -31,7 +31,7 @@ fn recover_works_on_servers_without_convene() {
     ["GET", "POST", "PUT", "PATCH"]
         .into_iter()
         .for_each(|method| kubernetes.fail(method, "", 403));
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
+    let mut servers = [0, 1, 2].map(|number| LocalServer::new(&format!("consul-server-{number}")));
     let join = servers
         .each_ref()
         .map(|server| format!("-retry-join={}", server.ip));
@@ -49,7 +49,11 @@ fn recover_works_on_servers_without_convene() {
     first.until_no_leader();
     let names = "--stopped=consul-server-1,consul-server-2";
     assert_eq!(recover(first, &["--yes", names]), (0, vec![]));
-    assert_eq!(first.end(), 3, "recover must have terminated the agent");
+    assert_eq!(
+        first.wait_for_exit(),
+        3,
+        "recover must have terminated the agent"
+    );
     assert_eq!(
         recover(first, &["--yes", names]),
         (0, vec![]),

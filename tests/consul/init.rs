@@ -1,11 +1,11 @@
 //! Tests `convene init` with a real agent.
 
-use crate::common::cluster::{certificates, until_ready};
+use crate::common::cluster::{create_certificates, until_ready};
 use crate::common::commands::{init, start_agent};
-use crate::common::fake_agent::ALONE;
+use crate::common::fake_agent::SINGLE_SERVER;
 use std::fs;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 #[test]
 #[ignore = "needs consul"]
@@ -23,7 +23,7 @@ fn probe_reads_config_files_mounted_only_in_the_agent_container() {
         Directory::Empty,
         Directory::NotInCommand,
     ] {
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         let directory = server.file("config");
         let flag = format!("-config-dir={}", directory.display());
         let command = server.consul(&consul, &["-server", &flag]);
@@ -31,7 +31,7 @@ fn probe_reads_config_files_mounted_only_in_the_agent_container() {
             fs::create_dir(&directory).unwrap();
         }
         let arg_count = command.len() - usize::from(case == Directory::NotInCommand);
-        assert_eq!(init(&mut server, &ALONE, &command[..arg_count]), 0);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command[..arg_count]), 0);
         let state = server.json("convene/state.json");
         assert_eq!(
             state["access"].is_null(),
@@ -40,7 +40,7 @@ fn probe_reads_config_files_mounted_only_in_the_agent_container() {
         );
 
         fs::create_dir_all(&directory).unwrap();
-        certificates(&consul, &directory);
+        create_certificates(&consul, &directory);
         let tls = format!(
             r#"ports {{ http = -1, https = 8501 }} tls {{ defaults {{ verify_incoming = true, ca_file = "{0}/consul-agent-ca.pem",
                cert_file = "{0}/dc1-server-consul-0.pem", key_file = "{0}/dc1-server-consul-0-key.pem" }} }}"#,

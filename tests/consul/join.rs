@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Neither server discovers the other at startup, so only the probe can join them. The probe also
 /// records that the server is in the cluster, even without permission to read its Pod.
@@ -18,7 +18,7 @@ fn probe_joins_servers_that_did_not_discover_each_other() {
     let consul = consul_binary();
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.fail("GET", "pods/", 403);
-    let mut servers = ["a", "b"].map(Server::new);
+    let mut servers = ["a", "b"].map(LocalServer::new);
     for server in &mut servers {
         server.in_kubernetes(&kubernetes);
     }

@@ -2,7 +2,7 @@
 //! lock.
 
 use super::run::pods::{Pods, TOKEN, make_leader, status};
-use crate::common::cluster::{start, three, until_all_ready, until_ready, until_voters};
+use crate::common::cluster::{start, three_servers, until_all_ready, until_ready, until_voters};
 use crate::common::commands::{init, start_agent};
 use crate::common::fake_agent::until_printed;
 use crate::common::setup::stop_all;
@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Output, Stdio};
 use support::command::consul_binary;
-use support::server::{Server, descendants};
+use support::server::{LocalServer, descendants};
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 
 /// Enables the WAN pool, as Consul does by default. The agent leaves it first, which takes 5 s.
 const WAN: &str = "-hcl=ports { serf_wan = 8302 }";
 
-fn raft_peers(server: &Server) -> Value {
+fn raft_peers(server: &LocalServer) -> Value {
     server.get("/v1/status/peers")
 }
 
@@ -34,9 +34,9 @@ fn scale_down_after_a_rollout_keeps_a_leader() {
         .convene(["leave", "--leave=always"])
         .status();
     assert!(hook.unwrap().success());
-    pods.servers[0].end();
+    pods.servers[0].wait_for_exit();
     pods.start(0);
-    pods.until_whole(&[]);
+    pods.until_healthy(&[]);
     let [first, others @ ..] = &mut pods.servers[..] else {
         unreachable!()
     };
@@ -53,7 +53,7 @@ fn scale_down_after_a_rollout_keeps_a_leader() {
 #[ignore = "needs consul"]
 fn first_server_keeps_the_cluster_when_all_must_leave() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     for server in &mut servers {
         server
             .in_namespace("demo")
@@ -110,7 +110,7 @@ fn run_completes_an_interrupted_leave() {
     until_printed(broken, "starting leave");
     kill(descendants(broken.pid())[1], Signal::SIGPIPE).unwrap();
     for server in others.iter_mut() {
-        assert_eq!((server.end(), server.count("Left")), (0, 1));
+        assert_eq!((server.wait_for_exit(), server.count("Left")), (0, 1));
     }
     assert!(others[1].count("AgentRestarted") > 0);
     assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
@@ -119,16 +119,19 @@ fn run_completes_an_interrupted_leave() {
 }
 
 /// Starts three agents with ACLs enabled, each after a `convene init` that has no token.
-fn three_without_token(consul: &Path, extra_flags: &[&str]) -> [Server; 3] {
-    let (mut servers, options) = three();
+fn three_without_token(consul: &Path, extra_flags: &[&str]) -> [LocalServer; 3] {
+    let (mut servers, options) = three_servers();
     let options = options.each_ref().map(String::as_str);
-    let prepare = |server: &mut Server| {
+    let prepare = |server: &mut LocalServer| {
         server
             .in_namespace("demo")
             .set("CONVENE_GRACE_PERIOD", "120s");
         let command = server.consul(consul, &[&["-server", ACLS], extra_flags].concat());
         assert_eq!(init(server, &options, &command), 0);
-        assert_eq!(server.count_naming("TokenMissing", "minReadySeconds"), 1);
+        assert_eq!(
+            server.count_mentioning("TokenMissing", "minReadySeconds"),
+            1
+        );
         start_agent(server, &command);
     };
     std::thread::scope(|scope| {
@@ -141,7 +144,7 @@ fn three_without_token(consul: &Path, extra_flags: &[&str]) -> [Server; 3] {
 }
 
 /// Runs the preStop hooks of these servers concurrently.
-fn hooks(servers: &[Server]) -> Vec<Output> {
+fn hooks(servers: &[LocalServer]) -> Vec<Output> {
     let hooks: Vec<_> = servers
         .iter()
         .map(|server| {

@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use std::fs;
 use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 const STATE: &str = "convene/state.json";
 
 /// Deletes the Pod of a server that has a preStop hook, as the kubelet does.
-fn delete_with_hook(kubernetes: &Kubernetes, server: &mut Server) {
+fn delete_with_hook(kubernetes: &Kubernetes, server: &mut LocalServer) {
     kubernetes.terminate(&server.name);
     let hook = server.convene(["leave"]).output().unwrap();
     assert!(hook.status.success(), "{hook:?}");

@@ -5,7 +5,7 @@ mod entries;
 mod large_value;
 
 use crate::common::cluster::{
-    start, start_with, three, three_formed, until_all_ready, until_voters,
+    form_three_servers, start, start_with, three_servers, until_all_ready, until_voters,
 };
 use crate::common::commands::{recover, refused};
 use serde_json::json;
@@ -14,10 +14,10 @@ use std::net::SocketAddr;
 use std::process::Command;
 use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Writes a `peers.json` that lists only this server, as in HashiCorp's outage recovery guide.
-fn write_peers_json(server: &Server) {
+fn write_peers_json(server: &LocalServer) {
     let id = fs::read_to_string(server.data.join("node-id")).unwrap();
     let alone = json!([{"id": id, "address": format!("{}:8300", server.ip)}]);
     fs::write(server.data.join("raft/peers.json"), alone.to_string()).unwrap();
@@ -27,7 +27,7 @@ fn write_peers_json(server: &Server) {
 #[ignore = "needs consul"]
 fn last_server_with_data_recovers_and_empty_servers_join() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     servers
         .iter_mut()
         .for_each(|server| start(server, &consul, &options));
@@ -82,7 +82,7 @@ fn last_server_with_data_recovers_and_empty_servers_join() {
 #[ignore = "needs consul"]
 fn server_with_configured_node_id_recovers_with_or_without_a_running_agent() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     let options = options.each_ref().map(String::as_str);
     let id = |number: usize| format!("68af913c-e0bd-dbaf-b45e-1706f3382a6{number}");
     let commands: Vec<_> = (0..3)
@@ -123,7 +123,7 @@ fn a_recovery_is_void_once_another_server_leads() {
         "-hcl=autopilot { cleanup_dead_servers = false }",
     ];
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     for server in &mut servers {
         start_with(server, &consul, &options, &FLAGS);
     }
@@ -161,9 +161,9 @@ fn a_recovery_is_void_once_another_server_leads() {
 #[ignore = "needs consul"]
 fn pending_recovery_is_cancelled_once_the_agent_reports_a_leader() {
     let consul = consul_binary();
-    let (mut servers, options) = three_formed(&consul);
+    let (mut servers, options) = form_three_servers(&consul);
     let [first, others @ ..] = &mut servers;
-    others.iter_mut().for_each(Server::kill);
+    others.iter_mut().for_each(LocalServer::kill);
     first.until_no_leader();
     let stopped = format!("--stopped={},{}", others[0].ip, others[1].ip);
     assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
@@ -197,11 +197,11 @@ fn pending_recovery_is_cancelled_once_the_agent_reports_a_leader() {
 #[ignore = "needs consul"]
 fn adopted_copy_leads_alone_and_never_contacts_the_original() {
     let consul = consul_binary();
-    let (mut original, options) = three();
+    let (mut original, options) = three_servers();
     let options = options.each_ref().map(String::as_str);
     // With the other tests' short election timeouts, a busy machine can cause spurious elections.
     let slow_elections = "-hcl=performance { raft_multiplier = 10 }";
-    let start = |server: &mut Server| {
+    let start = |server: &mut LocalServer| {
         server.run(
             &options,
             &server.consul(&consul, &["-server", slow_elections]),
@@ -213,7 +213,7 @@ fn adopted_copy_leads_alone_and_never_contacts_the_original() {
         .for_each(|server| _ = server.until_logged("Ready"));
     let state = original[0].store_without_large_value();
     original[0].assert_has(&state);
-    let mut copy = Server::new("drill-0");
+    let mut copy = LocalServer::new("drill-0");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.stateful_set("drill", &[copy.ip]);
     copy.in_kubernetes(&kubernetes);
@@ -237,7 +237,7 @@ fn adopted_copy_leads_alone_and_never_contacts_the_original() {
 
     let command = copy.consul(&consul, &["-server"]);
     assert_eq!(
-        copy.run_to_end(&["--expect=1"], &command),
+        copy.run_to_exit(&["--expect=1"], &command),
         78,
         "another server's volume is refused"
     );
@@ -255,7 +255,7 @@ fn adopted_copy_leads_alone_and_never_contacts_the_original() {
     copy.run(&["--expect=3"], &command);
     until_voters(&copy, 1);
     copy.assert_has(&state);
-    let members = |server: &Server| server.get("/v1/agent/members").as_array().unwrap().len();
+    let members = |server: &LocalServer| server.get("/v1/agent/members").as_array().unwrap().len();
     assert_eq!(
         (members(&copy), original.each_ref().map(members)),
         (1, [3, 3, 3])

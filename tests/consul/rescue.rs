@@ -4,7 +4,7 @@ use crate::cli::rescue::Cluster;
 use serde_json::Value;
 use std::fs;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// The mock agents deny snapshot requests, as real ones do with ACLs enabled.
 #[test]
@@ -12,7 +12,7 @@ use support::server::Server;
 fn chunked_entry_in_the_saved_log_blocks_a_rescue_without_a_token() {
     let consul = consul_binary();
     for backend in ["wal", "boltdb"] {
-        let (cluster, mut server) = (Cluster::without_majority(), Server::new("consul-0"));
+        let (cluster, mut server) = (Cluster::without_majority(), LocalServer::new("consul-0"));
         let store = format!(r#"-hcl=raft_logstore {{ backend = "{backend}" }}"#);
         server.run_plain(&consul, &["-server", "-bootstrap", &store]);
         server.store_whole_state();

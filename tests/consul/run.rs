@@ -17,11 +17,11 @@ mod stuck;
 mod unchanged;
 mod unknown;
 
-use crate::common::fake_agent::ALONE;
+use crate::common::fake_agent::SINGLE_SERVER;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// Consul sends `READY=1` once it has joined a cluster, but systemd accepts the notification only
 /// from a service's main process.
@@ -29,7 +29,7 @@ use support::server::Server;
 #[ignore = "needs consul"]
 fn notifies_systemd_when_the_agent_has_joined() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let path = server.file("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket
@@ -37,7 +37,7 @@ fn notifies_systemd_when_the_agent_has_joined() {
         .unwrap();
     server.set("NOTIFY_SOCKET", &path.display().to_string());
     let command = server.consul(&consul, &["-server", &format!("-retry-join={}", server.ip)]);
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     let mut message = [0; 16];
     let length = socket.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1");

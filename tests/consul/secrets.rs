@@ -3,7 +3,7 @@
 mod ca;
 mod takeover;
 
-use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, MANAGEMENT, SERVER, TRUSTED};
+use crate::common::secrets::{CA_SECRET, CERTIFICATE, Cluster, MANAGEMENT, SERVER, TRUSTED};
 use serde_json::json;
 use std::fs;
 use std::process::Command;
@@ -16,10 +16,10 @@ fn rotated_management_token_stays_deleted() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
     cluster.start(&consul);
-    let first = cluster.replaced("");
+    let first = cluster.until_token_rotated("");
 
     cluster.kubernetes.delete(MANAGEMENT);
-    let second = cluster.replaced(&first);
+    let second = cluster.until_token_rotated(&first);
 
     // The servers' Secret may be user-provided, so its other settings must be preserved.
     let user_config = |token: &str| {
@@ -30,7 +30,7 @@ fn rotated_management_token_stays_deleted() {
     cluster.write(SERVER, "token.hcl", &user_config(&second));
     let third = "6b1e3c2a-0000-4000-8000-00000000000a";
     cluster.write(MANAGEMENT, "token", &format!("{third}\n"));
-    assert_eq!(cluster.replaced(&second), third);
+    assert_eq!(cluster.until_token_rotated(&second), third);
     assert_eq!(cluster.value(SERVER, "token.hcl"), user_config(third));
 
     // The log contains the accessor IDs of the old tokens.
@@ -46,7 +46,10 @@ fn rotated_management_token_stays_deleted() {
     };
     restart(&mut cluster);
     for id in ids {
-        assert_eq!(cluster.ask("DELETE", &id, third), Some(json!(true)));
+        assert_eq!(
+            cluster.token_request("DELETE", &id, third),
+            Some(json!(true))
+        );
     }
     restart(&mut cluster);
     assert_eq!((cluster.id(&first), cluster.id(&second)), (None, None));
@@ -58,7 +61,7 @@ fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
     cluster.start(&consul);
-    let token = cluster.replaced("");
+    let token = cluster.until_token_rotated("");
     let ca = |cluster: &Cluster| cluster.value(TRUSTED, "ca.pem");
     let before = ca(&cluster);
     for name in [
@@ -70,10 +73,10 @@ fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
     ] {
         cluster.kubernetes.delete(&format!("secrets/consul-{name}"));
     }
-    cluster.secure();
+    cluster.start_secrets();
     // The server gets a certificate signed by the new CA.
     cluster.restart(&consul);
-    cluster.replaced(&token);
+    cluster.until_token_rotated(&token);
     let after = ca(&cluster);
     assert!(after.starts_with(&before));
     assert_eq!(after.matches("BEGIN CERTIFICATE").count(), 2);
@@ -97,8 +100,8 @@ fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_onc
     let read = |name: &str| fs::read_to_string(cluster.path(name)).unwrap();
     let ca = read("consul-agent-ca.pem");
     let old = read("dc1-server-consul-0.pem");
-    cluster.write(AUTHORITY, "tls.crt", &ca);
-    cluster.write(AUTHORITY, "tls.key", &read("consul-agent-ca-key.pem"));
+    cluster.write(CA_SECRET, "tls.crt", &ca);
+    cluster.write(CA_SECRET, "tls.key", &read("consul-agent-ca-key.pem"));
     cluster.write(CERTIFICATE, "tls.crt", &old);
     cluster.write(CERTIFICATE, "tls.key", &read("dc1-server-consul-0-key.pem"));
     let labels = json!({"app.kubernetes.io/managed-by": "consul-secure"});
@@ -113,7 +116,7 @@ fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_onc
     let token = cluster.path("tmp/management-token");
     let mut certificates = Vec::new();
     for _ in 0..2 {
-        cluster.secure();
+        cluster.start_secrets();
         until("all Secrets", || {
             fs::read_to_string(&token).ok().filter(|text| text == "m")
         });

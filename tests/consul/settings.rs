@@ -1,10 +1,10 @@
 //! Tests that convene does not guess where the agent listens, which server it is, or whether there
 //! is a leader.
 
-use crate::cli::settings::{missed_certificates, until_certificate_missed};
-use crate::common::cluster::{start, three, until_voters};
+use crate::cli::settings::{client_cert_warnings, until_client_cert_warning};
+use crate::common::cluster::{start, three_servers, until_voters};
 use crate::common::commands::init;
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::json;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -13,14 +13,17 @@ use std::process::Command;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// With `auto_encrypt`, only Consul has the client's certificate.
 #[test]
 #[ignore = "needs consul"]
 fn client_with_inaccessible_api_is_not_treated_as_disconnected() {
     let consul = consul_binary();
-    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    let (mut server, mut client) = (
+        LocalServer::new("consul-server-0"),
+        LocalServer::new("client"),
+    );
     let directory = server.file("");
     for args in [["ca", "create"].as_slice(), &["cert", "create", "-server"]] {
         let mut tls = Command::new(&consul);
@@ -41,17 +44,17 @@ fn client_with_inaccessible_api_is_not_treated_as_disconnected() {
     let own = tls(&format!(", cert_file = {cert:?}, key_file = {key:?}"));
     let allow = "auto_encrypt { allow_tls = true }";
     let command = server.consul(&consul, &["-server", "-hcl", &own, "-hcl", allow]);
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     server.until_logged("Ready");
 
     let https = "ports { http = -1, https = 8501 } auto_encrypt { tls = true }";
     let join = format!("-retry-join={}", server.ip);
     let command = client.consul(&consul, &[&join, "-hcl", &tls(""), "-hcl", https]);
     client.run(&[], &command);
-    until_certificate_missed(&client);
+    until_client_cert_warning(&client);
     // Rediscovery would start within 25 s and repeat after 5 s.
     std::thread::sleep(Duration::from_secs(6));
-    assert_eq!(missed_certificates(&client), 1);
+    assert_eq!(client_cert_warnings(&client), 1);
     assert!(client.logged("NoServerFound").is_none());
 }
 
@@ -66,7 +69,7 @@ fn template(ip: IpAddr) -> String {
 #[ignore = "needs consul"]
 fn templated_address_is_looked_up_from_consul() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     // `POD_IP` is not set outside Kubernetes.
     let options = options.each_ref().map(String::as_str);
     for server in &mut servers {
@@ -98,9 +101,9 @@ fn templated_address_is_looked_up_from_consul() {
 }
 
 /// Starts servers on separate loopback addresses, without `POD_IP`.
-fn on_one_machine(count: usize, consul: &Path) -> Vec<Server> {
-    let name = |number| Server::new(&format!("consul-server-{number}"));
-    let mut servers: Vec<Server> = (0..count).map(name).collect();
+fn on_one_machine(count: usize, consul: &Path) -> Vec<LocalServer> {
+    let name = |number| LocalServer::new(&format!("consul-server-{number}"));
+    let mut servers: Vec<LocalServer> = (0..count).map(name).collect();
     let ips: Vec<_> = servers.iter().map(|server| server.ip.to_string()).collect();
     let options = [
         format!("--expect={count}"),
@@ -133,14 +136,14 @@ fn exactly_one_survivor_may_recover_without_pod_ip() {
     let consul = consul_binary();
     let mut servers = on_one_machine(4, &consul);
     let (remaining, lost) = servers.split_at_mut(2);
-    lost.iter_mut().for_each(Server::kill);
+    lost.iter_mut().for_each(LocalServer::kill);
     for server in remaining.iter() {
         server.until("the loss of the leader", || {
             server.leader().is_none().then_some(())
         });
     }
     let stopped = format!("--stopped={},{}", lost[0].name, lost[1].name);
-    let may_recover = |server: &Server| {
+    let may_recover = |server: &LocalServer| {
         let output = server.convene(["recover", &stopped]).output().unwrap();
         println!("{output:?}");
         output.status.success()
@@ -161,7 +164,7 @@ fn every_command_finds_the_bootstrap_token_of_hashicorps_chart() {
     const TOKEN: &str = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
     const TOKEN_IN_BASE64: &str = "NjhhZjkxM2MtZTBiZC1kYmFmLWI0NWUtMTcwNmYzMzgyYTY5";
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.stateful_set("consul-server", &[server.ip]);
     let secret = json!({"data": {"token": TOKEN_IN_BASE64}});
@@ -174,7 +177,7 @@ fn every_command_finds_the_bootstrap_token_of_hashicorps_chart() {
     fs::write(&file, acl).unwrap();
     let file = format!("-config-file={}", file.display());
     let command = server.consul(&consul, &["-server", &file]);
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     server.until_logged("Ready");
     // `check` waits only 1 s for the Secret and then continues without a token, and Consul creates
     // the token some time after the election. Only a run with the token can report "a voter".
@@ -200,11 +203,11 @@ fn every_command_finds_the_bootstrap_token_of_hashicorps_chart() {
 #[ignore = "needs consul"]
 fn single_server_skips_rediscovery_during_its_first_election() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     // This is Consul's default.
     let slow = ["-server", "-hcl", "performance { raft_multiplier = 5 }"];
     let command = server.consul(&consul, &slow);
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     server.until_logged("Ready");
     assert!(server.logged("NoLeader").is_none() && server.logged("NoServerFound").is_none());
 }
@@ -244,7 +247,7 @@ fn unusual_hcl_syntax_is_parsed_like_consul_does() {
 
         let file = format!("-config-file={}", file.display());
         let command = [agent(&server), vec![file]].concat();
-        assert_eq!(init(&mut server, &ALONE, &command), 0);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
         assert!(server.logged("ConfigurationUnclear").is_none());
         let state = server.json("convene/state.json");
         assert_eq!(state["node_name"], "server");

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 static CLIENT: LazyLock<Client> = LazyLock::new(|| {
-    convene_network::tls::choose_provider();
+    convene_network::tls::install_provider();
     Client::builder()
         .no_proxy()
         .tls_certs_only([])
@@ -23,24 +23,24 @@ static CLIENT: LazyLock<Client> = LazyLock::new(|| {
 });
 
 #[derive(Debug, Clone)]
-pub struct Agent {
+pub struct AgentApi {
     pub address: SocketAddr,
     pub has_tls: bool,
-    pub token: Arc<Token>,
+    pub token: Arc<SharedToken>,
     /// The request timeout.
     pub timeout: Duration,
 }
 
 /// An ACL token that remembers whether it was rejected. The default is the empty token.
 #[derive(Debug, Default)]
-pub struct Token {
+pub struct SharedToken {
     secret: String,
     was_refused: AtomicBool,
 }
 
 /// A voter of the Raft configuration.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Voter {
+pub struct ListedVoter {
     /// The Consul node name.
     pub name: String,
     /// The Consul node ID.
@@ -49,7 +49,7 @@ pub struct Voter {
     pub ip: IpAddr,
 }
 
-impl Token {
+impl SharedToken {
     pub fn new(secret: &str) -> Arc<Self> {
         Arc::new(Self {
             secret: secret.to_owned(),
@@ -63,7 +63,7 @@ impl Token {
     }
 }
 
-impl Agent {
+impl AgentApi {
     /// Returns a client without TLS and without a token.
     pub fn new(ip: IpAddr, port: u16, timeout: Duration) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl Agent {
     }
 
     /// Sends a request and parses the JSON body. Returns `None` unless the status is 200.
-    pub fn ask(&self, method: Method, path: &str, body: &str) -> Option<Value> {
+    pub fn request_json(&self, method: Method, path: &str, body: &str) -> Option<Value> {
         match self.send(method, path, body)? {
             (200, response) => serde_json::from_slice(&response).ok(),
             _ => None,
@@ -101,7 +101,7 @@ impl Agent {
     }
 
     pub fn get(&self, path: &str) -> Option<Value> {
-        self.ask(Method::GET, path, "")
+        self.request_json(Method::GET, path, "")
     }
 
     /// Returns the status code of a GET request, or `None` if there is no response.
@@ -111,7 +111,7 @@ impl Agent {
 
     /// Writes a KV entry and returns whether Consul acknowledged the write.
     pub fn put(&self, key: &str, value: &str) -> bool {
-        let response = self.ask(Method::PUT, &format!("/v1/kv/{key}"), value);
+        let response = self.request_json(Method::PUT, &format!("/v1/kv/{key}"), value);
         response.is_some_and(|stored| stored == true)
     }
 
@@ -128,13 +128,13 @@ impl Agent {
     }
 
     /// Returns the voters in the leader's Raft configuration, sorted by name.
-    pub fn voters(&self) -> Option<Vec<Voter>> {
+    pub fn voters(&self) -> Option<Vec<ListedVoter>> {
         voters(&self.get("/v1/operator/raft/configuration")?)
     }
 
     /// Returns the voters in this server's local Raft configuration, or `None` if it has not joined
     /// a cluster.
-    pub fn own_voters(&self) -> Option<Vec<Voter>> {
+    pub fn own_voters(&self) -> Option<Vec<ListedVoter>> {
         voters(&self.get("/v1/operator/raft/configuration?stale")?)
     }
 
@@ -161,16 +161,16 @@ impl Agent {
     }
 }
 
-fn voters(configuration: &Value) -> Option<Vec<Voter>> {
+fn voters(configuration: &Value) -> Option<Vec<ListedVoter>> {
     let voter = |server: &Value| {
         let address: SocketAddr = server["Address"].as_str()?.parse().ok()?;
-        Some(Voter {
+        Some(ListedVoter {
             name: server["Node"].as_str()?.to_owned(),
             id: server["ID"].as_str()?.to_owned(),
             ip: address.ip(),
         })
     };
-    let mut voters: Vec<Voter> = configuration["Servers"]
+    let mut voters: Vec<ListedVoter> = configuration["Servers"]
         .as_array()?
         .iter()
         .filter(|server| server["Voter"] == true)
@@ -181,6 +181,6 @@ fn voters(configuration: &Value) -> Option<Vec<Voter>> {
 }
 
 /// Returns the node IDs of voters.
-pub fn ids(voters: &[Voter]) -> Vec<String> {
+pub fn ids(voters: &[ListedVoter]) -> Vec<String> {
     voters.iter().map(|voter| voter.id.clone()).collect()
 }

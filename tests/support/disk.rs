@@ -15,14 +15,14 @@ const LOOP: u64 = 7;
 const FILLER: &str = "filler";
 
 /// A mounted disk. Dropping it unmounts the disk and discards its data.
-pub struct Disk {
+pub struct LoopDisk {
     path: PathBuf,
 }
 
 /// Keeps a disk frozen until dropped. A separate process thaws it, even if the test is killed.
 pub struct Frozen(Child);
 
-impl Disk {
+impl LoopDisk {
     /// Mounts an empty, world-writable disk of `size` bytes at `path`.
     pub fn mount(path: &Path, size: u64) -> io::Result<Self> {
         // The loop device keeps the image alive after it is unlinked.
@@ -67,7 +67,7 @@ impl Disk {
             .arg(self.path.join(FILLER)))
     }
 
-    /// Undoes [`Disk::fill`].
+    /// Undoes [`LoopDisk::fill`].
     pub fn make_space(&self) -> io::Result<()> {
         fs::remove_file(self.path.join(FILLER))
     }
@@ -88,7 +88,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         let _ = run(Command::new("umount").arg("--lazy").arg(&self.path));
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// A received request.
 #[derive(Debug, Clone)]
-pub struct Request {
+pub struct MockRequest {
     pub method: String,
     /// The path without the query.
     pub path: String,
@@ -26,7 +26,7 @@ pub fn accept(address: SocketAddr, each: impl Fn(TcpStream) + Send + Sync + 'sta
 /// connection without a response.
 pub fn serve(
     address: SocketAddr,
-    handler: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static,
+    handler: impl Fn(&MockRequest) -> Option<(u16, Value)> + Send + Sync + 'static,
 ) {
     accept(address, move |stream| {
         // The client may close the connection early, so errors are ignored.
@@ -37,7 +37,7 @@ pub fn serve(
     });
 }
 
-fn read(stream: &TcpStream) -> std::io::Result<Request> {
+fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let mut reader = BufReader::new(stream);
     let mut first = String::new();
@@ -60,7 +60,7 @@ fn read(stream: &TcpStream) -> std::io::Result<Request> {
         words.next().unwrap_or_default(),
     );
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
-    Ok(Request {
+    Ok(MockRequest {
         method,
         path: path.to_owned(),
         query: query.to_owned(),

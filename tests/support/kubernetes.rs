@@ -1,7 +1,7 @@
 //! A mock Kubernetes API server. It stores objects in memory, enforces optimistic concurrency
 //! through `resourceVersion`, and lets tests inject failures.
 
-use super::http::{Request, accept, serve};
+use super::http::{MockRequest, accept, serve};
 use json_patch::merge;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ impl Kubernetes {
             address,
             store: Arc::default(),
         };
-        this.at(address, |api, request| Some(api.answer(request)))
+        this.at(address, |api, request| Some(api.handle(request)))
     }
 
     /// Serves the same objects at `address` through `handler`, which can observe, modify or
@@ -55,7 +55,7 @@ impl Kubernetes {
     pub fn at(
         &self,
         address: SocketAddr,
-        handler: impl Fn(&Self, &Request) -> Option<(u16, Value)> + Send + Sync + 'static,
+        handler: impl Fn(&Self, &MockRequest) -> Option<(u16, Value)> + Send + Sync + 'static,
     ) -> Self {
         let api = self.clone();
         serve(address, move |request| handler(&api, request));
@@ -63,7 +63,7 @@ impl Kubernetes {
         Self { address, store }
     }
 
-    pub fn answer(&self, request: &Request) -> (u16, Value) {
+    pub fn handle(&self, request: &MockRequest) -> (u16, Value) {
         let response = self.lock().answer(request);
         // Delay empty watch responses, because the client reconnects immediately.
         if response.1["type"] == "BOOKMARK" {
@@ -115,14 +115,14 @@ impl Kubernetes {
             .collect()
     }
 
-    /// Makes requests with this method and resource fail with `status` until [`Self::recover`]. An
+    /// Makes requests with this method and resource fail with `status` until [`Self::clear_failures`]. An
     /// empty `resource` matches all resources.
     pub fn fail(&self, method: &'static str, resource: &'static str, status: u16) {
         self.lock().failures.push((method, resource, status));
     }
 
     /// Rejects all requests with 403, like an API server that is still starting.
-    pub fn starts(&self) {
+    pub fn simulate_startup(&self) {
         ["GET", "POST", "PUT", "PATCH"]
             .into_iter()
             .for_each(|method| self.fail(method, "", 403));
@@ -165,7 +165,7 @@ impl Kubernetes {
     }
 
     /// Clears all injected failures.
-    pub fn recover(&self) {
+    pub fn clear_failures(&self) {
         self.lock().failures.clear();
     }
 
@@ -211,7 +211,7 @@ impl Kubernetes {
 }
 
 impl ObjectStore {
-    fn answer(&mut self, request: &Request) -> (u16, Value) {
+    fn answer(&mut self, request: &MockRequest) -> (u16, Value) {
         if request.path == "/readyz" {
             let is_starting = self
                 .failures

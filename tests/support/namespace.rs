@@ -9,13 +9,13 @@ mod disturb;
 pub mod manual;
 mod volumes;
 
-pub use disturb::{NODES, cut, let_die};
+pub use disturb::{NODES, partition_nodes, power_off_node};
 pub use volumes::Volumes;
 
-use crate::agent::{Token, Voter};
+use crate::agent::{ListedVoter, SharedToken};
 use crate::command::{run, scratch_directory, variable};
 use crate::wait::{DEADLINE, runtime, within};
-use crate::writer::WRITE_EVERY;
+use crate::writer::WRITE_INTERVAL;
 use crate::{kustomize, new_number};
 use convene_kubernetes::{Kube, Object};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -34,7 +34,7 @@ pub const TOKEN: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
 pub const SERVERS: &str = "app.kubernetes.io/component=server";
 
 /// A test's namespace and the Consul servers in it. Dropping it deletes the namespace.
-pub struct Servers {
+pub struct TestNamespace {
     pub namespace: String,
     /// The test's scratch directory, which holds its top-level kustomization.
     pub directory: tempfile::TempDir,
@@ -52,16 +52,16 @@ pub struct Servers {
     pub deadline: Duration,
     /// Set if the servers use disks that can be frozen or filled.
     pub volumes: Option<Volumes>,
-    token: Mutex<Arc<Token>>,
+    token: Mutex<Arc<SharedToken>>,
     kube: Kube,
     runtime: Runtime,
 }
 
-impl Servers {
+impl TestNamespace {
     /// Creates the namespace. `components` names directories in `deploy/components`.
     pub fn new(components: &'static [&'static str]) -> Self {
-        offer_volumes();
-        convene_network::tls::choose_provider();
+        recycle_volumes();
+        convene_network::tls::install_provider();
         let namespace = format!("e2e-{}-{}", std::process::id(), new_number());
         let runtime = runtime();
         let kube = runtime.block_on(Kube::new(Some(&namespace), false));
@@ -71,7 +71,7 @@ impl Servers {
             components,
             name: "consul-server".to_owned(),
             selector: SERVERS.to_owned(),
-            write_every: WRITE_EVERY,
+            write_every: WRITE_INTERVAL,
             poll: Duration::from_millis(500),
             deadline: DEADLINE,
             volumes: None,
@@ -85,7 +85,7 @@ impl Servers {
     }
 
     /// Starts three servers and waits for them to form a cluster. Also returns the voters.
-    pub fn formed_with(components: &'static [&'static str]) -> (Self, Vec<Voter>) {
+    pub fn formed_with(components: &'static [&'static str]) -> (Self, Vec<ListedVoter>) {
         let servers = Self::new(components);
         servers.apply("server", json!([]));
         let voters = servers.formed(3);
@@ -148,7 +148,7 @@ impl Servers {
     pub fn get(&self, what: &str) -> Vec<Value> {
         let arguments = format!("get {what} -o json");
         let arguments: Vec<&str> = arguments.split_whitespace().collect();
-        let found = self.repeat(what, || {
+        let found = self.retry(what, || {
             let found = self.try_kubectl(&arguments);
             assert!(
                 !matches!(&found, Err(error) if error.contains("NotFound")),
@@ -250,9 +250,9 @@ impl Servers {
     /// Waits until the rollout is complete and all `count` servers agree that all of them are
     /// voters. Returns the voters, sorted by name.
     #[track_caller]
-    pub fn formed(&self, count: usize) -> Vec<Voter> {
+    pub fn formed(&self, count: usize) -> Vec<ListedVoter> {
         self.wait_for("servers that are ready", || self.are_ready(count));
-        self.all_vote(count)
+        self.wait_for_voters(count)
     }
 
     fn are_ready(&self, count: usize) -> bool {
@@ -297,7 +297,7 @@ impl Servers {
 
     /// Retries `step` until it succeeds, printing each error.
     #[track_caller]
-    pub fn repeat<T>(&self, what: &str, mut step: impl FnMut() -> Result<T, String>) -> T {
+    pub fn retry<T>(&self, what: &str, mut step: impl FnMut() -> Result<T, String>) -> T {
         self.until(what, || step().map_err(|error| eprintln!("{error}")).ok())
     }
 
@@ -323,7 +323,7 @@ impl Servers {
     }
 }
 
-impl Drop for Servers {
+impl Drop for TestNamespace {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let file = scratch_directory().join(format!("{}.log", self.namespace));
@@ -376,7 +376,7 @@ pub fn consul_upgrade() -> (String, String) {
 }
 
 /// Wipes the PersistentVolumes of deleted PVCs and makes them available again.
-pub fn offer_volumes() {
+pub fn recycle_volumes() {
     static LOCK: Mutex<()> = Mutex::new(());
     let _guard = LOCK.lock();
     // The command can fail if another process runs it concurrently, so errors are ignored.

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 /// Maps RPC methods to the HTTP API paths that return the same data. Responses for other methods
 /// are keyed by the method name.
-const CALLS: [(&str, &str); 4] = [
+const HTTP_PATHS: [(&str, &str); 4] = [
     ("Status.Leader", "/v1/status/leader"),
     ("Status.Peers", "/v1/status/peers"),
     ("Catalog.ListDatacenters", "/v1/catalog/datacenters"),
@@ -105,7 +105,7 @@ fn response_for(method: &str, responses: &Value) -> Option<Value> {
             json!({"LastTerm": number("last_log_term")?, "LastIndex": number("last_log_index")?}),
         );
     }
-    let path = CALLS.iter().find(|(name, _)| *name == method);
+    let path = HTTP_PATHS.iter().find(|(name, _)| *name == method);
     responses
         .get(path.map_or(method, |(_, path)| path))
         .cloned()

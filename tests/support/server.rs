@@ -1,7 +1,7 @@
 //! Runs a Consul server or client under `convene` as a local process, with its own loopback
 //! address, data directory and environment.
 
-use crate::agent::Agent;
+use crate::agent::AgentApi;
 use crate::command::convene;
 use crate::kubernetes::{Kubernetes, NAMESPACE};
 use crate::wait::until;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// The request timeout. Without a leader, Consul holds a request for 7 s.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Consul config for tests: fast elections, fast leaves and no unused ports.
 const TUNING: &str = r#"
 performance { raft_multiplier = 1, leave_drain_time = "100ms" }
@@ -51,7 +51,7 @@ pub fn new_ip() -> IpAddr {
 
 /// A Consul server or client. Dropping it kills its processes, and prints their output if the test
 /// is panicking.
-pub struct Server {
+pub struct LocalServer {
     pub name: String,
     pub ip: IpAddr,
     pub data: PathBuf,
@@ -60,7 +60,7 @@ pub struct Server {
     process: Option<Child>,
 }
 
-impl Server {
+impl LocalServer {
     /// Creates a server with an empty volume, without starting it.
     pub fn new(name: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -189,7 +189,7 @@ impl Server {
 
     /// Waits for the process to exit. Returns its exit code, or the negated signal number if a
     /// signal terminated it.
-    pub fn end(&mut self) -> i32 {
+    pub fn wait_for_exit(&mut self) -> i32 {
         use std::os::unix::process::ExitStatusExt;
         let mut process = self.process.take().unwrap();
         let status = self.until("process exit", || process.try_wait().unwrap());
@@ -199,9 +199,9 @@ impl Server {
     }
 
     /// Runs `convene run OPTIONS -- AGENT` to completion and returns the exit code.
-    pub fn run_to_end<W: AsRef<str>>(&mut self, options: &[&str], agent: &[W]) -> i32 {
+    pub fn run_to_exit<W: AsRef<str>>(&mut self, options: &[&str], agent: &[W]) -> i32 {
         self.run(options, agent);
-        self.end()
+        self.wait_for_exit()
     }
 
     /// Sends a signal to convene.
@@ -212,7 +212,7 @@ impl Server {
     /// Sends SIGTERM, as the kubelet does, and returns the exit code.
     pub fn stop(&mut self) -> i32 {
         self.signal(Signal::SIGTERM);
-        self.end()
+        self.wait_for_exit()
     }
 
     /// Kills convene and its agent, like a power loss.
@@ -223,7 +223,7 @@ impl Server {
             process.wait().unwrap();
             // The agent's ports are not released until its last thread has exited.
             until("all processes to exit", || {
-                all.iter().all(|pid| has_ended(*pid)).then_some(())
+                all.iter().all(|pid| has_exited(*pid)).then_some(())
             });
         }
     }
@@ -250,7 +250,7 @@ impl Server {
     }
 
     /// Returns how many log lines have this reason and mention `setting` in their message.
-    pub fn count_naming(&self, reason: &str, setting: &str) -> usize {
+    pub fn count_mentioning(&self, reason: &str, setting: &str) -> usize {
         let names = |line: &Value| line["message"].as_str().unwrap().contains(setting);
         let log = self.log();
         let lines = log.iter().filter(|line| line["reason"] == reason);
@@ -258,8 +258,8 @@ impl Server {
     }
 
     /// Whether the server's process is running.
-    pub fn runs(&self) -> bool {
-        self.process.is_some() && !has_ended(self.pid())
+    pub fn is_running(&self) -> bool {
+        self.process.is_some() && !has_exited(self.pid())
     }
 
     pub fn pid(&self) -> Pid {
@@ -290,7 +290,7 @@ impl Server {
     /// exits without logging it.
     pub fn until_logged(&self, reason: &str) -> Value {
         self.until(reason, || {
-            let runs = self.runs();
+            let runs = self.is_running();
             let line = self.logged(reason);
             assert!(
                 runs || line.is_some(),
@@ -320,8 +320,8 @@ impl Server {
     }
 
     /// Returns a client of this server's agent.
-    pub fn agent(&self) -> Agent {
-        Agent::new(self.ip, 8500, ANSWER_TIMEOUT)
+    pub fn agent(&self) -> AgentApi {
+        AgentApi::new(self.ip, 8500, REQUEST_TIMEOUT)
     }
 
     /// Sends a GET request to the agent. Returns null if it fails.
@@ -380,7 +380,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for LocalServer {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("--- output of {} ---\n{}", self.name, self.output());
@@ -409,7 +409,7 @@ pub fn descendants(pid: Pid) -> Vec<Pid> {
 }
 
 /// Whether the process has exited. A zombie counts as exited.
-pub fn has_ended(pid: Pid) -> bool {
+pub fn has_exited(pid: Pid) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     threads <= 1

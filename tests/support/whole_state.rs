@@ -1,7 +1,7 @@
 //! Stores and verifies one object of each kind that Consul persists. Checking only KV entries would
 //! miss a recovery that drops intentions.
 
-use crate::agent::Agent;
+use crate::agent::AgentApi;
 use crate::wait::until;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -33,20 +33,20 @@ struct ObjectKind {
 
 impl WholeState {
     /// Stores each kind that is missing. Returns `None` if a request fails; it is safe to retry.
-    pub fn store(acls: Acls, agent: &Agent) -> Option<Self> {
+    pub fn store(acls: Acls, agent: &AgentApi) -> Option<Self> {
         Self::default().with(kinds(acls), agent)
     }
 
     /// Also stores the largest KV value that Consul accepts, which becomes a chunked log entry.
     /// After that, `peers.json` can recover only a server that has applied the entry.
-    pub fn with_large_value(self, agent: &Agent) -> Self {
+    pub fn with_large_value(self, agent: &AgentApi) -> Self {
         // The JSON quotes add two bytes.
         let value = json!("x".repeat((512 << 10) - 2));
         let kind = put("large value", "kv/whole/large", value, "kv/whole/large");
         until(kind.name, || self.clone().with(vec![kind.clone()], agent))
     }
 
-    fn with(self, kinds: Vec<ObjectKind>, agent: &Agent) -> Option<Self> {
+    fn with(self, kinds: Vec<ObjectKind>, agent: &AgentApi) -> Option<Self> {
         let mut stored = self.0;
         for mut kind in kinds {
             if kind.name == "lock" {
@@ -56,7 +56,7 @@ impl WholeState {
             let path = format!("{}?consistent", kind.read);
             let read = || agent.get(&path).filter(|found| *found != json!([]));
             if read().is_none() {
-                agent.ask(kind.method.clone(), &kind.write, &kind.body.to_string())?;
+                agent.request_json(kind.method.clone(), &kind.write, &kind.body.to_string())?;
             }
             stored.push((kind, read()?));
         }
@@ -65,7 +65,7 @@ impl WholeState {
 
     /// Waits for each server to catch up, then asserts that its local state contains every object.
     #[track_caller]
-    pub fn assert_on(&self, agents: &[Agent]) {
+    pub fn assert_on(&self, agents: &[AgentApi]) {
         assert!(!agents.is_empty());
         for agent in agents {
             agent.catch_up();
@@ -77,7 +77,7 @@ impl WholeState {
     }
 
     /// Returns the kinds that are missing or differ in one server's local state.
-    fn missing(&self, agent: &Agent) -> Vec<&'static str> {
+    fn missing(&self, agent: &AgentApi) -> Vec<&'static str> {
         let mut missing = Vec::new();
         for (kind, stored) in &self.0 {
             let found = agent.get(&format!("{}?stale", kind.read));

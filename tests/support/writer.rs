@@ -3,7 +3,7 @@
 //! It starts writes at a fixed rate, round-robin across the agents, without waiting for earlier
 //! ones. A pause therefore means that the cluster accepted no writes, not that one connection hung.
 
-use crate::agent::Agent;
+use crate::agent::AgentApi;
 use crate::new_number;
 use crate::wait::repeat_during;
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The default interval between writes: 20 per second.
-pub const WRITE_EVERY: Duration = Duration::from_millis(50);
+pub const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of voters is sampled once per this many writes.
 const WRITES_PER_COUNT: u32 = 4;
 const PREFIX: &str = "writes/";
@@ -54,7 +54,7 @@ impl Writer {
     /// Writes until `disturb` returns. `agents` returns the current agents and must not block.
     pub fn during<T>(
         &self,
-        agents: impl Fn() -> Vec<Agent> + Sync,
+        agents: impl Fn() -> Vec<AgentApi> + Sync,
         disturb: impl FnOnce() -> T,
     ) -> T {
         let agent = |turn: usize| {
@@ -83,7 +83,7 @@ impl Writer {
         })
     }
 
-    fn write(&self, agent: Option<Agent>) {
+    fn write(&self, agent: Option<AgentApi>) {
         let (begun, key) = (Instant::now(), format!("{PREFIX}{}", new_number()));
         if agent.is_some_and(|agent| agent.put(&key, "x")) {
             // Read the clock under the lock, so that the list stays sorted.
@@ -94,7 +94,7 @@ impl Writer {
         }
     }
 
-    fn count_voters(&self, agent: &Agent) {
+    fn count_voters(&self, agent: &AgentApi) {
         let Some(count) = agent.voters().map(|voters| voters.len()) else {
             return;
         };
@@ -122,7 +122,7 @@ impl Writes {
     /// Adds to `lost` every acknowledged key that is missing from one of these servers' local
     /// state.
     #[track_caller]
-    pub fn compare_with(&mut self, agents: &[Agent]) {
+    pub fn compare_with(&mut self, agents: &[AgentApi]) {
         assert!(!agents.is_empty());
         for agent in agents {
             let kept = agent.keys(PREFIX);

@@ -23,11 +23,11 @@ use serde_json::{Value, json};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
-use support::agent::Agent;
+use support::agent::AgentApi;
 use support::bench::sides::{self, Side};
 use support::bench::{choose, setting};
 use support::command::cluster;
-use support::namespace::{NODES, Servers, cut, let_die};
+use support::namespace::{NODES, TestNamespace, partition_nodes, power_off_node};
 use support::whole_state::Acls;
 use support::writer::Writes;
 
@@ -151,7 +151,7 @@ fn only_node() -> Option<usize> {
 }
 
 /// Cordons or uncordons the pinned node, and turns Pod IP reuse on or off.
-fn reserve_node(servers: &Servers, cordon: &str, reuse: &str) {
+fn reserve_node(servers: &TestNamespace, cordon: &str, reuse: &str) {
     if let Some(node) = only_node() {
         servers.kubectl(&format!("{cordon} node{node}"));
         cluster(&["reuse", &node.to_string(), reuse]);
@@ -204,7 +204,7 @@ fn kinds(
 }
 
 fn disturb(
-    servers: &Servers,
+    servers: &TestNamespace,
     side: &Side,
     kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
@@ -248,7 +248,12 @@ fn disturb(
 }
 
 /// Fails if convene has restarted an agent since `begun`, unless its disk is in `faulty_disks`.
-fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, faulty_disks: &[usize]) {
+fn check_restarts(
+    servers: &TestNamespace,
+    replicas: usize,
+    begun: Instant,
+    faulty_disks: &[usize],
+) {
     // Servers that reuse each other's IPs can lose track of the leader, and then need a restart
     // too.
     let may_forget = only_node().is_some();
@@ -269,7 +274,7 @@ fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, faulty_dis
 }
 
 /// Suspends a server's agent for this many seconds.
-fn pause(servers: &Servers, server: usize, seconds: u64) {
+fn pause(servers: &TestNamespace, server: usize, seconds: u64) {
     let pod = servers.pod(server);
     servers.exec(&pod, "killall -STOP consul").unwrap();
     sleep(Duration::from_secs(seconds));
@@ -278,7 +283,7 @@ fn pause(servers: &Servers, server: usize, seconds: u64) {
 }
 
 /// Makes the disks of some servers hang for this many seconds.
-fn hang(servers: &Servers, some: &[usize], seconds: u64) {
+fn hang(servers: &TestNamespace, some: &[usize], seconds: u64) {
     let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
     let _frozen: Vec<_> = disks.iter().map(|disk| disk.freeze().unwrap()).collect();
     sleep(Duration::from_secs(seconds));
@@ -286,14 +291,14 @@ fn hang(servers: &Servers, some: &[usize], seconds: u64) {
 
 /// Fills the disks of some servers until their WAL segments are sealed, and then frees them one at
 /// a time. Waits until the servers persist writes again, because they stay Ready throughout.
-fn fill(servers: &Servers, some: &[usize]) {
+fn fill(servers: &TestNamespace, some: &[usize]) {
     let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
     let agents = servers.agents();
     for disk in &disks {
         disk.fill(FULL_DISK_FREE_BYTES).unwrap();
     }
     for _ in 0..4 {
-        agents[0].ask(Method::PUT, "/v1/kv/large", &"x".repeat(400_000));
+        agents[0].request_json(Method::PUT, "/v1/kv/large", &"x".repeat(400_000));
     }
     for disk in &disks {
         sleep(OUTAGE);
@@ -306,7 +311,7 @@ fn fill(servers: &Servers, some: &[usize]) {
 
 /// Returns the trust domain of the Connect CA. A cluster's first leader generates it, so it
 /// identifies the cluster.
-fn cluster_id(servers: &Servers, agent: &Agent) -> Value {
+fn cluster_id(servers: &TestNamespace, agent: &AgentApi) -> Value {
     let roots = servers.until("the CA roots", || agent.get("/v1/connect/ca/roots"));
     roots.get("TrustDomain").unwrap().clone()
 }
@@ -355,7 +360,7 @@ impl Disturbance {
     }
 
     /// Returns the servers whose disks are affected.
-    fn disks(&self, servers: &Servers) -> Vec<usize> {
+    fn disks(&self, servers: &TestNamespace) -> Vec<usize> {
         match self {
             Self::HangDisks(some, _) | Self::FillDisks(some) => some.clone(),
             Self::HangLeader(_) => vec![servers.leader()],
@@ -393,7 +398,7 @@ impl Disturbance {
         }
     }
 
-    fn run(&self, servers: &Servers, replicas: usize) {
+    fn run(&self, servers: &TestNamespace, replicas: usize) {
         match self {
             Self::Delete(some) => servers.delete(some),
             Self::Kill(some) => servers.kill(some),
@@ -430,9 +435,9 @@ impl Disturbance {
             }
             Self::FillDisks(some) => fill(servers, some),
             Self::Drain(one) => servers.drain(*one, DRAINED),
-            Self::Cut(one, other) => outage(|| cut(*one, *other)),
+            Self::Cut(one, other) => outage(|| partition_nodes(*one, *other)),
             Self::KillNode(node) => outage(|| cluster(&["kill-node", &node.to_string()])),
-            Self::DeadNode(node) => outage(|| let_die(*node)),
+            Self::DeadNode(node) => outage(|| power_off_node(*node)),
             Self::StopApi => outage(|| cluster(&["stop", "apiserver"])),
         }
     }

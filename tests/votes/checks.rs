@@ -1,6 +1,6 @@
 //! Runs a schedule in the [`DiskWorld`] and checks the resulting cluster.
 
-use crate::raft::Cluster;
+use crate::raft::RaftCluster;
 use crate::rules::StartRules;
 use crate::schedule::{draws, elected, events, replicated};
 use crate::search::search;

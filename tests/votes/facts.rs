@@ -1,12 +1,12 @@
 //! Builds the inputs of convene's rules from the state of a model.
 
 use crate::raft::{self, Raft, ip};
-use convene::server::cluster::ledger::{AgentStart, NodeId, Volume};
+use convene::server::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
 use convene::server::cluster::marker::MarkerStatus;
-use convene::server::peers::{Discovery, Peer, Status};
+use convene::server::peers::{Discovery, Peer, PeerStatus};
 use convene::server::start::decide::{Expect, Identity, Rule, Start, StartFacts};
-use convene::server::view::{ClusterView, Report};
-use convene::volume::State;
+use convene::server::view::{ClusterView, ServerStatus};
+use convene::volume::PersistedState;
 use std::time::Duration;
 
 /// Returns the name of a server's Pod, which is also its name in Consul and in the marker.
@@ -15,7 +15,7 @@ pub fn name(server: usize) -> String {
 }
 
 /// Returns a peer as discovery would report it.
-pub fn peer(name: String, address: usize, status: Status) -> Peer {
+pub fn peer(name: String, address: usize, status: PeerStatus) -> Peer {
     Peer {
         name,
         addresses: [ip(address)].into(),
@@ -32,7 +32,7 @@ pub fn start_facts<'a>(
     name: &'a str,
     address: usize,
     replicas: usize,
-    volume: Volume,
+    volume: VolumeRecord,
     discovery: Discovery,
 ) -> StartFacts<'a> {
     StartFacts {
@@ -44,7 +44,7 @@ pub fn start_facts<'a>(
         user_expect: None,
         adopt_volume: None,
         forces_bootstrap: false,
-        damage: None,
+        state_file_error: None,
         volume,
         peer_on_old_claim: None,
         marker: MarkerStatus::Unused,
@@ -65,11 +65,11 @@ pub fn agent_start(
     AgentStart {
         archive: start.archive,
         votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
-        node_id: NodeId::Chosen { new, inherited },
+        node_id: NodeIdSource::Chosen { new, inherited },
         cluster_id,
-        settings: State {
+        settings: PersistedState {
             bootstrap_expect: start.bootstrap_expect,
-            ..State::default()
+            ..PersistedState::default()
         },
     }
 }
@@ -81,18 +81,18 @@ pub fn cluster_view(
     raft: &Raft,
     address: usize,
     hides_votes: bool,
-    report: impl Fn(usize) -> Option<Report>,
+    report: impl Fn(usize) -> Option<ServerStatus>,
 ) -> ClusterView {
     let peers = || raft.peers().iter();
     let own = report(address).unwrap_or_default();
     ClusterView {
         own: [raft::socket(address)].into(),
-        answer: own.leader.into(),
-        log_end: own.log_end,
-        peers: Some(peers().map(raft::Peer::socket).collect()),
+        leader_status: own.leader.into(),
+        last_log: own.last_log,
+        peers: Some(peers().map(raft::ConfigPeer::socket).collect()),
         non_voters: peers()
             .filter(|peer| !peer.votes && !hides_votes)
-            .map(raft::Peer::socket)
+            .map(raft::ConfigPeer::socket)
             .collect(),
         others: peers()
             .filter(|peer| peer.address != address)

@@ -21,10 +21,10 @@ mod decisions;
 mod restarts;
 mod world;
 
-use crate::raft::Cluster;
+use crate::raft::RaftCluster;
 use crate::search::{Draw, DrawBounds, search};
 use std::collections::BTreeSet;
-use world::{Event, Rules, World};
+use world::{PodEvent, PodRules, PodWorld};
 
 /// The exclusive upper bound of [`Draw::kind`].
 const KINDS: u8 = 40;
@@ -32,21 +32,21 @@ const KINDS: u8 = 40;
 /// The same schedule, played with convene and with plain Consul.
 #[derive(Clone)]
 struct PairedRun {
-    convene: World,
-    plain: World,
-    schedule: Vec<Event>,
+    convene: PodWorld,
+    plain: PodWorld,
+    schedule: Vec<PodEvent>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PodSetup {
     size: usize,
-    rules: Rules,
+    rules: PodRules,
     /// With ACLs and no token, convene can read neither voter status nor node IDs.
     has_acls: bool,
 }
 
 impl PodSetup {
-    fn of(size: usize, rules: Rules) -> Self {
+    fn of(size: usize, rules: PodRules) -> Self {
         Self {
             size,
             rules,
@@ -55,7 +55,7 @@ impl PodSetup {
     }
 
     /// Three and five servers, with and without ACLs.
-    fn all(rules: Rules) -> [Self; 4] {
+    fn all(rules: PodRules) -> [Self; 4] {
         [(3, false), (3, true), (5, false), (5, true)].map(|(size, has_acls)| Self {
             size,
             rules,
@@ -63,10 +63,10 @@ impl PodSetup {
         })
     }
 
-    fn run(self, events: &[Event]) -> PairedRun {
+    fn run(self, events: &[PodEvent]) -> PairedRun {
         let mut sides = PairedRun {
-            convene: World::formed(self.size, self.rules, self.has_acls),
-            plain: World::formed(self.size, Rules::Plain, self.has_acls),
+            convene: PodWorld::formed(self.size, self.rules, self.has_acls),
+            plain: PodWorld::formed(self.size, PodRules::Plain, self.has_acls),
             schedule: Vec::new(),
         };
         events.iter().for_each(|event| sides.apply(event));
@@ -93,7 +93,7 @@ impl PodSetup {
 }
 
 impl PairedRun {
-    fn apply(&mut self, event: &Event) {
+    fn apply(&mut self, event: &PodEvent) {
         // A terminating Pod still holds its address and its disk.
         if self.convene.allows(event) {
             self.convene.apply(event);
@@ -104,35 +104,35 @@ impl PairedRun {
 }
 
 /// Maps a random draw to events.
-fn events(world: &World, draw: &Draw) -> Vec<Event> {
+fn events(world: &PodWorld, draw: &Draw) -> Vec<PodEvent> {
     let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
     let all = world.all();
-    let at_new_address = Event::Return(a, world.new_address());
+    let at_new_address = PodEvent::Return(a, world.new_address());
     match kind {
-        0..5 => vec![Event::Elect(a, some)],
-        5..7 => vec![Event::Elect(a, all)],
-        7..13 => vec![Event::Write(some)],
-        13..15 => vec![Event::Autopilot(some)],
-        15..17 => vec![Event::Pass(1 + b as u64)],
-        17..19 => vec![Event::Pass(70)],
-        19..21 => vec![Event::Kill(a)],
-        21 => vec![Event::Wipe(a)],
-        22..25 => vec![Event::Wipe(a), at_new_address],
-        25..27 => vec![Event::Pause(a)],
-        27 => vec![Event::Resume(a)],
-        28 => vec![Event::Delete(some)],
-        29 => vec![Event::Delete(all), Event::Pass(b as u64)],
-        30..32 => vec![Event::Delete(vec![a]), Event::Pass(12)],
+        0..5 => vec![PodEvent::Elect(a, some)],
+        5..7 => vec![PodEvent::Elect(a, all)],
+        7..13 => vec![PodEvent::Write(some)],
+        13..15 => vec![PodEvent::Autopilot(some)],
+        15..17 => vec![PodEvent::Pass(1 + b as u64)],
+        17..19 => vec![PodEvent::Pass(70)],
+        19..21 => vec![PodEvent::Kill(a)],
+        21 => vec![PodEvent::Wipe(a)],
+        22..25 => vec![PodEvent::Wipe(a), at_new_address],
+        25..27 => vec![PodEvent::Pause(a)],
+        27 => vec![PodEvent::Resume(a)],
+        28 => vec![PodEvent::Delete(some)],
+        29 => vec![PodEvent::Delete(all), PodEvent::Pass(b as u64)],
+        30..32 => vec![PodEvent::Delete(vec![a]), PodEvent::Pass(12)],
         32..35 => vec![at_new_address],
-        35..37 => vec![Event::Return(a, world.pods[a].address)],
-        _ => vec![Event::Return(a, world.pods[b].address)],
+        35..37 => vec![PodEvent::Return(a, world.pods[a].address)],
+        _ => vec![PodEvent::Return(a, world.pods[b].address)],
     }
 }
 
 /// Checks property 1, and describes the violation if there is one.
 fn loses_what_plain_consul_keeps(sides: &PairedRun) -> Option<String> {
     let convene = sides.convene.settled(None);
-    if convene.lost.is_empty() || convene.has_said_data_lost || convene.has_started_blindly {
+    if convene.lost.is_empty() || convene.has_reported_data_lost || convene.has_started_blindly {
         return None;
     }
     let plain = sides.plain.settled(None);
@@ -146,7 +146,7 @@ fn lacks_the_leader_of_plain_consul(sides: &PairedRun) -> Option<String> {
     sides.convene.end_stops();
     let size = sides.convene.pods.len();
     (0..size).map(Some).chain([None]).find_map(|absent| {
-        let is_minority_gone = |later: &World| {
+        let is_minority_gone = |later: &PodWorld| {
             let is_lost = |at: usize| sides.convene.pods[at].is_lost || later.pods[at].is_lost;
             2 * (0..size)
                 .filter(|at| Some(*at) == absent || is_lost(*at))
@@ -169,21 +169,21 @@ fn lacks_the_leader_of_plain_consul(sides: &PairedRun) -> Option<String> {
 
 #[test]
 fn convene_loses_no_write_that_plain_consul_keeps() {
-    for setup in PodSetup::all(Rules::Convene) {
+    for setup in PodSetup::all(PodRules::Convene) {
         assert_eq!(setup.search(600, loses_what_plain_consul_keeps), None);
     }
 }
 
 #[test]
 fn convene_has_a_leader_whenever_plain_consul_has_one() {
-    for setup in PodSetup::all(Rules::Convene) {
+    for setup in PodSetup::all(PodRules::Convene) {
         assert_eq!(setup.search(300, lacks_the_leader_of_plain_consul), None);
     }
 }
 
 #[test]
 fn search_finds_lost_writes_if_a_timeout_or_new_address_grants_a_vote() {
-    for rules in [Rules::VotesAfterAMinute, Rules::InheritsBesideALeader] {
+    for rules in [PodRules::VotesAfterAMinute, PodRules::InheritsBesideALeader] {
         let found = PodSetup::of(3, rules).search(3000, loses_what_plain_consul_keeps);
         assert!(found.is_some(), "{rules:?}");
     }
@@ -191,7 +191,8 @@ fn search_finds_lost_writes_if_a_timeout_or_new_address_grants_a_vote() {
 
 #[test]
 fn the_search_finds_a_wait_that_plain_consul_does_not_have() {
-    let found = PodSetup::of(3, Rules::WaitsForAll).search(300, lacks_the_leader_of_plain_consul);
+    let found =
+        PodSetup::of(3, PodRules::WaitsForAll).search(300, lacks_the_leader_of_plain_consul);
     assert!(found.is_some());
 }
 
@@ -199,47 +200,48 @@ fn the_search_finds_a_wait_that_plain_consul_does_not_have() {
 #[test]
 fn wiped_server_does_not_elect_a_lagging_one() {
     let schedule = [
-        Event::Write(vec![1]),
-        Event::Pause(1),
-        Event::Wipe(0),
-        Event::Return(0, 3),
-        Event::Pass(100),
-        Event::Elect(2, vec![0]),
+        PodEvent::Write(vec![1]),
+        PodEvent::Pause(1),
+        PodEvent::Wipe(0),
+        PodEvent::Return(0, 3),
+        PodEvent::Pass(100),
+        PodEvent::Elect(2, vec![0]),
     ];
     let loses = |rules| loses_what_plain_consul_keeps(&PodSetup::of(3, rules).run(&schedule));
-    assert!(loses(Rules::VotesAfterAMinute).is_some());
-    assert_eq!(loses(Rules::Convene), None);
-    let sides = PodSetup::of(3, Rules::Convene).run(&schedule);
-    assert!(sides.convene.settled(None).is_whole());
+    assert!(loses(PodRules::VotesAfterAMinute).is_some());
+    assert_eq!(loses(PodRules::Convene), None);
+    let sides = PodSetup::of(3, PodRules::Convene).run(&schedule);
+    assert!(sides.convene.settled(None).is_healthy());
 }
 
 /// Returns events that elect `leader` and replicate a write to all servers.
-fn led_by(leader: usize, size: usize) -> Vec<Event> {
+fn led_by(leader: usize, size: usize) -> Vec<PodEvent> {
     let all = || (0..size).collect();
-    vec![Event::Elect(leader, all()), Event::Write(all())]
+    vec![PodEvent::Elect(leader, all()), PodEvent::Write(all())]
 }
 
 /// Models `kubectl delete -f`, the deletion of one PVC, and `kubectl apply -f`. The Pods start
 /// terminating up to 2 s apart.
 #[test]
 fn cluster_survives_any_single_disk_loss_after_a_full_shutdown() {
-    for (setup, weaker) in PodSetup::all(Rules::Convene)
+    for (setup, weaker) in PodSetup::all(PodRules::Convene)
         .into_iter()
-        .zip(PodSetup::all(Rules::AlwaysLeaves))
+        .zip(PodSetup::all(PodRules::AlwaysLeaves))
     {
         let (size, mut weaker_fails) = (setup.size, false);
         let servers = || 0..size;
         for (leader, late) in servers().flat_map(|a| servers().map(move |b| (a, b))) {
             for (lost, skew) in servers().flat_map(|lost| [(lost, 0), (lost, 2)]) {
                 let stop = vec![
-                    Event::Delete(servers().filter(|at| *at != late).collect()),
-                    Event::Pass(skew),
-                    Event::Delete(vec![late]),
-                    Event::Pass(30),
-                    Event::Wipe(lost),
+                    PodEvent::Delete(servers().filter(|at| *at != late).collect()),
+                    PodEvent::Pass(skew),
+                    PodEvent::Delete(vec![late]),
+                    PodEvent::Pass(30),
+                    PodEvent::Wipe(lost),
                 ];
                 let schedule = [led_by(leader, size), stop].concat();
-                let heals = |setup: PodSetup| setup.run(&schedule).convene.settled(None).is_whole();
+                let heals =
+                    |setup: PodSetup| setup.run(&schedule).convene.settled(None).is_healthy();
                 assert!(heals(setup), "{setup:?} {schedule:?}");
                 weaker_fails = weaker_fails || !heals(weaker);
             }
@@ -253,13 +255,13 @@ fn cluster_survives_any_single_disk_loss_after_a_full_shutdown() {
 #[test]
 fn full_shutdown_of_three_servers_leaves_all_writes_on_each() {
     for leader in 0..3 {
-        let mut sides = PodSetup::of(3, Rules::Convene).run(&led_by(leader, 3));
-        sides.apply(&Event::Delete(vec![0, 1, 2]));
+        let mut sides = PodSetup::of(3, PodRules::Convene).run(&led_by(leader, 3));
+        sides.apply(&PodEvent::Delete(vec![0, 1, 2]));
         for _ in 0..10 {
-            sides.apply(&Event::Pass(1));
-            sides.apply(&Event::Write(vec![0, 1, 2]));
+            sides.apply(&PodEvent::Pass(1));
+            sides.apply(&PodEvent::Write(vec![0, 1, 2]));
         }
-        let World {
+        let PodWorld {
             pods, acknowledged, ..
         } = sides.convene;
         assert!(acknowledged.len() > 1);
@@ -276,28 +278,31 @@ fn full_shutdown_of_three_servers_leaves_all_writes_on_each() {
 /// server for a quorum.
 #[test]
 fn cluster_recovers_from_an_address_swap_with_one_empty_server() {
-    for setup in &PodSetup::all(Rules::Convene)[..2] {
+    for setup in &PodSetup::all(PodRules::Convene)[..2] {
         let schedule = [
-            Event::Write(vec![1, 2]),
-            Event::Wipe(0),
-            Event::Kill(1),
-            Event::Kill(2),
-            Event::Return(1, 2),
-            Event::Return(2, 1),
-            Event::Return(0, 0),
+            PodEvent::Write(vec![1, 2]),
+            PodEvent::Wipe(0),
+            PodEvent::Kill(1),
+            PodEvent::Kill(2),
+            PodEvent::Return(1, 2),
+            PodEvent::Return(2, 1),
+            PodEvent::Return(0, 0),
         ];
         let PairedRun { convene, plain, .. } = setup.run(&schedule);
         let [convene, plain] = [convene, plain].map(|side| side.settled(None));
-        assert!(plain.is_whole() && convene.is_whole(), "{setup:?}");
+        assert!(plain.is_healthy() && convene.is_healthy(), "{setup:?}");
     }
 }
 
 #[test]
 fn scale_down_keeps_a_leader_even_with_one_replica() {
-    for setup in PodSetup::all(Rules::Convene) {
+    for setup in PodSetup::all(PodRules::Convene) {
         let size = setup.size;
         for (leader, replicas) in (0..size).flat_map(|a| (1..size).map(move |b| (a, b))) {
-            let stop = vec![Event::Delete((replicas..size).collect()), Event::Pass(30)];
+            let stop = vec![
+                PodEvent::Delete((replicas..size).collect()),
+                PodEvent::Pass(30),
+            ];
             let world = setup.run(&[led_by(leader, size), stop].concat()).convene;
             let voters = world
                 .leader()
@@ -311,11 +316,14 @@ fn scale_down_keeps_a_leader_even_with_one_replica() {
 #[test]
 fn lost_majority_elects_a_survivor_and_reports_data_lost() {
     for (size, kept) in [(3, 1), (5, 2), (5, 1)] {
-        let lost = (kept..size).map(Event::Wipe).collect();
+        let lost = (kept..size).map(PodEvent::Wipe).collect();
         let sides =
-            PodSetup::of(size, Rules::Convene).run(&[led_by(size - 1, size), lost].concat());
+            PodSetup::of(size, PodRules::Convene).run(&[led_by(size - 1, size), lost].concat());
         let [convene, plain] = [sides.convene, sides.plain].map(|side| side.settled(None));
-        assert!(convene.is_whole() && convene.has_said_data_lost, "{size}");
+        assert!(
+            convene.is_healthy() && convene.has_reported_data_lost,
+            "{size}"
+        );
         assert_eq!(plain.leader(), None);
     }
 }

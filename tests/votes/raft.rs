@@ -7,7 +7,7 @@
 
 mod cluster;
 
-pub use cluster::Cluster;
+pub use cluster::RaftCluster;
 use convene_consul::RaftServer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,7 +17,7 @@ use std::rc::Rc;
 pub const ALL_ENTRIES: usize = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Peer {
+pub struct ConfigPeer {
     /// The node ID.
     pub id: usize,
     pub address: usize,
@@ -29,14 +29,14 @@ pub enum Entry {
     Noop,
     Write(usize),
     /// A Raft configuration. The latest one takes effect even before it is committed.
-    Peers(Rc<[Peer]>),
+    Peers(Rc<[ConfigPeer]>),
 }
 
 /// A single-server change of the Raft configuration.
 #[derive(Debug, Clone, Copy)]
-pub enum Change {
+pub enum ConfigChange {
     /// Adds a peer, or replaces the peer that has this node ID.
-    Set(Peer),
+    Set(ConfigPeer),
     Remove(usize),
 }
 
@@ -49,12 +49,12 @@ pub struct Raft {
     /// The log, as pairs of term and entry.
     pub log: Vec<(u64, Entry)>,
     /// The log length at the last recovery, and the single peer in the recovered configuration.
-    snapshot: Option<(usize, Peer)>,
+    snapshot: Option<(usize, ConfigPeer)>,
 }
 
 /// The volatile Raft state of a running agent.
 #[derive(Debug, Clone, Default)]
-pub struct Node {
+pub struct RaftNode {
     pub id: usize,
     role: NodeRole,
     /// The current leader, according to this agent.
@@ -90,7 +90,7 @@ pub fn socket(address: usize) -> SocketAddr {
     SocketAddr::new(ip(address), 8300)
 }
 
-impl Peer {
+impl ConfigPeer {
     /// Returns a voter whose node ID and address are its ordinal.
     pub fn voter(ordinal: usize) -> Self {
         Self {
@@ -117,13 +117,13 @@ impl Peer {
 }
 
 impl Raft {
-    pub fn bootstrap(&mut self, peers: impl IntoIterator<Item = Peer>) {
+    pub fn bootstrap(&mut self, peers: impl IntoIterator<Item = ConfigPeer>) {
         self.log = vec![(1, Entry::Peers(peers.into_iter().collect()))];
         self.term = self.term.max(1);
     }
 
     /// Applies a `peers.json` with a single peer, which compacts the whole log into a snapshot.
-    pub fn recover(&mut self, peer: Peer) {
+    pub fn recover(&mut self, peer: ConfigPeer) {
         self.snapshot = Some((self.log.len(), peer));
     }
 
@@ -136,7 +136,7 @@ impl Raft {
     }
 
     /// Returns the term and the index of the last entry.
-    pub fn end(&self) -> (u64, u64) {
+    pub fn last_log_position(&self) -> (u64, u64) {
         let term = self.log.last().map_or(0, |(term, _)| *term);
         (term, self.log.len() as u64)
     }
@@ -165,7 +165,7 @@ impl Raft {
     }
 
     /// Returns the log index and the peers of the latest configuration.
-    pub fn configuration(&self) -> (usize, &[Peer]) {
+    pub fn configuration(&self) -> (usize, &[ConfigPeer]) {
         for index in (self.snapshot_length()..self.log.len()).rev() {
             if let (_, Entry::Peers(peers)) = &self.log[index] {
                 return (index + 1, peers);
@@ -177,33 +177,33 @@ impl Raft {
         }
     }
 
-    pub fn peers(&self) -> &[Peer] {
+    pub fn peers(&self) -> &[ConfigPeer] {
         self.configuration().1
     }
 
-    pub fn peer(&self, id: usize) -> Option<Peer> {
+    pub fn peer(&self, id: usize) -> Option<ConfigPeer> {
         self.peers().iter().find(|peer| peer.id == id).copied()
     }
 
-    pub fn peer_at(&self, address: usize) -> Option<Peer> {
+    pub fn peer_at(&self, address: usize) -> Option<ConfigPeer> {
         let mut peers = self.peers().iter();
         peers.find(|peer| peer.address == address).copied()
     }
 
     /// Returns the peers that a leader replicates to. A removed peer still receives the entry that
     /// removes it.
-    pub fn receivers(&self) -> Vec<Peer> {
+    pub fn receivers(&self) -> Vec<ConfigPeer> {
         let (since, peers) = self.configuration();
         let mut receivers = peers.to_vec();
         if since == self.log.len() && since > self.snapshot_length() {
             let before = self.up_to(since - 1);
-            let is_removed = |peer: &&Peer| self.peer(peer.id).is_none();
+            let is_removed = |peer: &&ConfigPeer| self.peer(peer.id).is_none();
             receivers.extend(before.peers().iter().filter(is_removed));
         }
         receivers
     }
 
-    pub fn voters(&self) -> impl Iterator<Item = &Peer> {
+    pub fn voters(&self) -> impl Iterator<Item = &ConfigPeer> {
         self.peers().iter().filter(|peer| peer.votes)
     }
 
@@ -212,7 +212,7 @@ impl Raft {
     }
 
     /// Whether `test` holds for a majority of the voters.
-    pub fn has_majority(&self, test: impl Fn(&Peer) -> bool) -> bool {
+    pub fn has_majority(&self, test: impl Fn(&ConfigPeer) -> bool) -> bool {
         let (mut passed, mut voters) = (0, 0);
         for peer in self.peers() {
             voters += usize::from(peer.votes);
@@ -224,7 +224,8 @@ impl Raft {
     /// Whether this server would vote for node ID `id` in a new term. An empty server votes for any
     /// candidate.
     pub fn would_vote_for(&self, id: usize, candidate: &Self) -> bool {
-        self.is_empty() || self.has_voter(id) && self.end() <= candidate.end()
+        self.is_empty()
+            || self.has_voter(id) && self.last_log_position() <= candidate.last_log_position()
     }
 
     /// Appends up to `most` of the leader's entries, but always installs its whole snapshot.
@@ -249,12 +250,12 @@ impl Raft {
 
     /// Returns the next change that the leader makes for an alive gossip member. `member.votes` is
     /// whether that server has caught up.
-    pub fn reconcile(&self, member: Peer) -> Option<Change> {
+    pub fn reconcile(&self, member: ConfigPeer) -> Option<ConfigChange> {
         // Consul first removes any other server that is listed at this address.
         if let Some(other) = self.peer_at(member.address)
             && other.id != member.id
         {
-            return Some(Change::Remove(other.id));
+            return Some(ConfigChange::Remove(other.id));
         }
         let votes = match self.peer(member.id) {
             None => false,
@@ -262,11 +263,11 @@ impl Raft {
             Some(listed) if !listed.votes && member.votes => true,
             Some(_) => return None,
         };
-        Some(Change::Set(Peer { votes, ..member }))
+        Some(ConfigChange::Set(ConfigPeer { votes, ..member }))
     }
 }
 
-impl Node {
+impl RaftNode {
     pub fn new(id: usize) -> Self {
         Self {
             id,

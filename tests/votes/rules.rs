@@ -5,7 +5,7 @@ use crate::facts::{name, peer, start_facts};
 use crate::raft::{self, socket};
 use crate::world::ModelServer;
 use convene::server::cluster::marker::{Marker, MarkerStatus};
-use convene::server::peers::{Discovery, Peer, Status, View};
+use convene::server::peers::{Discovery, Peer, PeerStatus, PeerView};
 use convene::server::start::decide::{Decision, Rule, Start, StartFacts, decide};
 use convene_consul::RaftServer;
 use std::collections::BTreeSet;
@@ -53,26 +53,26 @@ pub enum StartRules {
 }
 
 /// Returns what a running server reports about its cluster.
-pub fn status(leader: Option<usize>, peers: &[raft::Peer]) -> Status {
+pub fn status(leader: Option<usize>, peers: &[raft::ConfigPeer]) -> PeerStatus {
     if peers.is_empty() {
-        return Status::Uninitialized;
+        return PeerStatus::Uninitialized;
     }
-    let listed = |peer: &raft::Peer| RaftServer {
+    let listed = |peer: &raft::ConfigPeer| RaftServer {
         id: String::new(),
         leader: leader == Some(peer.id),
         voter: true,
         ..peer.listed_as(&name(peer.id))
     };
-    Status::InCluster(View {
+    PeerStatus::InCluster(PeerView {
         leader: leader.map(socket),
-        raft_peers: peers.iter().map(raft::Peer::socket).collect(),
+        raft_peers: peers.iter().map(raft::ConfigPeer::socket).collect(),
         servers: Some(peers.iter().map(listed).collect()),
-        ..View::default()
+        ..PeerView::default()
     })
 }
 
-fn not_queried() -> Status {
-    Status::Unknown("was not queried yet".to_owned())
+fn not_queried() -> PeerStatus {
+    PeerStatus::Unknown("was not queried yet".to_owned())
 }
 
 /// Returns the peers that a server has discovered.
@@ -82,7 +82,7 @@ pub fn peers(number: usize, replicas: usize, server: &ModelServer) -> Vec<Peer> 
             .discovered
             .values()
             .filter_map(|status| match status {
-                Status::InCluster(view) => Some(view),
+                PeerStatus::InCluster(view) => Some(view),
                 _ => None,
             });
         views.any(|view| view.raft_peers.contains(&socket(other)))
@@ -168,14 +168,16 @@ impl StartRules {
         let mut has_data = false;
         for peer in peers {
             let is_ignored = match &peer.status {
-                Status::Unknown(_) | Status::NotRunning(_) => self == Self::VoteWithoutResponses,
-                Status::InCluster(_) => {
+                PeerStatus::Unknown(_) | PeerStatus::NotRunning(_) => {
+                    self == Self::VoteWithoutResponses
+                }
+                PeerStatus::InCluster(_) => {
                     std::mem::replace(&mut has_data, true) && self == Self::VoteDespiteData
                 }
                 _ => false,
             };
             if let (true, MarkerStatus::Present(marker)) = (is_ignored, &mut *marker) {
-                peer.status = Status::Empty;
+                peer.status = PeerStatus::Empty;
                 marker.record_loss(&peer.name);
             }
         }

@@ -1,6 +1,6 @@
 //! Builds schedules from random draws, and provides named helpers for common event sequences.
 
-use crate::raft::{ALL_ENTRIES, Cluster};
+use crate::raft::{ALL_ENTRIES, RaftCluster};
 use crate::search::{Draw, DrawBounds};
 use crate::world::{DiskEvent, DiskWorld};
 

@@ -152,7 +152,9 @@ fn stateful_sets_that_stop_together_keep_their_votes() {
         for server in [1, 3, 2, 4, 0] {
             let other_set = if server < 3 { 3..5 } else { 0..3 };
             let other_set = other_set.map(socket).collect();
-            if rules == StartRules::LeavesAnyway || world.others(server).go_on(&other_set) {
+            if rules == StartRules::LeavesAnyway
+                || world.others(server).external_voters_have_quorum(&other_set)
+            {
                 let leave = vec![DiskEvent::Leave(server), DiskEvent::Remove(0, server)];
                 world.play(&[leave, replicated(0, &all)].concat()).unwrap();
             }

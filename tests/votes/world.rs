@@ -6,12 +6,12 @@ mod disks;
 mod records;
 
 use crate::facts::name;
-use crate::raft::{Cluster, Entry, Node, Peer, Raft};
+use crate::raft::{ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 use crate::rules::{StartRules, status};
-use convene::server::cluster::ledger::Volume;
+use convene::server::cluster::ledger::VolumeRecord;
 use convene::server::cluster::marker::{LatestData, Marker};
-use convene::server::peers::Status;
-use convene::volume::State;
+use convene::server::peers::PeerStatus;
+use convene::volume::PersistedState;
 use records::{is_stale, owner};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +105,7 @@ pub const MAX_SERVERS: usize = 5;
 pub struct ModelDisk {
     pub raft: Raft,
     /// convene's records on this disk.
-    pub volume: Volume,
+    pub volume: VolumeRecord,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -114,13 +114,13 @@ pub struct ModelServer {
     /// The UID of the PVC that the server mounts.
     claim: usize,
     /// The agent, if it is running.
-    node: Option<Node>,
+    node: Option<RaftNode>,
     /// Whether convene is running and preparing the agent's start.
     is_prepared: bool,
     /// Whether the server has requested a leave.
     has_requested_leave: bool,
     /// The peers' responses since this server stopped.
-    pub discovered: BTreeMap<usize, Status>,
+    pub discovered: BTreeMap<usize, PeerStatus>,
     /// Earlier copies of the server's disk.
     copies: Vec<ModelDisk>,
     /// The server's disk while it is not mounted.
@@ -206,18 +206,18 @@ impl DiskWorld {
             ..Marker::default()
         };
         let mut raft = Raft::default();
-        raft.bootstrap((0..size).map(Peer::voter));
+        raft.bootstrap((0..size).map(ConfigPeer::voter));
         let server = |number: usize| {
-            let state = State {
+            let state = PersistedState {
                 in_cluster: true,
                 claim_uid: Some(number.to_string()),
                 marker_id: Some("first".to_owned()),
                 claims: marker.owner_uids(),
-                ..State::default()
+                ..PersistedState::default()
             };
             let disk = ModelDisk {
                 raft: raft.clone(),
-                volume: Volume {
+                volume: VolumeRecord {
                     has_data: true,
                     node_id: Some(node_id(number)),
                     has_peers_json: false,
@@ -227,7 +227,7 @@ impl DiskWorld {
             ModelServer {
                 disk,
                 claim: number,
-                node: Some(Node::new(number)),
+                node: Some(RaftNode::new(number)),
                 ..ModelServer::default()
             }
         };
@@ -417,16 +417,16 @@ impl DiskWorld {
     }
 
     /// Returns the status that server `querier` gets when it queries server `target`.
-    fn status(&self, querier: usize, target: usize) -> Status {
+    fn status(&self, querier: usize, target: usize) -> PeerStatus {
         let server = &self.servers[target];
         if self.is_cut(querier, target) {
-            return Status::Unknown("is unresponsive".to_owned());
+            return PeerStatus::Unknown("is unresponsive".to_owned());
         }
         if !self.runs(target) && server.is_prepared && server.disk.is_empty() {
-            return Status::Empty;
+            return PeerStatus::Empty;
         }
         if !self.runs(target) {
-            return Status::NotRunning("refuses the server port".to_owned());
+            return PeerStatus::NotRunning("refuses the server port".to_owned());
         }
         status(self.leader_of(target), self.raft(target).peers())
     }
@@ -524,10 +524,10 @@ impl DiskWorld {
         let server = &mut self.servers[number];
         let disk = &mut server.disk;
         if std::mem::take(&mut disk.volume.has_peers_json) {
-            disk.raft.recover(Peer::voter(number));
+            disk.raft.recover(ConfigPeer::voter(number));
         }
         disk.volume.has_data = true;
-        server.node = Some(Node::new(number));
+        server.node = Some(RaftNode::new(number));
         self.node_ids[number] = disk.volume.node_id.clone().unwrap_or_default();
         self.bootstrap();
     }

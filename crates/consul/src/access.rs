@@ -18,9 +18,9 @@ pub struct Secret(pub String);
 
 /// The source of an ACL token.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Token {
+pub enum TokenSource {
     /// The token itself, from `CONSUL_HTTP_TOKEN`.
-    Given(Secret),
+    Inline(Secret),
     /// `CONSUL_HTTP_TOKEN_FILE`. The file is read on every request, because it may be created or
     /// replaced at any time.
     File(PathBuf),
@@ -76,7 +76,7 @@ pub struct AgentClient {
     /// The TLS files for requests to the local agent.
     pub tls: Tls,
     #[serde(skip)]
-    pub token: Option<Token>,
+    pub token: Option<TokenSource>,
     /// `CONSUL_HTTP_AUTH`: user and password for a proxy in front of the agent.
     #[serde(skip)]
     pub basic_auth: Option<Secret>,

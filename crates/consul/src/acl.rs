@@ -1,7 +1,7 @@
 //! A client for Consul's ACL API (<https://developer.hashicorp.com/consul/api-docs/acl>). `convene
 //! secrets` connects through a Service, so any server may handle a request.
 
-use super::access::Token;
+use super::access::TokenSource;
 use super::api::{Api, parse};
 use crate::access::Secret;
 use crate::{Error, client, percent_encoded};
@@ -24,7 +24,7 @@ pub struct Acl(Api);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Policy {
+pub struct AclPolicy {
     /// Empty for a new policy.
     #[serde(rename = "ID", default, skip_serializing_if = "String::is_empty")]
     pub id: String,
@@ -36,9 +36,9 @@ pub struct Policy {
 }
 
 /// The permissions of a new token.
-pub enum Right<'a> {
+pub enum Grant<'a> {
     /// The `global-management` policy.
-    Everything,
+    Management,
     /// The policy with this name.
     Policy(&'a str),
 }
@@ -88,7 +88,7 @@ impl Acl {
     }
 
     /// Verifies that the cluster has a leader and accepts `management` for listing ACL policies.
-    pub async fn accepts(&self, management: &Secret) -> Result<(), Error> {
+    pub async fn verify_management_token(&self, management: &Secret) -> Result<(), Error> {
         self.call::<Value>(Method::GET, "/v1/acl/policies", management, None)
             .await
             .map(drop)
@@ -111,12 +111,12 @@ impl Acl {
         &self,
         management: &Secret,
         token: &Secret,
-        right: Right<'_>,
+        right: Grant<'_>,
         description: &str,
     ) -> Result<(), Error> {
         let policy = match right {
-            Right::Everything => json!({"ID": MANAGEMENT_POLICY}),
-            Right::Policy(name) => json!({"Name": name}),
+            Grant::Management => json!({"ID": MANAGEMENT_POLICY}),
+            Grant::Policy(name) => json!({"Name": name}),
         };
         let body = json!({"SecretID": token.0, "Policies": [policy], "Description": description});
         self.call::<AclToken>(Method::PUT, "/v1/acl/token", management, Some(body))
@@ -124,7 +124,11 @@ impl Acl {
             .map(drop)
     }
 
-    pub async fn policy(&self, management: &Secret, name: &str) -> Result<Option<Policy>, Error> {
+    pub async fn policy(
+        &self,
+        management: &Secret,
+        name: &str,
+    ) -> Result<Option<AclPolicy>, Error> {
         let path = format!("/v1/acl/policy/name/{}", percent_encoded(name));
         match self.call(Method::GET, &path, management, None).await {
             Ok(policy) => Ok(Some(policy)),
@@ -134,13 +138,13 @@ impl Acl {
     }
 
     /// Creates `policy` if its ID is empty, and updates it otherwise.
-    pub async fn write_policy(&self, management: &Secret, policy: &Policy) -> Result<(), Error> {
+    pub async fn write_policy(&self, management: &Secret, policy: &AclPolicy) -> Result<(), Error> {
         let path = match policy.id.as_str() {
             "" => "/v1/acl/policy".to_owned(),
             id => format!("/v1/acl/policy/{}", percent_encoded(id)),
         };
         let body = json!(policy);
-        self.call::<Policy>(Method::PUT, &path, management, Some(body))
+        self.call::<AclPolicy>(Method::PUT, &path, management, Some(body))
             .await
             .map(drop)
     }
@@ -158,7 +162,7 @@ impl Acl {
             return Err(Error::Unexpected { url, reason });
         }
         let api = Api {
-            token: Some(Token::Given(token.clone())),
+            token: Some(TokenSource::Inline(token.clone())),
             ..self.0.clone()
         };
         let body = body.map(|body| body.to_string()).unwrap_or_default();

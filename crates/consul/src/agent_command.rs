@@ -8,7 +8,7 @@ pub use running::{RunningAgent, running_agent};
 
 use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute, parse_bool};
 use crate::entrypoint::{self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint};
-use crate::variable;
+use crate::env_var;
 use clap::ValueEnum;
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
@@ -34,17 +34,17 @@ pub struct AgentCommand {
     /// The file [`RENDERED_CONFIG`] that the command loads, if any.
     pub rendered: Option<PathBuf>,
     /// Whether this is a running agent's command and no config file has changed since it started.
-    pub is_in_force: bool,
+    pub is_config_current: bool,
     /// Whether the command starts an agent that persists data. convene runs any other command
     /// unchanged.
-    pub keeps_data: bool,
+    pub persists_data: bool,
     /// Whether a wrapper such as `su-exec` starts Consul.
     pub has_wrapper: bool,
     /// The agent's working directory, against which it resolves relative paths, if known.
     pub directory: Option<PathBuf>,
     /// One message for each part that could not be read. Messages never include config values,
     /// which may be secrets.
-    pub unclear: Vec<String>,
+    pub read_errors: Vec<String>,
     /// Whether one of the agent's files has the same content as `CONSUL_LOCAL_CONFIG`.
     pub has_local_config: bool,
 }
@@ -94,7 +94,7 @@ impl AgentCommand {
             ..Self::default()
         };
         let Some(program_at) = this.words.windows(2).position(starts_agent) else {
-            this.unclear.push(
+            this.read_errors.push(
                 "the command does not contain `consul agent`. If a script starts the agent, call \
                  convene in that script: `exec convene run -- consul agent …`"
                     .to_owned(),
@@ -116,12 +116,12 @@ impl AgentCommand {
                 .map(|word| word.to_string_lossy().into_owned()),
         );
         let flags = parse_flags(flags)?;
-        this.keeps_data = !flags.iter().any(|flag| {
+        this.persists_data = !flags.iter().any(|flag| {
             ["dev", "h", "help"].contains(&flag.name.as_str())
                 && parse_bool(&flag.value) != Some(false)
         });
         // The entrypoint writes this variable into a configuration file before the agent starts.
-        let local_config = variable(LOCAL_CONFIG).filter(|_| programs.iter().any(is_entrypoint));
+        let local_config = env_var(LOCAL_CONFIG).filter(|_| programs.iter().any(is_entrypoint));
         this.read_config(&flags, &local_config.unwrap_or_default(), rendered);
         Ok(this)
     }
@@ -132,12 +132,12 @@ impl AgentCommand {
         let command = self.words.join(OsStr::new(" "));
 
         let mut ignored = entrypoint::ignored(&command.to_string_lossy(), |name| {
-            variable(name).map(entrypoint::Value::Is)
+            env_var(name).map(entrypoint::EnvValue::Literal)
         });
         // A script that ran before convene may have written these into the agent's files.
         ignored.retain(|name| match *name {
             LOCAL_CONFIG => !self.has_local_config,
-            "CONSUL_DATA_DIR" => variable(name).as_deref() != self.config.text("data_dir"),
+            "CONSUL_DATA_DIR" => env_var(name).as_deref() != self.config.text("data_dir"),
             _ => true,
         });
         ignored
@@ -147,7 +147,7 @@ impl AgentCommand {
     /// check, or `consul exec`. The entrypoint of Consul's image is not considered one.
     pub fn runs_other_programs(&self) -> bool {
         let is_on = |key| self.config.boolean(key) == Some(true);
-        !self.unclear.is_empty()
+        !self.read_errors.is_empty()
             || self.wrapper_words() > 0
             || self.config.get("watches").is_some()
             || is_on("enable_script_checks")
@@ -179,10 +179,10 @@ impl AgentCommand {
             .transpose();
         let Ok(format) = format else {
             return self
-                .unclear
+                .read_errors
                 .push("-config-format is neither json nor hcl".to_owned());
         };
-        let directory = variable("CONSUL_CONFIG_DIR");
+        let directory = env_var("CONSUL_CONFIG_DIR");
         let local_file = Path::new(directory.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
         let local = (!local_config.is_empty()).then_some((&*local_file, local_config));
         for flag in flags
@@ -203,7 +203,7 @@ impl AgentCommand {
                 .ok_or_else(|| io::Error::other("the agent's working directory is unknown"))
                 .and_then(|path| self.read_files(&path, format, local));
             if let Err(error) = read {
-                self.unclear
+                self.read_errors
                     .push(format!("could not read {}: {error}", flag.value));
             }
         }
@@ -211,7 +211,9 @@ impl AgentCommand {
         self.config.resolve_paths(self.directory.as_deref());
         // Never guess these settings. If one is invalid, convene runs the command unchanged.
         let Self {
-            config, unclear, ..
+            config,
+            read_errors: unclear,
+            ..
         } = self;
         let is_text = |key: &str| config.get(key).is_none_or(Value::is_string);
         let has_data_dir =
@@ -307,10 +309,11 @@ impl AgentCommand {
     }
 
     fn merge(&mut self, name: &str, content: &[u8], format: Format) {
-        self.has_local_config |= variable(LOCAL_CONFIG)
+        self.has_local_config |= env_var(LOCAL_CONFIG)
             .is_some_and(|local| local.trim().as_bytes() == content.trim_ascii());
         if let Err(error) = self.config.merge(content, format) {
-            self.unclear.push(format!("could not read {name}: {error}"));
+            self.read_errors
+                .push(format!("could not read {name}: {error}"));
         }
     }
 }
@@ -373,14 +376,13 @@ fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
 /// Whether this container uses Consul's image, in which a command that starts with `agent` goes to
 /// the entrypoint script.
 fn has_entrypoint() -> bool {
-    let path = variable("PATH").unwrap_or_default();
+    let path = env_var("PATH").unwrap_or_default();
     env::split_paths(&path).any(|directory| directory.join(ENTRYPOINT).is_file())
 }
 
 /// Returns the flags that the entrypoint script of Consul's image puts before the user's flags.
 fn added_by_entrypoint() -> Vec<String> {
-    let directory =
-        |name: &str, default: &str| variable(name).unwrap_or_else(|| default.to_owned());
+    let directory = |name: &str, default: &str| env_var(name).unwrap_or_else(|| default.to_owned());
     let mut added = vec![
         format!("-data-dir={}", directory("CONSUL_DATA_DIR", "/consul/data")),
         format!("-config-dir={}", directory("CONSUL_CONFIG_DIR", CONFIG_DIR)),
@@ -389,7 +391,7 @@ fn added_by_entrypoint() -> Vec<String> {
         ("bind", "CONSUL_BIND", "CONSUL_BIND_INTERFACE"),
         ("client", "CONSUL_CLIENT", "CONSUL_CLIENT_INTERFACE"),
     ] {
-        match (variable(given), variable(interface)) {
+        match (env_var(given), env_var(interface)) {
             (Some(flags), _) => added.extend(flags.split_whitespace().map(str::to_owned)),
             (None, Some(interface)) => {
                 added.push(format!("-{flag}={{{{ GetInterfaceIP \"{interface}\" }}}}"));
@@ -433,7 +435,7 @@ mod tests {
         ] {
             let command = read(words);
             assert_eq!(
-                (command.config.boolean("server"), command.keeps_data),
+                (command.config.boolean("server"), command.persists_data),
                 (Some(true), true),
                 "{words}"
             );
@@ -448,15 +450,15 @@ mod tests {
         ] {
             let command = read(words);
             assert_eq!(
-                (command.keeps_data, command.unclear.len()),
+                (command.persists_data, command.read_errors.len()),
                 (false, 1),
                 "{words}"
             );
         }
         for words in ["consul agent -dev", "consul agent -server -help"] {
-            assert!(!read(words).keeps_data, "{words}");
+            assert!(!read(words).persists_data, "{words}");
         }
-        assert!(read("consul agent -dev=0").keeps_data);
+        assert!(read("consul agent -dev=0").persists_data);
     }
 
     #[test]
@@ -479,7 +481,7 @@ mod tests {
             .unwrap()
         };
         let agent = read(Some(directory.path().to_owned()));
-        assert_eq!(agent.unclear, [""; 0]);
+        assert_eq!(agent.read_errors, [""; 0]);
         assert_eq!(agent.config.number("ports.http"), Some(9500));
         for (key, path) in [("data_dir", "data"), ("tls.defaults.ca_file", "ca.pem")] {
             let path = directory.path().join(path);
@@ -487,7 +489,7 @@ mod tests {
         }
         // The working directory of another user's process is unreadable.
         let agent = read(None);
-        assert!(agent.config.text("data_dir").is_none() && !agent.unclear.is_empty());
+        assert!(agent.config.text("data_dir").is_none() && !agent.read_errors.is_empty());
     }
 
     #[test]
@@ -537,10 +539,10 @@ mod tests {
         ] {
             let command = read_words(&[&["consul", "agent", data], &words[..]].concat());
             assert_eq!(
-                command.unclear.len(),
+                command.read_errors.len(),
                 unclear,
                 "{words:?}: {:?}",
-                command.unclear
+                command.read_errors
             );
         }
     }
@@ -548,7 +550,7 @@ mod tests {
     #[test]
     fn missing_config_path_is_not_blamed_on_its_extension() {
         for flag in ["-config-dir=/missing", "-config-file=/missing.json"] {
-            let unclear = read_words(&["consul", "agent", "-data-dir=/tmp", flag]).unclear;
+            let unclear = read_words(&["consul", "agent", "-data-dir=/tmp", flag]).read_errors;
             assert!(unclear[0].contains("does not exist"), "{unclear:?}");
         }
     }
@@ -592,7 +594,7 @@ mod tests {
         let any_name = read_words(&["consul", "agent", "-config-format=hcl", &config_dir]);
         assert_eq!(
             any_name
-                .unclear
+                .read_errors
                 .iter()
                 .filter(|line| line.contains("a.json"))
                 .count(),
@@ -600,7 +602,7 @@ mod tests {
         );
         assert_eq!(any_name.config.text("datacenter"), Some("three"));
         write("f.hcl", "node_name = s3cret");
-        let unclear = read_words(&["agent", "-data-dir=/tmp", &config_dir]).unclear;
+        let unclear = read_words(&["agent", "-data-dir=/tmp", &config_dir]).read_errors;
         assert!(
             unclear.len() == 1 && !unclear.concat().contains("s3cret"),
             "{unclear:?}"

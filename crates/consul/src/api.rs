@@ -1,6 +1,6 @@
 //! Low-level requests to Consul's HTTP API, with timeouts and authentication.
 
-use super::access::{Secret, Token};
+use super::access::{Secret, TokenSource};
 use super::{Error, client};
 use reqwest::{Client, Identity, Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -15,7 +15,7 @@ pub struct Api {
     pub(crate) url: String,
     /// The base URL as shown in errors.
     pub(crate) name: String,
-    pub(crate) token: Option<Token>,
+    pub(crate) token: Option<TokenSource>,
     pub(crate) basic_auth: Option<Secret>,
 }
 
@@ -55,7 +55,7 @@ impl Api {
         let scheme = if is_tls { "https" } else { "http" };
         Ok(Self {
             name: String::new(),
-            token: token.cloned().map(Token::Given),
+            token: token.cloned().map(TokenSource::Inline),
             ..Self::new(client::build(builder)?, format!("{scheme}://{address}"))
         })
     }

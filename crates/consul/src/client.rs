@@ -1,7 +1,7 @@
 //! Builds the HTTP clients behind [`super::AgentClient`], and classifies their errors.
 
 use crate::Error;
-use crate::access::{Secret, Tls, Token};
+use crate::access::{Secret, Tls, TokenSource};
 use convene_network::dns::Dns;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::HeaderValue;
@@ -35,7 +35,7 @@ impl Resolve for Resolver {
 /// the caller adds one. `identity` is a PEM client certificate and key, for agents that require
 /// mutual TLS.
 pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
-    convene_network::tls::choose_provider();
+    convene_network::tls::install_provider();
     let builder = Client::builder()
         .redirect(redirect::Policy::none())
         .no_proxy()
@@ -138,10 +138,10 @@ pub(super) fn file_error(path: &Path, reason: String) -> Error {
 
 /// Loads the ACL token. Returns `None` if it is empty or its file is missing, because the token may
 /// not be created until the first leader is elected.
-pub(super) fn load_token(token: &Token) -> Result<Option<Secret>, Error> {
+pub(super) fn load_token(token: &TokenSource) -> Result<Option<Secret>, Error> {
     let text = match token {
-        Token::Given(secret) => secret.0.clone(),
-        Token::File(path) => match std::fs::read_to_string(path) {
+        TokenSource::Inline(secret) => secret.0.clone(),
+        TokenSource::File(path) => match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(file_error(path, error.to_string())),
@@ -152,11 +152,11 @@ pub(super) fn load_token(token: &Token) -> Result<Option<Secret>, Error> {
         .map(Secret))
 }
 
-pub(super) fn token_header(token: &Token) -> Result<Option<HeaderValue>, Error> {
+pub(super) fn token_header(token: &TokenSource) -> Result<Option<HeaderValue>, Error> {
     let Some(text) = load_token(token)? else {
         return Ok(None);
     };
-    let path = if let Token::File(path) = token {
+    let path = if let TokenSource::File(path) = token {
         path.as_path()
     } else {
         Path::new("CONSUL_HTTP_TOKEN")
@@ -228,7 +228,7 @@ mod tests {
         );
         let error = client.get(&url).send().await.unwrap_err();
         let error = request_error(url, Duration::ZERO, &error);
-        assert!(error.is_about_certificate(), "{error}");
+        assert!(error.is_certificate_rejected(), "{error}");
     }
 
     #[test]

@@ -41,8 +41,8 @@ const VARIABLES: [(&str, Purpose); 10] = [
 ];
 
 /// The value of an environment variable that is set.
-pub enum Value {
-    Is(String),
+pub enum EnvValue {
+    Literal(String),
     /// The value comes from a Secret or ConfigMap.
     Unknown,
 }
@@ -50,7 +50,7 @@ pub enum Value {
 /// Returns the script's environment variables that are set but have no effect on the agent started
 /// by `command`, which may be a shell script. Returns nothing if `command` does not visibly start
 /// an agent.
-pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&'static str> {
+pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<EnvValue>) -> Vec<&'static str> {
     let words: Vec<_> = tokenize(command).collect();
     let Some(agent_at) = words.windows(2).position(starts_agent) else {
         return Vec::new();
@@ -61,9 +61,9 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&
         .rposition(is_entrypoint)
         .and_then(|at| words.get(at + 1).copied());
     let directory = match value_of("CONSUL_CONFIG_DIR") {
-        Some(Value::Is(directory)) if !directory.is_empty() => directory,
+        Some(EnvValue::Literal(directory)) if !directory.is_empty() => directory,
         // Any `-config-dir` or `-config-file` flag might refer to the unknown directory.
-        Some(Value::Unknown) => "-config-".to_owned(),
+        Some(EnvValue::Unknown) => "-config-".to_owned(),
         _ => CONFIG_DIR.to_owned(),
     };
     let reads_file =
@@ -82,9 +82,9 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&
 }
 
 /// Whether the command itself passes the variable to the agent, by name or as a literal value.
-fn is_forwarded(words: &[&str], name: &str, value: Value) -> bool {
+fn is_forwarded(words: &[&str], name: &str, value: EnvValue) -> bool {
     words.contains(&name)
-        || matches!(value, Value::Is(text) if tokenize(&text).all(|part| words.contains(&part)))
+        || matches!(value, EnvValue::Literal(text) if tokenize(&text).all(|part| words.contains(&part)))
 }
 
 /// Like [`ignored`], for a container in a manifest. `inherited` lists the environment variables set
@@ -97,12 +97,12 @@ pub fn ignored_in(container: &Container, inherited: &[String]) -> Vec<&'static s
     ignored(&words.join(" "), |name| {
         let mut variables = container.env.iter().flatten();
         match variables.rfind(|variable| variable.name == name) {
-            Some(variable) if variable.value_from.is_some() => Some(Value::Unknown),
-            Some(variable) => variable.value.clone().map(Value::Is),
+            Some(variable) if variable.value_from.is_some() => Some(EnvValue::Unknown),
+            Some(variable) => variable.value.clone().map(EnvValue::Literal),
             None => inherited
                 .iter()
                 .any(|other| other == name)
-                .then_some(Value::Unknown),
+                .then_some(EnvValue::Unknown),
         }
     })
 }

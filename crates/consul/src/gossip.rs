@@ -39,7 +39,7 @@ pub enum Error {
     #[error("unsupported gossip key length: convene requires 16 or 32 bytes")]
     UnusableKey,
     #[error("the agents have different gossip keys")]
-    KeyDiffers,
+    KeyMismatch,
     #[error("the agent rejected the gossip message")]
     Refused,
     #[error("the gossip response exceeds {MAX_RESPONSE_SIZE} bytes")]
@@ -51,7 +51,7 @@ pub enum Error {
 /// A member's state in memberlist's wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Member {
+pub struct GossipMember {
     pub name: String,
     pub addr: ByteBuf,
     pub port: u16,
@@ -59,13 +59,13 @@ pub struct Member {
     /// The version of this state. Agents ignore updates with a lower incarnation, and a member
     /// increments it to refute a report that it has failed.
     pub incarnation: u32,
-    pub state: State,
+    pub state: MemberState,
     pub vsn: ByteBuf,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
-pub enum State {
+pub enum MemberState {
     Alive = 0,
     Suspect = 1,
     Dead = 2,
@@ -108,8 +108,8 @@ struct Tags {
 pub async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     encryption: &Encryption,
-    updates: &[Member],
-) -> Result<Vec<Member>, Error> {
+    updates: &[GossipMember],
+) -> Result<Vec<GossipMember>, Error> {
     let message = encryption.seal(encode_members(updates)?)?;
     stream.write_all(&message).await?;
     let mut response = Vec::new();
@@ -123,7 +123,7 @@ pub async fn exchange(
     decode_members(&decompress(encryption.open(response)?)?)
 }
 
-fn encode_members(members: &[Member]) -> io::Result<Vec<u8>> {
+fn encode_members(members: &[GossipMember]) -> io::Result<Vec<u8>> {
     let header = Header {
         nodes: members.len(),
         user_state_len: 0,
@@ -137,7 +137,7 @@ fn encode_members(members: &[Member]) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-fn decode_members(message: &[u8]) -> Result<Vec<Member>, Error> {
+fn decode_members(message: &[u8]) -> Result<Vec<GossipMember>, Error> {
     let mut rest = match message {
         [PUSH_PULL, rest @ ..] => rest,
         [ERROR_RESPONSE, ..] => return Err(Error::Refused),
@@ -202,7 +202,7 @@ impl Encryption {
             if self.keys.is_empty() || self.accepts_plain {
                 return Ok(message);
             }
-            return Err(Error::KeyDiffers);
+            return Err(Error::KeyMismatch);
         }
         let Some((header, [ENCRYPTION_VERSION, rest @ ..])) =
             message.split_at_checked(ENCRYPTED_HEADER_LEN)
@@ -216,7 +216,7 @@ impl Encryption {
                 return Ok(plain.to_vec());
             }
         }
-        Err(Error::KeyDiffers)
+        Err(Error::KeyMismatch)
     }
 }
 
@@ -229,7 +229,7 @@ fn cipher(key: &[u8]) -> Option<LessSafeKey> {
         .map(LessSafeKey::new)
 }
 
-impl Member {
+impl GossipMember {
     /// The member's gossip address. IPv4-mapped IPv6 addresses, which Go may send, become IPv4.
     pub fn address(&self) -> Option<SocketAddr> {
         let ip = <[u8; 4]>::try_from(self.addr.as_slice())
@@ -246,26 +246,26 @@ impl Member {
 
     /// Whether Consul considers the member alive, which includes suspected members.
     pub fn is_present(&self) -> bool {
-        matches!(self.state, State::Alive | State::Suspect)
+        matches!(self.state, MemberState::Alive | MemberState::Suspect)
     }
 
     /// Converts the member to its HTTP API representation, without tags.
-    pub fn listed(&self) -> Option<crate::Member> {
+    pub fn to_api_member(&self) -> Option<crate::Member> {
         Some(crate::Member {
             name: self.name.clone(),
             addr: self.address()?.ip().to_string(),
             port: self.port,
             status: match self.state {
-                State::Alive | State::Suspect => 1,
-                State::Left => 3,
-                State::Dead => 4,
+                MemberState::Alive | MemberState::Suspect => 1,
+                MemberState::Left => 3,
+                MemberState::Dead => 4,
             },
             tags: [].into(),
         })
     }
 
     /// Returns the updates that mark this member as `left`.
-    pub fn leave(&self) -> Vec<Self> {
+    pub fn leave_updates(&self) -> Vec<Self> {
         let update = |state, incarnation| Self {
             state,
             incarnation,
@@ -274,24 +274,26 @@ impl Member {
         match self.state {
             // Reuse the incarnation, so that agents ignore this update if the member has since
             // refuted its failure.
-            State::Alive | State::Suspect => vec![update(State::Left, self.incarnation)],
+            MemberState::Alive | MemberState::Suspect => {
+                vec![update(MemberState::Left, self.incarnation)]
+            }
             // memberlist has no transition from dead to left, so revive the member first. Consul
             // handles that as a join from the member's address.
-            State::Dead => [State::Alive, State::Left]
+            MemberState::Dead => [MemberState::Alive, MemberState::Left]
                 .map(|state| update(state, self.incarnation.saturating_add(1)))
                 .into(),
-            State::Left => Vec::new(),
+            MemberState::Left => Vec::new(),
         }
     }
 }
 
-impl From<State> for u8 {
-    fn from(state: State) -> Self {
+impl From<MemberState> for u8 {
+    fn from(state: MemberState) -> Self {
         state as Self
     }
 }
 
-impl TryFrom<u8> for State {
+impl TryFrom<u8> for MemberState {
     type Error = Error;
 
     fn try_from(number: u8) -> Result<Self, Error> {

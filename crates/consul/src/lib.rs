@@ -28,10 +28,10 @@ mod transport;
 pub use access::AgentClient;
 pub use responses::{AgentSelf, Member, RaftPeer, RaftServer};
 pub use responses::{CaRoots, RaftConfiguration};
-pub use services::{Health, Registered, Service};
+pub use services::{Health, RegisteredService, Service};
 
 use convene_report::{Failure, Reason};
-use log::Logged;
+use log::LogPattern;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use reqwest::Method;
 use serde::de::DeserializeOwned;
@@ -53,7 +53,7 @@ pub enum Error {
     #[error("{url} refused the connection")]
     Refused { url: String },
     #[error("the agent using {} is not listening on port {port}, or its address is unknown", .data_dir.display())]
-    NotOpen { data_dir: PathBuf, port: u16 },
+    NotListening { data_dir: PathBuf, port: u16 },
     /// The connection was accepted and then closed without a response, as a service mesh sidecar
     /// does when the agent is down.
     #[error("{url} accepted the connection and closed it without a response")]
@@ -72,7 +72,7 @@ pub enum Error {
     },
     /// An RPC error response.
     #[error("{url} returned an error: {message}")]
-    Call { url: String, message: String },
+    Rpc { url: String, message: String },
     #[error("unexpected response from {url}: {reason}")]
     Unexpected { url: String, reason: String },
     #[error("could not read {}: {reason}", .path.display())]
@@ -92,7 +92,7 @@ impl Error {
     pub fn is_denied(&self) -> bool {
         match self {
             Self::Status { status, .. } => matches!(status, 401 | 403),
-            Self::Call { message, .. } => {
+            Self::Rpc { message, .. } => {
                 message.contains("Permission denied") || self.is_unknown_token()
             }
             _ => false,
@@ -101,35 +101,35 @@ impl Error {
 
     /// Whether the token does not exist, because it was deleted or has not been created yet.
     pub fn is_unknown_token(&self) -> bool {
-        matches!(self, Self::Status { message, .. } | Self::Call { message, .. } if message.contains("ACL not found"))
+        matches!(self, Self::Status { message, .. } | Self::Rpc { message, .. } if message.contains("ACL not found"))
     }
 
     /// Whether the TLS handshake failed because either side rejected the other's certificate.
-    pub fn is_about_certificate(&self) -> bool {
+    pub fn is_certificate_rejected(&self) -> bool {
         matches!(self, Self::Unreachable { reason, .. }
             if reason.contains("peer certificate") || reason.contains("received fatal alert"))
     }
 
     /// Whether a join failed because the two agents' gossip keys differ, or only one has a key.
-    pub fn is_about_encryption(&self) -> bool {
-        matches!(self, Self::Status { message, .. } if log::is_about_gossip_key(message))
+    pub fn is_gossip_key_mismatch(&self) -> bool {
+        matches!(self, Self::Status { message, .. } if log::is_gossip_key_error(message))
     }
 
     /// Whether a join failed because only one of the two agents has a gossip key.
-    pub fn is_about_missing_key(&self) -> bool {
-        matches!(self, Self::Status { message, .. } if Logged::GossipKeyMissing.is_in(message))
+    pub fn is_gossip_key_missing(&self) -> bool {
+        matches!(self, Self::Status { message, .. } if LogPattern::GossipKeyMissing.matches(message))
     }
 
     /// Whether a join failed because the agent's Serf instance has shut down, for example after a
     /// node name conflict. Only restarting the agent fixes this.
-    pub fn is_about_ended_gossip(&self) -> bool {
+    pub fn is_serf_shut_down(&self) -> bool {
         matches!(self, Self::Status { message, .. } if message.contains("can't Join after Leave or Shutdown"))
     }
 
     /// Whether the servers closed a client agent's RPC connection. This happens after all servers
     /// have lost their data, including the CA that signed the client's certificate. A network
     /// outage causes a timeout or a refused connection instead.
-    pub fn is_about_closed_connection(&self) -> bool {
+    pub fn is_closed_by_servers(&self) -> bool {
         const CLOSED: [&str; 3] = ["EOF", "broken pipe", "connection reset by peer"];
         matches!(self, Self::Status { message, .. }
             if message.starts_with("rpc error") && CLOSED.iter().any(|end| message.ends_with(end)))
@@ -137,11 +137,11 @@ impl Error {
 
     /// Whether nothing is listening on the target port.
     pub fn is_refused(&self) -> bool {
-        matches!(self, Self::Refused { .. } | Self::NotOpen { .. })
+        matches!(self, Self::Refused { .. } | Self::NotListening { .. })
     }
 
     /// Whether the request got no response, for any reason other than a refused connection.
-    pub fn is_silent(&self) -> bool {
+    pub fn is_unresponsive(&self) -> bool {
         matches!(
             self,
             Self::Timeout { .. } | Self::Closed { .. } | Self::Unreachable { .. }
@@ -157,7 +157,7 @@ impl AgentClient {
 
     /// Like [`Self::leader`], but with a longer timeout, because a client agent retries its servers
     /// for 7 s before it responds.
-    pub async fn leader_patiently(&self) -> Result<Option<SocketAddr>, Error> {
+    pub async fn leader_with_long_timeout(&self) -> Result<Option<SocketAddr>, Error> {
         self.leader_with_timeout(JOIN_TIMEOUT).await
     }
 
@@ -178,7 +178,7 @@ impl AgentClient {
     }
 
     /// Whether the leader reports that ACLs are disabled, as during a rollout that enables them.
-    pub async fn leader_lacks_acls(&self) -> bool {
+    pub async fn leader_has_acls_disabled(&self) -> bool {
         let response = self.call(Method::GET, "/v1/acl/token/self", TIMEOUT).await;
         matches!(response, Err(Error::Status { message, .. }) if message.contains("ACL support disabled"))
     }
@@ -207,7 +207,7 @@ impl AgentClient {
     }
 
     /// Succeeds if the HTTP API responds with any status, which it does even without a leader.
-    pub async fn answers(&self) -> Result<(), Error> {
+    pub async fn ping(&self) -> Result<(), Error> {
         match self.call(Method::GET, "/", TIMEOUT).await {
             Ok(_) | Err(Error::Status { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -215,7 +215,7 @@ impl AgentClient {
     }
 
     /// Returns the agent's config and runtime stats. Requires `agent:read`.
-    pub async fn describe(&self) -> Result<AgentSelf, Error> {
+    pub async fn agent_self(&self) -> Result<AgentSelf, Error> {
         self.get("/v1/agent/self", TIMEOUT).await
     }
 
@@ -319,7 +319,7 @@ impl AgentClient {
     ///
     /// Consul only reads this setting from its config at bootstrap, so an existing cluster must be
     /// updated through the API.
-    pub async fn keep_dead_servers(&self) -> Result<bool, Error> {
+    pub async fn disable_dead_server_cleanup(&self) -> Result<bool, Error> {
         const PATH: &str = "/v1/operator/autopilot/configuration";
         // Send back the whole config, because Consul resets omitted fields to their defaults.
         let mut configuration: Map<String, Value> = self.get(PATH, TIMEOUT).await?;
@@ -362,7 +362,7 @@ impl AgentClient {
 }
 
 /// Returns the value of an environment variable, treating a blank value as unset.
-pub fn variable(name: &str) -> Option<String> {
+pub fn env_var(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
         .filter(|value| !value.trim().is_empty())
@@ -414,7 +414,7 @@ mod tests {
                 status: 500,
                 message: message.to_owned(),
             };
-            assert_eq!(error.is_about_closed_connection(), expected, "{message}");
+            assert_eq!(error.is_closed_by_servers(), expected, "{message}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 /// A kind of message in an agent's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Logged {
+pub enum LogPattern {
     /// The agent synced its node info, so earlier errors have been resolved.
     Synced,
     /// An agent is starting. Earlier lines in the same container belong to a previous process.
@@ -12,13 +12,13 @@ pub enum Logged {
     /// An attempt to join another agent failed.
     JoinFailed,
     /// Both agents have a gossip key, but the keys differ.
-    GossipKeyDiffers,
+    GossipKeyMismatch,
     /// Only one of two agents has a gossip key.
     GossipKeyMissing,
     /// A gossip member was rejected, because it belongs to another datacenter.
     WrongDatacenter,
     /// A gossip member was rejected, because another member has the same node ID.
-    SameNodeId,
+    NodeIdConflict,
     /// A request was denied by ACLs.
     Denied,
     /// The agent's own ACL token does not exist.
@@ -33,23 +33,23 @@ pub enum Logged {
     NoSpace,
     /// Raft's write-ahead log (WAL) failed to rotate to a new segment. It then rejects all writes
     /// until the agent restarts, even after disk space is freed (raft-wal 0.4.1).
-    LogSealed,
+    WalSealed,
     /// The agent lacks permission to open a file.
     FileForbidden,
     /// Startup failed because `server_metadata.json` is too old or corrupt.
-    OffTooLong,
+    ServerMetadataRejected,
     /// Startup failed because recovery from `raft/peers.json` failed.
     BadPeersJson,
     /// The agent crashed on a chunked log entry while recovering from `peers.json`, or convene
     /// refused to start it to avoid that crash.
-    SplitWrite,
+    ChunkedEntry,
     /// Startup failed because the `node-id` file is corrupt.
     BadNodeId,
     /// Startup failed because of an invalid flag or config file.
-    BadSetting,
+    InvalidConfig,
 }
 
-impl Logged {
+impl LogPattern {
     /// The patterns for this kind of message, valid for Consul 1.7.3 to 2.0. A line matches if it
     /// contains every phrase of any one list.
     const fn phrases(self) -> &'static [&'static [&'static str]] {
@@ -58,13 +58,13 @@ impl Logged {
             Self::Started => &[&["starting consul agent"]],
             Self::Error => &[&["[error]"], &[r#""@level":"error""#]],
             Self::JoinFailed => &[&["* failed to "]],
-            Self::GossipKeyDiffers => &[&["no installed keys could decrypt"]],
+            Self::GossipKeyMismatch => &[&["no installed keys could decrypt"]],
             Self::GossipKeyMissing => &[
                 &["encryption is not configured"],
                 &["remote state is not encrypted"],
             ],
             Self::WrongDatacenter => &[&["part of wrong datacenter"]],
-            Self::SameNodeId => &[&["has conflicting node id"]],
+            Self::NodeIdConflict => &[&["has conflicting node id"]],
             Self::Denied => &[&["403 (", "permission denied"], &["403 (", "acl not found"]],
             Self::TokenUnknown => &[&["failed to sync remote state", "acl not found"]],
             // A bare `x509` would also match errors from applications and Consul's update check.
@@ -79,22 +79,22 @@ impl Logged {
             Self::VoteNotDelivered => &[&["failed to make requestvote rpc", "dial tcp"]],
             Self::LeaderNotTracked => &[&["raft leader not found in server lookup mapping"]],
             Self::NoSpace => &[&["no space left on device"], &["disk quota exceeded"]],
-            Self::LogSealed => &[&["segment is sealed"], &["wal", "rotate error"]],
+            Self::WalSealed => &[&["segment is sealed"], &["wal", "rotate error"]],
             // This is Go's format for OS errors. An ACL denial has no path, and continues with a
             // colon and the token.
             Self::FileForbidden => &[&[" /", ": permission denied"]],
-            Self::OffTooLong => &[
+            Self::ServerMetadataRejected => &[
                 &["refusing to rejoin cluster"],
                 &["error reading server metadata"],
             ],
             Self::BadPeersJson => &[&["recovery failed"]],
-            Self::SplitWrite => &[
+            Self::ChunkedEntry => &[
                 &["panic: failed to decode request", "eof"],
                 // convene's own reason, `RecoveryWouldCrash`.
                 &["recoverywouldcrash"],
             ],
             Self::BadNodeId => &[&["nodeid in ", " is invalid"]],
-            Self::BadSetting => &[
+            Self::InvalidConfig => &[
                 &["flag provided but not defined"],
                 &["invalid value ", " for flag "],
                 &["==> failed to parse"],
@@ -111,7 +111,7 @@ impl Logged {
 
     /// Whether `line` is this kind of message. Ignores case, which Consul 2 changed in some
     /// messages.
-    pub fn is_in(self, line: &str) -> bool {
+    pub fn matches(self, line: &str) -> bool {
         let line = line.to_lowercase();
         self.phrases()
             .iter()
@@ -120,18 +120,18 @@ impl Logged {
 }
 
 /// Whether `line` reports a mismatched or missing gossip key.
-pub fn is_about_gossip_key(line: &str) -> bool {
-    Logged::GossipKeyDiffers.is_in(line) || Logged::GossipKeyMissing.is_in(line)
+pub fn is_gossip_key_error(line: &str) -> bool {
+    LogPattern::GossipKeyMismatch.matches(line) || LogPattern::GossipKeyMissing.matches(line)
 }
 
 /// Extracts the node name from a line that reports a rejected gossip member.
-pub fn refused_member(line: &str) -> Option<&str> {
+pub fn rejected_member(line: &str) -> Option<&str> {
     // Matches both `Member '` and `member '`.
     line.split_once("ember '")?.1.split('\'').next()
 }
 
 /// Extracts the sender's IP address from a line about a gossip message.
-pub fn sender(line: &str) -> Option<std::net::IpAddr> {
+pub fn sender_ip(line: &str) -> Option<std::net::IpAddr> {
     let address = line.split_once("from=")?.1.split([' ', '"']).next()?;
     address
         .parse()
@@ -141,7 +141,7 @@ pub fn sender(line: &str) -> Option<std::net::IpAddr> {
 }
 
 /// Redacts possible secrets in `line`. Consul logs an unknown flag in full, such as `-encrypt KEY`.
-pub fn without_secrets(line: &str) -> String {
+pub fn redact_secrets(line: &str) -> String {
     const KEYWORDS: [&str; 4] = ["encrypt", "token", "secret", "password"];
     let mut follows_keyword = false;
     let mut redacted = Vec::new();
@@ -175,12 +175,12 @@ mod tests {
             format!("provider=aws secret_access_key={token}"),
             format!("invalid \"initial_management_token\": \"{token}\""),
         ] {
-            let redacted = without_secrets(&line);
+            let redacted = redact_secrets(&line);
             assert!(!redacted.contains(&key[..20]), "{redacted}");
             assert!(!redacted.contains(&token[..20]), "{redacted}");
         }
         let harmless = format!("target=\"{{Voter {token} 10.0.0.1:8300}}\" error=\"token lacks\"");
-        assert_eq!(without_secrets(&harmless), harmless);
+        assert_eq!(redact_secrets(&harmless), harmless);
     }
 
     #[test]
@@ -196,8 +196,8 @@ mod tests {
                 true,
             ),
         ] {
-            assert_eq!(Logged::GossipKeyMissing.is_in(line), is_missing);
-            assert_eq!(Logged::GossipKeyDiffers.is_in(line), !is_missing);
+            assert_eq!(LogPattern::GossipKeyMissing.matches(line), is_missing);
+            assert_eq!(LogPattern::GossipKeyMismatch.matches(line), !is_missing);
         }
     }
 
@@ -205,7 +205,7 @@ mod tests {
     fn distinguishes_acl_denial_from_file_permission_error() {
         let file = "==> failed to setup node ID: open /consul/data/node-id: permission denied";
         let acl = "agent.http: Request error: url=/v1/kv/a error=\"rpc error: Permission denied\"";
-        assert!(Logged::FileForbidden.is_in(file) && !Logged::BadNodeId.is_in(file));
-        assert!(!Logged::FileForbidden.is_in(acl));
+        assert!(LogPattern::FileForbidden.matches(file) && !LogPattern::BadNodeId.matches(file));
+        assert!(!LogPattern::FileForbidden.matches(acl));
     }
 }

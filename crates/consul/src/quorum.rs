@@ -2,11 +2,11 @@
 
 /// Whether `count` out of `voters` is a quorum, which can elect a leader and commit writes.
 pub const fn is_majority(count: usize, voters: usize) -> bool {
-    count >= needed(voters)
+    count >= quorum_size(voters)
 }
 
 /// Returns the quorum size for this number of voters.
-pub const fn needed(voters: usize) -> usize {
+pub const fn quorum_size(voters: usize) -> usize {
     voters / 2 + 1
 }
 

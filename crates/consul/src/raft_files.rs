@@ -10,8 +10,8 @@ mod files;
 mod log;
 mod replay;
 
-pub use files::{Extent, Files};
-pub use replay::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
+pub use files::{ByteRange, Files};
+pub use replay::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 
 use crate::RaftPeer;
 use log::LogEntry;
@@ -86,7 +86,7 @@ struct MembershipEntries {
 impl RaftFiles {
     /// Reads the Raft files in `data_dir`.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
-        let files = Files::below(data_dir)?;
+        let files = Files::in_data_dir(data_dir)?;
         let snapshot = files.newest_snapshot();
         let snapshot_index = snapshot.as_ref().map_or(0, |(_, meta)| meta.index);
         let mut found = MembershipEntries::default();
@@ -152,7 +152,7 @@ impl Configuration {
 
 /// Finds the cluster ID in a snapshot's `state.bin`, which consists of a header followed by
 /// records. Each record is a type byte and one MessagePack value.
-fn cluster_id_in(state: &Extent) -> Option<String> {
+fn cluster_id_in(state: &ByteRange) -> Option<String> {
     let mut file = BufReader::new(state.open().ok()?);
     let mut kind = [0];
     // The first iteration skips the header, and each later one skips a record of another type.

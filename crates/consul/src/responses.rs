@@ -133,12 +133,12 @@ impl AgentSelf {
     }
 
     /// Whether this server is the leader.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.raft_stat("state") == Some("Leader")
     }
 
     /// The bind address of the server RPC port.
-    pub fn server_socket(&self) -> Option<SocketAddr> {
+    pub fn rpc_bind_address(&self) -> Option<SocketAddr> {
         let address = &self.debug_config.rpc_bind_addr;
         address.trim_start_matches("tcp://").parse().ok()
     }

@@ -38,10 +38,10 @@ const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
 /// The term and index of the last entry in a Raft log. The log with the greater pair is more up to
 /// date.
-pub type LogEnd = (u64, u64);
+pub type LogPosition = (u64, u64);
 /// The indexes of the last KV change and the last health check change in a server's state store.
 /// They lag while the server is still applying its log.
-pub type DataEnd = [u64; 2];
+pub type DataIndexes = [u64; 2];
 /// A name that exists neither as a KV key nor as a node. Querying it returns the index of the last
 /// change to any KV entry or health check.
 const NONEXISTENT_NAME: &str = "convene/nothing";
@@ -104,8 +104,8 @@ pub struct RaftStats {
 
 impl RaftStats {
     /// The term and index of the last log entry. `None` if the log is empty.
-    pub fn log_end(&self) -> Option<LogEnd> {
-        known_end((self.last_term, self.last_index))
+    pub fn last_log_position(&self) -> Option<LogPosition> {
+        known_position((self.last_term, self.last_index))
     }
 
     /// Whether the server has had no contact with a peer since it started. Until it does, even
@@ -162,18 +162,21 @@ struct ServiceNode {
 
 /// Returns `end` unless its index is 0. A freshly recovered server has a snapshot and an empty log,
 /// so index 0 does not mean that it has no data.
-pub fn known_end(end: LogEnd) -> Option<LogEnd> {
+pub fn known_position(end: LogPosition) -> Option<LogPosition> {
     (end.1 > 0).then_some(end)
 }
 
 /// Opens a TCP connection, retrying once on timeout. Returns [`ErrorKind::TimedOut`] if both
 /// attempts time out.
 pub async fn connect(address: SocketAddr) -> Result<TcpStream, ErrorKind> {
-    connect_within(address, CONNECT_TIMEOUT).await
+    connect_with_timeout(address, CONNECT_TIMEOUT).await
 }
 
 /// Like [`connect`], with `limit` as the timeout for each attempt.
-pub async fn connect_within(address: SocketAddr, limit: Duration) -> Result<TcpStream, ErrorKind> {
+pub async fn connect_with_timeout(
+    address: SocketAddr,
+    limit: Duration,
+) -> Result<TcpStream, ErrorKind> {
     for _ in 0..2 {
         match timeout(limit, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
@@ -302,7 +305,7 @@ impl Connection {
             .collect()
     }
 
-    pub async fn log_end(&mut self) -> Result<LogEnd, Error> {
+    pub async fn last_log_position(&mut self) -> Result<LogPosition, Error> {
         let stats = self.stats().await?;
         Ok((stats.last_term, stats.last_index))
     }
@@ -326,7 +329,7 @@ impl Connection {
 
     /// Returns the latest indexes in the server's local state store. Requires no token unless
     /// `enable_key_list_policy` is set.
-    pub async fn data_end(&mut self) -> Result<DataEnd, Error> {
+    pub async fn data_indexes(&mut self) -> Result<DataIndexes, Error> {
         let arguments = Arguments {
             allow_stale: true,
             node: NONEXISTENT_NAME.to_owned(),
@@ -467,7 +470,7 @@ impl Connection {
             url: url.clone(),
             waited,
         })??;
-        response.map_err(|message| Error::Call { url, message })
+        response.map_err(|message| Error::Rpc { url, message })
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {

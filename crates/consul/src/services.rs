@@ -67,7 +67,7 @@ pub struct Catalog {
 /// A service as currently registered with the agent.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Registered {
+pub struct RegisteredService {
     #[serde(rename = "Service")]
     pub name: String,
     pub address: String,
@@ -76,9 +76,9 @@ pub struct Registered {
     pub meta: BTreeMap<String, String>,
 }
 
-impl Registered {
+impl RegisteredService {
     /// Whether this registration matches `service`. Any API client can overwrite a registration.
-    pub fn is(&self, service: &Service) -> bool {
+    pub fn matches(&self, service: &Service) -> bool {
         self.name == service.name
             && self.address == service.address.to_string()
             && self.port == i64::from(service.port)
@@ -89,12 +89,12 @@ impl Registered {
 
 impl AgentClient {
     /// Returns the agent's services by ID, omitting those that the token cannot read.
-    pub async fn services(&self) -> Result<BTreeMap<String, Registered>, Error> {
+    pub async fn services(&self) -> Result<BTreeMap<String, RegisteredService>, Error> {
         self.get("/v1/agent/services", TIMEOUT).await
     }
 
     /// Loads the current ACL token, so that callers can detect when it is rotated.
-    pub fn token_text(&self) -> Result<Option<Secret>, Error> {
+    pub fn current_token(&self) -> Result<Option<Secret>, Error> {
         let text = self.token.as_ref().map(client::load_token).transpose()?;
         Ok(text.flatten())
     }
@@ -164,7 +164,7 @@ impl AgentClient {
     /// Returns the health of the local node and its services from the leader's catalog. Requires
     /// `agent:read`, `node:read` and `service:read`.
     pub async fn catalog(&self) -> Result<Catalog, Error> {
-        let node = self.describe().await?.config.node_name;
+        let node = self.agent_self().await?.config.node_name;
         let path = format!("/v1/health/node/{}", percent_encoded(&node));
         Ok(Catalog::from_checks(self.get(&path, TIMEOUT).await?))
     }

@@ -22,7 +22,7 @@ pub struct Listeners {
 
 /// Returns the identifiers (`socket:[INODE]`) of the sockets that listen on `address`. They change
 /// when the process restarts. Empty if `/proc/net` is unavailable.
-pub fn names_at(address: SocketAddr) -> Vec<String> {
+pub fn socket_ids(address: SocketAddr) -> Vec<String> {
     // The IPv6 wildcard address may also accept IPv4 connections, so match either wildcard.
     listeners(address.port())
         .into_iter()
@@ -78,7 +78,7 @@ impl Listeners {
     }
 
     /// The agent's address, if it is unambiguous.
-    pub fn only(&self) -> Option<IpAddr> {
+    pub fn unambiguous_address(&self) -> Option<IpAddr> {
         match self.unknown.as_slice() {
             [only] => Some(*only),
             _ => self.own,
@@ -121,13 +121,13 @@ mod tests {
             };
             let address = socket.local_addr().unwrap();
             let port = address.port();
-            assert_eq!(names_at(address).len(), 1);
+            assert_eq!(socket_ids(address).len(), 1);
             let directory = tempfile::tempdir().unwrap();
             let _file = File::create(directory.path().join("raft.db")).unwrap();
             // The test process is not an agent, so the socket's owner is unknown.
             let found = Listeners::find(port, directory.path());
             let ip: IpAddr = ip.parse().unwrap();
-            assert_eq!((found.own, found.only()), (None, Some(ip)));
+            assert_eq!((found.own, found.unambiguous_address()), (None, Some(ip)));
             drop(socket);
             assert_eq!(
                 Listeners::find(port, directory.path()),

@@ -2,15 +2,15 @@
 //! same cluster, and which has the newest log. `convene recover` and `convene rescue` share them so
 //! that both choose the same server.
 
-use crate::rpc::LogEnd;
+use crate::rpc::LogPosition;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// The size of a WAL segment in bytes. Consul preallocates each segment (Consul 1.22.6).
-pub const SEGMENT: u64 = 64 << 20;
+pub const WAL_SEGMENT_SIZE: u64 = 64 << 20;
 /// Serf's snapshot of known members, relative to the data directory.
-pub const MEMBERS_FILE: &str = "serf/local.snapshot";
+pub const SERF_SNAPSHOT_FILE: &str = "serf/local.snapshot";
 /// The name of the file that flags a snapshot as built from a copy of the log for a recovery. Such
 /// a snapshot may contain uncommitted entries, so it must be deleted if the recovery is cancelled.
 pub const SNAPSHOT_MARK: &str = "for-recovery";
@@ -31,13 +31,13 @@ const MEMORY_PER_BYTE: u64 = 6;
 
 /// A container's memory limit and usage, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Memory {
+pub struct ContainerMemory {
     pub limit: u64,
     /// Excludes the page cache, which the kernel can reclaim.
     pub used: u64,
 }
 
-impl Memory {
+impl ContainerMemory {
     /// Parses the concatenated contents of the existing [`MEMORY_FILES`]. Returns `None` if the
     /// container has no limit or the contents are invalid.
     pub fn parse(text: &str) -> Option<Self> {
@@ -55,14 +55,14 @@ impl Memory {
     /// of data. Their need is estimated from `size` and from the container's current usage,
     /// whichever is higher. The usage reflects the overhead of many small objects, but only once
     /// the running agent has applied its log.
-    pub fn holds_copy(self, size: u64) -> bool {
+    pub fn fits_copy(self, size: u64) -> bool {
         let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
         self.limit.saturating_sub(self.used) >= data.saturating_add(BASE_MEMORY)
     }
 }
 
 /// The members in a Serf snapshot: each node name with every address that it has had.
-pub type Remembered = BTreeMap<String, Vec<IpAddr>>;
+pub type KnownMembers = BTreeMap<String, Vec<IpAddr>>;
 
 /// The state of the volume that held a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub struct Membership<'a> {
 
 impl Membership<'_> {
     /// Whether both servers' data belongs to the same cluster. `None` if unknown.
-    pub fn is_same(&self, other: &Self) -> Option<bool> {
+    pub fn is_same_cluster(&self, other: &Self) -> Option<bool> {
         if let Some((own, others)) = self.cluster_id.zip(other.cluster_id) {
             return Some(own == others);
         }
@@ -108,7 +108,7 @@ impl Membership<'_> {
 /// ID.
 pub fn newest<T: Copy, Id: Ord>(
     servers: &[T],
-    log: impl Fn(T) -> (Option<LogEnd>, Id),
+    log: impl Fn(T) -> (Option<LogPosition>, Id),
 ) -> Option<T> {
     if servers.len() > 1 && servers.iter().any(|server| log(*server).0.is_none()) {
         return None;
@@ -119,9 +119,9 @@ pub fn newest<T: Copy, Id: Ord>(
     })
 }
 
-/// Parses the contents of [`MEMBERS_FILE`].
-pub fn remembered(text: &str) -> Remembered {
-    let mut members = Remembered::new();
+/// Parses the contents of [`SERF_SNAPSHOT_FILE`].
+pub fn parse_serf_snapshot(text: &str) -> KnownMembers {
+    let mut members = KnownMembers::new();
     for line in text.lines() {
         if let ["alive:", name, address] = line.split(' ').collect::<Vec<_>>().as_slice()
             && let Ok(address) = address.parse::<SocketAddr>()
@@ -140,7 +140,7 @@ pub fn name_of_peer<'a>(
     id: Option<&str>,
     address: IpAddr,
     nodes: impl IntoIterator<Item = (&'a String, &'a String)>,
-    remembered: impl IntoIterator<Item = &'a Remembered>,
+    remembered: impl IntoIterator<Item = &'a KnownMembers>,
 ) -> Option<&'a String> {
     let mut nodes = nodes.into_iter();
     if let Some((_, name)) = nodes.find(|(known, _)| Some(known.as_str()) == id) {
@@ -161,7 +161,7 @@ pub fn name_of_peer<'a>(
 /// is the size of the `raft` directory, including the `snapshots`.
 pub fn space_for_recovery(raft: u64, snapshots: &[u64]) -> u64 {
     let log = raft.saturating_sub(snapshots.iter().sum());
-    log + snapshots.iter().max().unwrap_or(&0) + SEGMENT
+    log + snapshots.iter().max().unwrap_or(&0) + WAL_SEGMENT_SIZE
 }
 
 /// Whether `free` bytes are enough to copy the `raft` directory and then recover the copy.
@@ -198,7 +198,7 @@ mod tests {
             ("max\nanon 30000000", 0, None),
             ("", 0, None),
         ] {
-            let holds = super::Memory::parse(text).map(|memory| memory.holds_copy(size));
+            let holds = super::ContainerMemory::parse(text).map(|memory| memory.fits_copy(size));
             assert_eq!(holds, expected, "{text}");
         }
     }
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn resolves_peer_name_by_id_then_unique_address() {
-        let remembered = super::remembered(
+        let remembered = super::parse_serf_snapshot(
             "alive: a 10.0.0.1:8301\nalive: a 10.0.0.2:8301\nalive: b 10.0.0.2:8301\nclock: 7",
         );
         let node = ("id".to_owned(), "c".to_owned());

@@ -99,8 +99,8 @@ impl AgentClient {
             (Endpoint::Unix(_), _) => format!("http://127.0.0.1:{HTTP_PORT}"),
             (Endpoint::Tcp { tls, host, prefix }, Some(data_dir)) => {
                 let port = host.port.unwrap_or(HTTP_PORT);
-                let ip = Listeners::find(port, data_dir).only();
-                let ip = ip.ok_or_else(|| Error::NotOpen {
+                let ip = Listeners::find(port, data_dir).unambiguous_address();
+                let ip = ip.ok_or_else(|| Error::NotListening {
                     data_dir: data_dir.clone(),
                     port,
                 })?;
@@ -141,7 +141,7 @@ fn may_be_connection_limit(error: &Error) -> bool {
             message,
             ..
         } => message.contains("concurrent connections"),
-        Error::Closed { .. } | Error::Unreachable { .. } => !error.is_about_certificate(),
+        Error::Closed { .. } | Error::Unreachable { .. } => !error.is_certificate_rejected(),
         _ => false,
     }
 }

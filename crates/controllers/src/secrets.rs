@@ -24,13 +24,13 @@ mod tokens;
 
 use acls::Policies;
 use convene_consul as consul;
-use convene_consul::acl::{Acl, Right};
+use convene_consul::acl::{Acl, Grant};
 use convene_consul::agent_command::AgentCommand;
 use convene_kubernetes::{self as kubernetes, Kube};
 use convene_network::certificate;
 use convene_network::dns::{Dns, Host};
-use convene_report::log::Limit;
-use convene_report::{Failure, Reason, chain};
+use convene_report::log::LogRateLimiter;
+use convene_report::{Failure, Reason, error_chain};
 use k8s_openapi::jiff::Timestamp;
 use names::Hostnames;
 use objects::ObjectStore;
@@ -82,9 +82,9 @@ pub struct SecretsConfig {
     /// Additional HCL config, which takes precedence over the files.
     pub extra_config: Option<String>,
     /// The directory with the ACL policy files.
-    pub policies: PathBuf,
+    pub policies_dir: PathBuf,
     /// The directory to write credentials to, for the `consul` CLI.
-    pub files: PathBuf,
+    pub credentials_dir: PathBuf,
     /// The address of the servers' HTTPS API.
     pub consul: Host,
     /// The time between successful reconciliations.
@@ -92,12 +92,12 @@ pub struct SecretsConfig {
 }
 
 /// The `convene secrets` controller.
-pub struct Secrets {
+pub struct SecretsController {
     objects: ObjectStore,
     config: SecretsConfig,
     /// The last logged message, used to suppress duplicates.
     last_message: String,
-    log_limit: Limit,
+    log_limit: LogRateLimiter,
     /// The days until CA expiry as of the last warning.
     last_warned_days: Option<i64>,
 }
@@ -105,7 +105,7 @@ pub struct Secrets {
 /// The credentials that a reconciliation found or created in Kubernetes.
 struct Credentials {
     /// The hostname in the server certificate, such as `server.dc1.consul`.
-    name: String,
+    server_hostname: String,
     ca_bundle: String,
     /// The server certificate and key, used as the client certificate if the API requires one.
     identity: consul::access::Secret,
@@ -113,13 +113,13 @@ struct Credentials {
     tokens: Tokens,
 }
 
-impl Secrets {
+impl SecretsController {
     pub fn new(kube: Kube, config: SecretsConfig) -> Self {
         Self {
             objects: ObjectStore(kube),
             config,
             last_message: String::new(),
-            log_limit: Limit::default(),
+            log_limit: LogRateLimiter::default(),
             last_warned_days: None,
         }
     }
@@ -129,7 +129,7 @@ impl Secrets {
         let retry = RETRY_INTERVAL.min(self.config.interval);
         // The volume survives a container restart, so remove the previous run's file. Otherwise the
         // startup probe would pass before the first reconciliation.
-        let _ = std::fs::remove_file(self.config.files.join(COMPLETE_FILE));
+        let _ = std::fs::remove_file(self.config.credentials_dir.join(COMPLETE_FILE));
         loop {
             let reconcile = async {
                 let credentials = self.reconcile_kubernetes().await?;
@@ -150,7 +150,7 @@ impl Secrets {
                     if self.log_limit.allows() {
                         self.last_message.clear();
                     }
-                    self.warn_deduplicated(reason, chain(&error));
+                    self.warn_deduplicated(reason, error_chain(&error));
                     sleep(retry).await;
                 }
             }
@@ -159,34 +159,42 @@ impl Secrets {
 
     /// Creates the missing Secrets and ConfigMaps, starting with those that servers need to start.
     async fn reconcile_kubernetes(&mut self) -> Result<Credentials, Error> {
-        let names = self.names()?;
+        let names = self.certificate_hostnames()?;
         let name = names.required.first().cloned().unwrap_or_default();
         if let Some(problem) = gossip::ensure(&self.objects).await? {
             // The gossip Secret has no key. On a new installation, fail before creating
             // `consul-server-acl`: servers cannot start without it, so none starts with unencrypted
             // gossip. Otherwise only warn, because existing servers still need their certificate
             // renewed.
-            if self.objects.secret(tokens::SERVERS).await?.is_none() {
+            if self
+                .objects
+                .secret(tokens::SERVER_ACL_SECRET)
+                .await?
+                .is_none()
+            {
                 return Err(Error::Unusable(problem));
             }
             self.warn_deduplicated(Reason::SecretUnusable, problem);
         }
         let ca_bundle = certificates::ensure(&self.objects, &names).await?;
         let certificate = certificates::read(&self.objects).await?;
-        if let Some(problem) = certificates::problem(&certificate, &ca_bundle, &name) {
+        if let Some(problem) = certificates::validation_error(&certificate, &ca_bundle, &name) {
             self.warn_deduplicated(Reason::SecretUnusable, problem);
         }
         let identity = format!("{}\n{}\n", certificate.certificate, certificate.key);
         self.warn_if_ca_expiring(&ca_bundle);
-        let policies = acls::read(&self.config.policies)?;
+        let policies = acls::read(&self.config.policies_dir)?;
         let tokens = tokens::ensure(&self.objects, policies.keys()).await?;
-        let active_token = tokens.replaced.as_ref().unwrap_or(&tokens.management);
+        let active_token = tokens
+            .previous_management
+            .as_ref()
+            .unwrap_or(&tokens.management);
         self.write_file(CA_FILE, &ca_bundle)?;
         self.write_file(IDENTITY_FILE, &identity)?;
         self.write_file(TOKEN_FILE, &active_token.0)?;
         Ok(Credentials {
             identity: consul::access::Secret(identity),
-            name,
+            server_hostname: name,
             ca_bundle,
             policies,
             tokens,
@@ -196,12 +204,12 @@ impl Secrets {
     /// Warns once a day if every CA in the bundle is about to expire, after which the servers would
     /// reject each other's certificates.
     fn warn_if_ca_expiring(&mut self, ca_bundle: &str) {
-        let Some(end) = certificate::ends(ca_bundle).max() else {
+        let Some(end) = certificate::expiry_times(ca_bundle).max() else {
             return;
         };
         let remaining = end.duration_since(Timestamp::now());
         let days = remaining.as_hours() / 24;
-        if remaining < certificate::AUTHORITY_WARNING
+        if remaining < certificate::CA_EXPIRY_WARNING
             && self.last_warned_days.replace(days) != Some(days)
         {
             warn!(
@@ -212,7 +220,7 @@ impl Secrets {
     }
 
     /// Derives the server certificate's hostnames from the Consul config.
-    fn names(&self) -> Result<Hostnames, Error> {
+    fn certificate_hostnames(&self) -> Result<Hostnames, Error> {
         let mut command = ["consul", "agent", "-data-dir=/tmp"]
             .map(OsString::from)
             .to_vec();
@@ -224,8 +232,8 @@ impl Secrets {
         }
         let agent = AgentCommand::read(command)
             .map_err(|failure| Error::ConsulConfig(failure.to_string()))?;
-        if !agent.unclear.is_empty() {
-            return Err(Error::ConsulConfig(agent.unclear.join("; ")));
+        if !agent.read_errors.is_empty() {
+            return Err(Error::ConsulConfig(agent.read_errors.join("; ")));
         }
         Ok(Hostnames::new(
             &agent.config,
@@ -244,7 +252,7 @@ impl Secrets {
         let service = &self.config.consul;
         let acl = Acl::new(
             service,
-            &credentials.name,
+            &credentials.server_hostname,
             &credentials.ca_bundle,
             &credentials.identity,
         )
@@ -255,7 +263,7 @@ impl Secrets {
         {
             return Ok(false);
         }
-        if let Some(old) = &credentials.tokens.replaced {
+        if let Some(old) = &credentials.tokens.previous_management {
             self.finish_rotation(&acl, old, &credentials.tokens.management)
                 .await?;
         }
@@ -276,11 +284,11 @@ impl Secrets {
     ) -> Result<bool, Error> {
         let mut denial = None;
         for _ in 0..MAX_TOKEN_ATTEMPTS {
-            let Err(error) = acl.accepts(&tokens.management).await else {
+            let Err(error) = acl.verify_management_token(&tokens.management).await else {
                 return Ok(true);
             };
             denial = error.is_denied().then(|| error.to_string());
-            if error.is_about_certificate() {
+            if error.is_certificate_rejected() {
                 // The next reconciliation reloads the certificates.
                 return Err(error.into());
             }
@@ -293,7 +301,7 @@ impl Secrets {
                 if matches!(error, consul::Error::Timeout { .. }) {
                     return Ok(false);
                 }
-            } else if let Some(old) = &tokens.replaced {
+            } else if let Some(old) = &tokens.previous_management {
                 self.create_management_token(acl, old, tokens).await;
             }
             sleep(retry).await;
@@ -304,16 +312,16 @@ impl Secrets {
         // Consul accepts neither the old token nor the new one. Store the new one as
         // `initial_management` in `consul-server-acl`, so that a leader creates it after the
         // servers restart.
-        if let Some(old) = &tokens.replaced {
+        if let Some(old) = &tokens.previous_management {
             tokens::replace_management_token(&self.objects, &old.0, &tokens.management.0).await?;
         }
-        if !tokens.has_initial {
+        if !tokens.has_initial_management {
             let text = format!(
                 "Consul rejects the token in the Secret {}, and the user-provided Secret {} has no \
                  initial management token. Set acl.tokens.initial_management to that token in its \
                  token.hcl, and restart the servers",
-                tokens::MANAGEMENT,
-                tokens::SERVERS
+                tokens::MANAGEMENT_ACL_SECRET,
+                tokens::SERVER_ACL_SECRET
             );
             warn!(reason = %Reason::SecretUnusable, "{text}");
             return Ok(false);
@@ -324,7 +332,7 @@ impl Secrets {
                 "Consul rejects the token in the Secret {}: {denial}. If the token does not \
                  exist, restart the servers so that the next leader creates it: kubectl rollout \
                  restart statefulset consul-server",
-                tokens::MANAGEMENT
+                tokens::MANAGEMENT_ACL_SECRET
             ),
         );
         Ok(false)
@@ -337,9 +345,9 @@ impl Secrets {
         old: &consul::access::Secret,
         tokens: &Tokens,
     ) {
-        let description = format!("Secret {}", tokens::MANAGEMENT);
+        let description = format!("Secret {}", tokens::MANAGEMENT_ACL_SECRET);
         let created = acl
-            .create_token(old, &tokens.management, Right::Everything, &description)
+            .create_token(old, &tokens.management, Grant::Management, &description)
             .await;
         match created {
             Ok(()) => self.info_deduplicated(format!("created the token from the {description}")),
@@ -378,7 +386,7 @@ impl Secrets {
 
     /// Atomically writes a file that only the current user can read.
     fn write_file(&self, name: &str, text: &str) -> io::Result<()> {
-        let path = self.config.files.join(name);
+        let path = self.config.credentials_dir.join(name);
         let new = path.with_extension("new");
         // `create_new` never follows a symlink, but fails on a leftover of an interrupted write.
         let _ = std::fs::remove_file(&new);
@@ -418,7 +426,9 @@ impl Error {
             Self::Consul(consul::Error::Status { status, .. }) if *status < 500 => {
                 (Reason::AclRefused, false)
             }
-            Self::Consul(error) if error.is_about_certificate() => (Reason::SecretUnusable, false),
+            Self::Consul(error) if error.is_certificate_rejected() => {
+                (Reason::SecretUnusable, false)
+            }
             Self::Consul(_) => (Reason::AgentUnavailable, false),
             Self::ConsulConfig(_) | Self::File(_) => (Reason::InvalidConfiguration, true),
             Self::Certificate(_) | Self::Unusable(_) => (Reason::SecretUnusable, true),

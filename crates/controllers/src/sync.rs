@@ -8,14 +8,14 @@
 pub mod annotations;
 pub mod changes;
 
-use annotations::{Annotated, closed_gates, is_synced, read};
-use changes::{Change, Rejection, Rejections, Sent, changes};
+use annotations::{PodServices, closed_gates, is_synced, read};
+use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes};
 use convene_consul::access::Secret;
-use convene_consul::{AgentClient, Error, Health, Registered, Service};
+use convene_consul::{AgentClient, Error, Health, RegisteredService, Service};
 use convene_kubernetes::Kube;
 use convene_kubernetes::events::{EventType, Events};
-use convene_report::log::Limit;
-use convene_report::{Reason, chain};
+use convene_report::log::LogRateLimiter;
+use convene_report::{Reason, error_chain};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
@@ -38,7 +38,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(500);
 /// the others.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 
-pub struct Sync<A> {
+pub struct SyncController<A> {
     kube: Kube,
     /// The Pod that runs `convene sync`. Its readiness gate opens once all of the node's services
     /// are in Consul's catalog.
@@ -46,7 +46,7 @@ pub struct Sync<A> {
     /// Returns a client for the node's agent. Called on every reconciliation, because the agent's
     /// connection settings may be written after this process starts.
     agent: A,
-    sent: Sent,
+    sent: AcceptedServices,
     rejections: Rejections,
     /// The ACL token used for the requests recorded in `sent` and `rejections`.
     token: Option<Secret>,
@@ -54,16 +54,16 @@ pub struct Sync<A> {
     last_progress: Instant,
     /// The messages already published as Events, by Pod UID.
     published: BTreeMap<String, BTreeSet<String>>,
-    log_limits: BTreeMap<Reason, Limit>,
+    log_limits: BTreeMap<Reason, LogRateLimiter>,
 }
 
-impl<A: Fn() -> AgentClient> Sync<A> {
+impl<A: Fn() -> AgentClient> SyncController<A> {
     pub fn new(kube: Kube, own_pod: Pod, agent: A) -> Self {
         Self {
             kube,
             own_pod,
             agent,
-            sent: Sent::new(),
+            sent: AcceptedServices::new(),
             rejections: Rejections::new(),
             token: None,
             last_progress: Instant::now(),
@@ -92,7 +92,9 @@ impl<A: Fn() -> AgentClient> Sync<A> {
             while let Some(result) = event {
                 match result {
                     Ok(_) => self.last_progress = Instant::now(),
-                    Err(error) => self.log_failure(watch_error_reason(&error), &chain(&error)),
+                    Err(error) => {
+                        self.log_failure(watch_error_reason(&error), &error_chain(&error))
+                    }
                 }
                 event = events.next().now_or_never().flatten();
             }
@@ -111,11 +113,11 @@ impl<A: Fn() -> AgentClient> Sync<A> {
     }
 
     /// Parses a Pod's annotations. This controller's own Pod needs none to use the readiness gate.
-    fn parse_pod(&self, pod: &Pod) -> Annotated {
+    fn parse_pod(&self, pod: &Pod) -> PodServices {
         if self.is_own_pod(pod) {
-            return Annotated {
+            return PodServices {
                 is_ready: true,
-                ..Annotated::default()
+                ..PodServices::default()
             };
         }
         read(pod)
@@ -125,7 +127,7 @@ impl<A: Fn() -> AgentClient> Sync<A> {
     /// or any Pod is still waiting.
     async fn reconcile(&mut self, pods: &[Arc<Pod>]) -> bool {
         let agent = (self.agent)();
-        let pods: Vec<(&Pod, Annotated)> = pods
+        let pods: Vec<(&Pod, PodServices)> = pods
             .iter()
             .map(|pod| (&**pod, self.parse_pod(pod)))
             .collect();
@@ -140,7 +142,7 @@ impl<A: Fn() -> AgentClient> Sync<A> {
                 .any(|(pod, _)| pod.metadata.uid.as_ref() == Some(uid))
         });
         done.unwrap_or_else(|error| {
-            let (reason, message) = (agent_error_reason(&error), chain(&error));
+            let (reason, message) = (agent_error_reason(&error), error_chain(&error));
             // Only publish Events on waiting Pods, because the others are unaffected.
             for (pod, _) in pods.iter().filter(is_waiting) {
                 self.publish(pod, reason, &message);
@@ -158,7 +160,7 @@ impl<A: Fn() -> AgentClient> Sync<A> {
     async fn apply(
         &mut self,
         agent: &AgentClient,
-        pods: &[(&Pod, Annotated)],
+        pods: &[(&Pod, PodServices)],
     ) -> Result<(), Error> {
         let services = pods.iter().flat_map(|(_, annotated)| &annotated.services);
         let desired: BTreeMap<String, Service> = services
@@ -169,12 +171,13 @@ impl<A: Fn() -> AgentClient> Sync<A> {
             .await?
             .into_iter()
             .filter(|(_, service)| is_synced(&service.meta));
-        let registered: BTreeMap<String, Registered> = registered.collect();
+        let registered: BTreeMap<String, RegisteredService> = registered.collect();
         // The agent stores the token of each registration, and cannot sync the service to the
         // catalog once that token is deleted. Re-register everything when the token changes.
-        let token = agent.token_text()?;
+        let token = agent.current_token()?;
         if self.token != token {
-            (self.token, self.sent, self.rejections) = (token, Sent::new(), Rejections::new());
+            (self.token, self.sent, self.rejections) =
+                (token, AcceptedServices::new(), Rejections::new());
         }
         self.rejections
             .retain(|id, _| desired.contains_key(id) || registered.contains_key(id));
@@ -203,14 +206,14 @@ impl<A: Fn() -> AgentClient> Sync<A> {
                         last: now,
                     };
                     self.rejections.insert(id.to_owned(), rejection);
-                    failed.insert(id, (agent_error_reason(&error), chain(&error)));
+                    failed.insert(id, (agent_error_reason(&error), error_chain(&error)));
                 }
                 Err(error) => return Err(error),
             }
         }
         drop(responses);
         for (pod, annotated) in pods {
-            for problem in &annotated.mistakes {
+            for problem in &annotated.errors {
                 self.publish(pod, Reason::AnnotationInvalid, problem);
             }
             for (reason, message) in annotated
@@ -233,7 +236,7 @@ impl<A: Fn() -> AgentClient> Sync<A> {
     async fn open_gates(
         &mut self,
         agent: &AgentClient,
-        pods: &[(&Pod, Annotated)],
+        pods: &[(&Pod, PodServices)],
     ) -> Result<bool, Error> {
         let waiting: Vec<_> = pods.iter().filter(is_waiting).collect();
         if waiting.is_empty() {
@@ -293,7 +296,7 @@ impl<A: Fn() -> AgentClient> Sync<A> {
         &self,
         agent: &AgentClient,
     ) -> Result<Option<(Reason, String)>, Error> {
-        let node = agent.describe().await?.config.node_name;
+        let node = agent.agent_self().await?.config.node_name;
         Ok(match agent.lists_as_alive(&node).await? {
             None => Some((
                 Reason::ServiceRefused,
@@ -344,7 +347,7 @@ impl<A: Fn() -> AgentClient> Sync<A> {
 }
 
 /// Whether the Pod would be Ready if not for its Consul readiness gate.
-fn is_waiting((pod, annotated): &&(&Pod, Annotated)) -> bool {
+fn is_waiting((pod, annotated): &&(&Pod, PodServices)) -> bool {
     annotated.is_ready && !closed_gates(pod).is_empty()
 }
 
@@ -373,16 +376,16 @@ fn agent_error_reason(error: &Error) -> Reason {
 }
 
 /// Sends one change to the agent.
-async fn send_change(agent: &AgentClient, change: Change<'_>) -> Result<(), Error> {
+async fn send_change(agent: &AgentClient, change: ServiceChange<'_>) -> Result<(), Error> {
     match change {
-        Change::Register(service) => {
+        ServiceChange::Register(service) => {
             agent.register(service).await?;
             info!(service = service.id, "registered");
             // Re-registering an existing service does not change its status, so set it explicitly.
             agent.update_health(&service.id, service.health).await
         }
-        Change::Update(service) => agent.update_health(&service.id, service.health).await,
-        Change::Deregister(id) => {
+        ServiceChange::Update(service) => agent.update_health(&service.id, service.health).await,
+        ServiceChange::Deregister(id) => {
             agent.deregister(id).await?;
             info!(service = id, "deregistered");
             Ok(())

@@ -4,7 +4,7 @@
 //! `getpwuid_r`, which loads NSS plugins and can crash a statically linked glibc.
 
 use crate::Error;
-use convene_report::chain;
+use convene_report::error_chain;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use nix::unistd::getuid;
@@ -19,7 +19,7 @@ pub async fn infer() -> Result<(Config, Option<String>), Error> {
             let config = Config::incluster().map_err(|in_cluster| {
                 Error::NoAccess(format!(
                     "failed to infer config: in-cluster: ({in_cluster}), kubeconfig: ({})",
-                    chain(&kubeconfig)
+                    error_chain(&kubeconfig)
                 ))
             })?;
             (config, None)

@@ -197,7 +197,7 @@ impl Kube {
 
     /// Describes the API server and the kubeconfig context for error messages, in case the user
     /// meant another cluster.
-    pub fn asked(&self) -> String {
+    pub fn describe_server(&self) -> String {
         let server = self.server.trim_end_matches('/');
         match &self.context {
             Some(context) => format!("{server} (context {context})"),
@@ -271,7 +271,7 @@ impl Kube {
     }
 
     /// Gets a cluster-scoped object, such as a Node.
-    pub async fn get_global<K>(&self, name: &str) -> Result<K, Error>
+    pub async fn get_cluster_scoped<K>(&self, name: &str) -> Result<K, Error>
     where
         K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
     {
@@ -313,7 +313,7 @@ impl Kube {
 
     /// Lists all objects of a kind across all namespaces, in one unpaginated request that can time
     /// out in a large cluster.
-    pub async fn all<K>(&self) -> Result<Vec<K>, Error>
+    pub async fn list_all_namespaces<K>(&self) -> Result<Vec<K>, Error>
     where
         K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
     {

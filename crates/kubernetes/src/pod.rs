@@ -14,7 +14,7 @@ pub const REACHABLE: &str = "convene.dev/reachable";
 pub const LEAVE: &str = "convene.dev/leave";
 
 /// The volume types whose content is deleted with the Pod.
-pub const TEMPORARY_VOLUMES: [&str; 8] = [
+pub const EPHEMERAL_VOLUME_TYPES: [&str; 8] = [
     "configMap",
     "csi",
     "downwardAPI",
@@ -36,7 +36,7 @@ pub fn addresses(pod: &Pod) -> Vec<IpAddr> {
 }
 
 /// Whether the Pod is in a terminal phase, so that none of its containers will restart.
-pub fn is_over(pod: &Pod) -> bool {
+pub fn has_terminated(pod: &Pod) -> bool {
     let phase = pod
         .status
         .as_ref()
@@ -92,14 +92,14 @@ pub fn has_condition(pod: &Pod, name: &str) -> bool {
 }
 
 /// Returns the Pod's condition of this type, if it exists and is not True.
-pub fn unmet<'a>(pod: &'a Pod, condition: &str) -> Option<&'a PodCondition> {
+pub fn unmet_condition<'a>(pod: &'a Pod, condition: &str) -> Option<&'a PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
     conditions.find(|found| found.type_ == condition && found.status != "True")
 }
 
 /// Returns the name of the PVC that holds `directory` in a StatefulSet's Pod. `None` if the
 /// directory is not on a PVC.
-pub fn claim_at(stateful_set: &StatefulSetSpec, pod: &str, directory: &Path) -> Option<String> {
+pub fn pvc_at(stateful_set: &StatefulSetSpec, pod: &str, directory: &Path) -> Option<String> {
     let ancestors = mounts(stateful_set).filter(|(_, path)| directory.starts_with(path));
     let (volume, _) = ancestors.max_by_key(|(_, path)| path.len())?;
     if has_template(stateful_set, volume) {
@@ -112,14 +112,14 @@ pub fn claim_at(stateful_set: &StatefulSetSpec, pod: &str, directory: &Path) -> 
 }
 
 /// Whether the Pod has a volume for this PVC.
-pub fn mounts_claim(pod: &PodSpec, claim: &str) -> bool {
+pub fn mounts_pvc(pod: &PodSpec, claim: &str) -> bool {
     let volumes = pod.volumes.iter().flatten();
     let mut sources = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
     sources.any(|source| source.claim_name == claim)
 }
 
 /// Returns the name and mount path of the first volume that comes from a `volumeClaimTemplate`.
-pub fn any_claim(stateful_set: &StatefulSetSpec) -> Option<(&str, &str)> {
+pub fn first_templated_volume(stateful_set: &StatefulSetSpec) -> Option<(&str, &str)> {
     mounts(stateful_set).find(|(name, _)| has_template(stateful_set, name))
 }
 

@@ -2,7 +2,7 @@
 
 use super::RequestError;
 use crate::{Error, Kube, TIMEOUT};
-use convene_report::chain;
+use convene_report::error_chain;
 use convene_report::metrics::METRICS;
 use hyper::StatusCode;
 use kube::Resource;
@@ -123,23 +123,31 @@ impl Kube {
                     });
                 }
                 if status.code == StatusCode::UNAUTHORIZED.as_u16() {
-                    Error::Unauthorized(failed(format!("{}: {}", self.asked(), status.message)))
+                    Error::Unauthorized(failed(format!(
+                        "{}: {}",
+                        self.describe_server(),
+                        status.message
+                    )))
                 } else if status.is_forbidden() {
                     Error::Forbidden(failed(status.message))
                 } else if status.message.trim().is_empty() {
                     Error::Failed(failed(format!(
                         "{} returned HTTP {}",
-                        self.asked(),
+                        self.describe_server(),
                         status.code
                     )))
                 } else {
                     Error::Failed(failed(status.message.trim().to_owned()))
                 }
             }
-            Ok(Err(error)) => Error::Failed(failed(format!("{}: {}", self.asked(), chain(&error)))),
+            Ok(Err(error)) => Error::Failed(failed(format!(
+                "{}: {}",
+                self.describe_server(),
+                error_chain(&error)
+            ))),
             Err(_) => Error::Failed(failed(format!(
                 "{} did not respond within {} ms",
-                self.asked(),
+                self.describe_server(),
                 limit.as_millis()
             ))),
         };

@@ -31,7 +31,7 @@ impl Ordinal {
 }
 
 /// Returns a StatefulSet's first ordinal and its number of replicas.
-pub fn ordinals(stateful_set: &StatefulSet) -> (u32, u32) {
+pub fn start_and_replicas(stateful_set: &StatefulSet) -> (u32, u32) {
     let spec = stateful_set.spec.as_ref();
     let start = spec
         .and_then(|spec| spec.ordinals.as_ref()?.start)
@@ -44,7 +44,7 @@ pub fn ordinals(stateful_set: &StatefulSet) -> (u32, u32) {
 
 /// The names of the Pods that the StatefulSet `name` should have.
 pub fn pod_names(name: &str, stateful_set: &StatefulSet) -> Vec<String> {
-    let (start, replicas) = ordinals(stateful_set);
+    let (start, replicas) = start_and_replicas(stateful_set);
     (start..start.saturating_add(replicas))
         .map(|ordinal| format!("{name}-{ordinal}"))
         .collect()

@@ -5,7 +5,7 @@
 
 use crate::{Error, TIMEOUT};
 use convene_network::dns::Dns;
-use convene_report::chain;
+use convene_report::error_chain;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
@@ -35,8 +35,8 @@ pub type Transport = BoxService<Request<Body>, Response<Incoming>, BoxError>;
 
 /// Builds a transport to the API server in `config`, through its proxy if it has one.
 pub fn build(config: &Config) -> Result<Transport, Error> {
-    convene_network::tls::choose_provider();
-    with_proxy(config).map_err(|error| Error::NoAccess(chain(&error)))
+    convene_network::tls::install_provider();
+    with_proxy(config).map_err(|error| Error::NoAccess(error_chain(&error)))
 }
 
 fn with_proxy(config: &Config) -> kube::Result<Transport> {

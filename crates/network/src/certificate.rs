@@ -6,10 +6,10 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::parse_x509_certificate;
 
 /// convene warns about a CA certificate that expires within this time.
-pub const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(90 * 24);
+pub const CA_EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(90 * 24);
 
 /// Returns the expiry time of each certificate in a PEM bundle.
-pub fn ends(pem: &str) -> impl Iterator<Item = Timestamp> {
+pub fn expiry_times(pem: &str) -> impl Iterator<Item = Timestamp> {
     CertificateDer::pem_slice_iter(pem.as_bytes()).filter_map(|der| not_after(&der.ok()?))
 }
 
@@ -41,9 +41,11 @@ mod tests {
             let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
             both += &pem::encode(&pem::Pem::new("CERTIFICATE", signed.der().to_vec()));
         }
-        let ends: Vec<_> = super::ends(&both).map(|end| end.to_string()).collect();
+        let ends: Vec<_> = super::expiry_times(&both)
+            .map(|end| end.to_string())
+            .collect();
         assert_eq!(ends, ["2049-03-04T00:00:00Z", "2050-03-04T00:00:00Z"]);
         assert_eq!(super::lifetime(&both).unwrap().as_hours(), 24);
-        assert_eq!(super::ends("no certificate").count(), 0);
+        assert_eq!(super::expiry_times("no certificate").count(), 0);
     }
 }

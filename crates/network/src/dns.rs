@@ -107,7 +107,7 @@ impl Dns {
     }
 
     /// The targets of a name's SRV records. Empty if the name does not exist.
-    pub async fn services(&self, name: &str) -> Result<BTreeSet<String>, Error> {
+    pub async fn srv_targets(&self, name: &str) -> Result<BTreeSet<String>, Error> {
         let target = |data: &RData| {
             if let RData::SRV(srv) = data {
                 Some(srv.target.to_ascii())
@@ -135,8 +135,8 @@ impl Dns {
             .map_err(|reason| failed(reason.clone()))?;
         // Docker Compose names contain underscores, which hickory accepts in a `Name` but not in a
         // string.
-        let absolute =
-            Name::from_ascii(self.absolute(name)).map_err(|error| failed(error.to_string()))?;
+        let absolute = Name::from_ascii(self.with_cluster_domain(name))
+            .map_err(|error| failed(error.to_string()))?;
         let found = match kind {
             RecordType::SRV => resolver.lookup(absolute, kind).await,
             _ => resolver.lookup_ip(absolute).await.map(Lookup::from),
@@ -157,7 +157,7 @@ impl Dns {
 
     /// Appends the cluster domain to a name that ends in `.svc`, so that the query is not forwarded
     /// outside the cluster.
-    fn absolute(&self, name: &str) -> String {
+    fn with_cluster_domain(&self, name: &str) -> String {
         if name.ends_with(".svc") {
             format!("{name}.{}.", self.cluster_domain())
         } else {
@@ -183,7 +183,7 @@ impl Dns {
 
     /// Whether the nameservers resolve Service names. With `hostNetwork`, that requires `dnsPolicy:
     /// ClusterFirstWithHostNet`.
-    pub async fn knows_cluster(&self) -> bool {
+    pub async fn resolves_services(&self) -> bool {
         self.addresses("kubernetes.default.svc")
             .await
             .is_ok_and(|found| !found.is_empty())
@@ -281,7 +281,7 @@ mod tests {
                 &format!("consul.x.svc.{}.", dns.cluster_domain()),
             ),
         ] {
-            assert_eq!(dns.absolute(name), expected);
+            assert_eq!(dns.with_cluster_domain(name), expected);
         }
     }
 

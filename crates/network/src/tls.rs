@@ -12,6 +12,6 @@ pub fn provider() -> CryptoProvider {
 }
 
 /// Installs `ring` as the process-wide default provider. Idempotent.
-pub fn choose_provider() {
+pub fn install_provider() {
     let _ = provider().install_default();
 }

@@ -23,12 +23,12 @@ impl Failure {
 
     /// Creates a failure whose message is the error and its chain of sources.
     pub fn from_error(reason: Reason, error: &dyn Error) -> Self {
-        Self::new(reason, chain(error))
+        Self::new(reason, error_chain(error))
     }
 }
 
 /// Formats an error and its sources on one line, skipping a source whose text is already included.
-pub fn chain(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     let mut line = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -5,5 +5,5 @@ pub mod log;
 pub mod metrics;
 mod reason;
 
-pub use failure::{Failure, chain};
+pub use failure::{Failure, error_chain};
 pub use reason::{Code, Reason};

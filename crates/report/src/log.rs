@@ -116,11 +116,11 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// A rate limiter for a repeated log message.
 #[derive(Debug)]
-pub struct Limit {
+pub struct LogRateLimiter {
     next: Instant,
 }
 
-impl Limit {
+impl LogRateLimiter {
     /// Whether to log the message now. The first call returns true.
     pub fn allows(&mut self) -> bool {
         let now = Instant::now();
@@ -132,7 +132,7 @@ impl Limit {
     }
 }
 
-impl Default for Limit {
+impl Default for LogRateLimiter {
     fn default() -> Self {
         Self {
             next: Instant::now(),

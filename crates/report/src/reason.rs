@@ -25,7 +25,7 @@ pub enum Code {
     /// Temporary failure. The same command can succeed later.
     TryAgain = 75,
     /// Manual action is needed.
-    NeedsPerson = 78,
+    NeedsOperator = 78,
     /// The command is not executable.
     NotExecutable = 126,
     /// The command does not exist.
@@ -233,7 +233,7 @@ reasons! {
     /// A Secret or ConfigMap is incomplete or invalid, or TLS between `convene secrets` and the
     /// servers fails. convene never overwrites such an object. To do: Correct the object as
     /// described in the message, or delete it to get a new one.
-    SecretUnusable => NeedsPerson,
+    SecretUnusable => NeedsOperator,
 
     // Reasons for which `convene inject` prints no manifest.
     /// `convene inject` cannot safely insert convene into the container's command, or cannot
@@ -336,43 +336,43 @@ reasons! {
     ExpectChanged => TryAgain,
     /// The load balancer of the per-Pod Service reports a DNS name instead of an IP address. To do:
     /// Use a load balancer that reports an IP address, or set `advertise_addr` for each server.
-    LoadBalancerNamed => NeedsPerson,
+    LoadBalancerNamed => NeedsOperator,
     /// The port set by `--probe-port` is already in use. To do: Choose a free port. With
     /// `hostNetwork`, each Pod on a node needs a different port.
     ProbePortUnavailable => Unavailable,
     /// The data directory does not exist or cannot be read. To do: Mount the volume at the data
     /// directory, and give the agent's user read and write permission.
-    DataDirUnusable => NeedsPerson,
+    DataDirUnusable => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
     /// the data directory. To keep existing data, run `consul snapshot save` before that, and
     /// `consul snapshot restore` afterwards.
-    DataNotPersistent => NeedsPerson,
+    DataNotPersistent => NeedsOperator,
     /// The PVC of a running server was deleted. Kubernetes removes the PVC and its data when the
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
     /// empty. Otherwise retain the volume with the command in the message.
-    ClaimTerminating => NeedsPerson,
+    ClaimTerminating => NeedsOperator,
     /// So many servers have lost their data that the rest cannot elect a leader. convene therefore
     /// lets the servers with empty volumes vote, and the cluster continues without the writes that
     /// only the lost volumes had. To do: Check whether your applications are missing writes.
-    DataLost => NeedsPerson,
+    DataLost => NeedsOperator,
     /// During a recovery, Consul 1.22 and later drops the intentions, proxy registrations and
     /// configuration entries written since its last snapshot, and convene cannot prevent that on
     /// this server. To do: Follow the message. After the recovery, [get the entries
     /// back](../runbook.md#intentions-are-missing-after-a-recovery).
-    RecoveryDropsEntries => NeedsPerson,
+    RecoveryDropsEntries => NeedsOperator,
     /// Consul would crash on every start with `peers.json`, because a chunked log entry (a large
     /// value) is not in a snapshot yet. To do: Follow the message, or hold [an
     /// election](../recovery.md#an-election-instead).
-    RecoveryWouldCrash => NeedsPerson,
+    RecoveryWouldCrash => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
     /// permission. A server with data starts anyway.
     VolumeNotWritable => CannotWrite,
     /// convene's state file on the volume is damaged. Consul's data is not. To do: If the server
     /// does not start, see [a damaged state file](../runbook.md#a-damaged-state-file).
-    StateFileDamaged => NeedsPerson,
+    StateFileDamaged => NeedsOperator,
     /// The volume belongs to another server. To do: Mount this server's volume, or see [restored
     /// volumes](../runbook.md#restored-volumes).
-    VolumeOfAnotherServer => NeedsPerson,
+    VolumeOfAnotherServer => NeedsOperator,
     /// The command does not exist.
     /// To do: Correct the command after `--`.
     CommandNotFound => NotFound,

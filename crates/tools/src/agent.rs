@@ -5,8 +5,8 @@ pub mod settings;
 pub mod stored;
 
 use crate::agent::remote::Remote;
-use convene_consul::log::Logged;
-use convene_consul::rpc::{Connection, LogEnd, known_end};
+use convene_consul::log::LogPattern;
+use convene_consul::rpc::{Connection, LogPosition, known_position};
 use convene_consul::{AgentSelf, CaRoots, Error, Member, RaftConfiguration, RaftServer};
 use reqwest::Method;
 use serde::Deserialize;
@@ -25,7 +25,7 @@ const NONEXISTENT_KEY_PATH: &str = "/v1/kv/convene/no-such-key-2f1c0a";
 
 /// The state that an agent reports. `None` means unknown, except for `leader`.
 #[derive(Debug, Clone, Default)]
-pub struct Agent {
+pub struct AgentState {
     pub leader: Option<SocketAddr>,
     /// The Raft peers, including non-voters. Empty if the server has never been part of a cluster.
     pub peers: Vec<SocketAddr>,
@@ -35,7 +35,7 @@ pub struct Agent {
     pub is_denied: bool,
     /// Whether the test write failed because the leader is missing from this server's lookup table.
     pub is_leader_untracked: bool,
-    pub log_end: Option<LogEnd>,
+    pub last_log: Option<LogPosition>,
     pub cluster_id: Option<String>,
     pub raft: Option<Vec<RaftServer>>,
     /// The servers in the gossip pool.
@@ -48,9 +48,9 @@ pub struct Agent {
     pub node_id: Option<String>,
     pub runtime_config: Option<RuntimeConfig>,
     /// Whether autopilot removes a failed server from the Raft peers.
-    pub cleans_up: Option<bool>,
+    pub cleanup_dead_servers: Option<bool>,
     /// Why some of these fields could not be read.
-    pub withheld: Option<String>,
+    pub why_incomplete: Option<String>,
 }
 
 /// The runtime configuration of an agent, from `/v1/agent/self`.
@@ -102,7 +102,7 @@ struct Autopilot {
     cleanup_dead_servers: bool,
 }
 
-impl Agent {
+impl AgentState {
     /// Queries the server RPC port, which needs no token. Only the leader, the peers and the last
     /// log index are available there.
     pub async fn query_rpc(mut server: Connection) -> Result<Self, Error> {
@@ -111,8 +111,8 @@ impl Agent {
             leader,
             peers: server.raft_peers().await?,
             commits: Some(leader.is_some()),
-            log_end: known_end(server.log_end().await?),
-            withheld: Some("Consul's HTTP API is unreachable".to_owned()),
+            last_log: known_position(server.last_log_position().await?),
+            why_incomplete: Some("Consul's HTTP API is unreachable".to_owned()),
             ..Self::default()
         })
     }
@@ -155,8 +155,8 @@ impl Agent {
             commits,
             is_leader_untracked: is_leader_untracked(&written),
             is_denied: written.is_err_and(|error| error.is_denied()),
-            log_end: described.as_ref().and_then(|agent| {
-                known_end((agent.raft("last_log_term")?, agent.raft("last_log_index")?))
+            last_log: described.as_ref().and_then(|agent| {
+                known_position((agent.raft("last_log_term")?, agent.raft("last_log_index")?))
             }),
             // The cluster ID is the first label of the trust domain.
             cluster_id: roots
@@ -170,8 +170,8 @@ impl Agent {
             health: state.map(|state| state.servers.into_values().collect()),
             node_id: described.map(|agent| agent.config.node_id),
             runtime_config: agent_self.as_ref().ok().map(RuntimeConfig::of),
-            cleans_up: autopilot.map(|autopilot| autopilot.cleanup_dead_servers),
-            withheld: agent_self
+            cleanup_dead_servers: autopilot.map(|autopilot| autopilot.cleanup_dead_servers),
+            why_incomplete: agent_self
                 .err()
                 .map(|error| explain_unavailable(&error, has_leader)),
         })
@@ -277,7 +277,7 @@ fn commits(written: &Result<bool, Error>) -> Option<bool> {
 }
 
 fn is_leader_untracked(written: &Result<bool, Error>) -> bool {
-    matches!(written, Err(Error::Status { message, .. }) if Logged::LeaderNotTracked.is_in(message))
+    matches!(written, Err(Error::Status { message, .. }) if LogPattern::LeaderNotTracked.matches(message))
 }
 
 async fn count_keys(api: &Remote, has_data: bool) -> Option<usize> {
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn zero_log_position_is_unknown() {
-        assert_eq!(known_end((0, 0)), None);
-        assert_eq!(known_end((2, 7)), Some((2, 7)));
+        assert_eq!(known_position((0, 0)), None);
+        assert_eq!(known_position((2, 7)), Some((2, 7)));
     }
 }

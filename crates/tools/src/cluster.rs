@@ -19,11 +19,11 @@ pub mod split;
 mod view;
 
 pub use crate::agent::settings::{KeyId, Settings};
-pub use crate::agent::stored::Stored;
-pub use crate::agent::{Agent, CatalogNode};
+pub use crate::agent::stored::DataCounts;
+pub use crate::agent::{AgentState, CatalogNode};
 pub use convene_consul::{Member, RaftServer};
 pub use diagnosis::Diagnosis;
 pub use known::Known;
-pub use raft::{RaftRole, Voter, Writes};
-pub use server::{Claim, Disk, InitContainer, PodState, Server, Storage, names};
-pub use view::{ClusterView, RescueNote, Rollout};
+pub use raft::{RaftRole, Voter, WriteAvailability};
+pub use server::{Claim, DiskState, InitContainer, PodState, Server, Storage, names};
+pub use view::{ClusterView, RescueRecord, Rollout};

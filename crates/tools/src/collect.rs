@@ -7,11 +7,11 @@ mod kubernetes;
 pub mod pod;
 
 use crate::agent::remote::Remote;
-use crate::cluster::objects::{Objects, runs_consul, words};
-use crate::cluster::{ClusterView, RaftRole, Server, Stored, Writes};
-use crate::kubectl::{Kubectl, connect, knows_interactive};
+use crate::cluster::objects::{Objects, joined_command, runs_consul};
+use crate::cluster::{ClusterView, DataCounts, RaftRole, Server, WriteAvailability};
+use crate::kubectl::{Kubectl, connect, supports_interactive};
 use convene_consul::access::Secret;
-use convene_consul::variable;
+use convene_consul::env_var;
 use convene_kubernetes::Kube;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_report::{Failure, Reason};
@@ -55,16 +55,16 @@ impl Collector {
     pub async fn new(target: Target<'_>) -> Result<Self, Failure> {
         let (kube, knows_interactive) = tokio::join!(
             connect(target.kubeconfig, target.context),
-            knows_interactive()
+            supports_interactive()
         );
         let kube = kube?;
         let kube = kube.in_namespace(target.namespace.unwrap_or(&kube.namespace));
-        let token = match variable("CONSUL_HTTP_TOKEN_FILE") {
+        let token = match env_var("CONSUL_HTTP_TOKEN_FILE") {
             Some(file) => Some(std::fs::read_to_string(&file).map_err(|error| {
                 let message = format!("CONSUL_HTTP_TOKEN_FILE: {file}: {error}");
                 Failure::new(Reason::InvalidConfiguration, message)
             })?),
-            None => variable("CONSUL_HTTP_TOKEN"),
+            None => env_var("CONSUL_HTTP_TOKEN"),
         };
         Ok(Self {
             name: match target.stateful_set {
@@ -75,9 +75,9 @@ impl Collector {
                 kubectl: Kubectl {
                     kubeconfig: target.kubeconfig.map(Path::to_owned),
                     context: kube.context.clone(),
-                    is_chosen: target.kubeconfig.is_some() || target.context.is_some(),
+                    has_cluster_flags: target.kubeconfig.is_some() || target.context.is_some(),
                     namespace: kube.namespace.clone(),
-                    knows_interactive,
+                    supports_interactive: knows_interactive,
                 },
                 token: token
                     .map(|text| Secret(text.trim().to_owned()))
@@ -99,7 +99,7 @@ impl Collector {
         view.kubectl = self.inspector.kubectl.clone();
         self.query(&mut view, |_| true).await;
         // The responses are not simultaneous, so a leadership transfer can look like two leaders.
-        if view.writes() == Writes::SeveralLeaders {
+        if view.writes() == WriteAvailability::SeveralLeaders {
             self.query(&mut view, |_| true).await;
         }
         // Under write load, a follower's response can be newer than the leader's, so query the
@@ -159,12 +159,12 @@ impl Collector {
 
     /// Re-queries the servers that lag behind the leader, and marks those whose logs are stalled.
     pub async fn find_stalled(&mut self, view: &mut ClusterView) {
-        let Some(leaders_end) = view.leader().and_then(Server::log_end) else {
+        let Some(leaders_end) = view.leader().and_then(Server::last_log) else {
             return;
         };
         let mut stalled: BTreeMap<_, _> = view
             .all()
-            .filter_map(|server| Some((server.name.clone(), server.log_end()?)))
+            .filter_map(|server| Some((server.name.clone(), server.last_log()?)))
             .filter(|(_, end)| *end < leaders_end)
             .collect();
         // Use a copy: compared with the leader's earlier response, a newer log would look diverged.
@@ -176,7 +176,7 @@ impl Collector {
             sleep(pause).await;
             self.query(&mut later, |server| stalled.contains_key(&server.name))
                 .await;
-            stalled.retain(|name, end| later.server(name).and_then(Server::log_end) == Some(*end));
+            stalled.retain(|name, end| later.server(name).and_then(Server::last_log) == Some(*end));
         }
         for server in view.servers.iter_mut().chain(&mut view.extra) {
             server.is_stalled = stalled.contains_key(&server.name);
@@ -211,7 +211,7 @@ impl Collector {
             if leaders.contains(&server.name)
                 && let Some(api) = self.api(&server.name)
             {
-                server.stored = Stored::query(&api).await;
+                server.stored = DataCounts::query(&api).await;
             }
         }
     }
@@ -238,7 +238,7 @@ impl Collector {
 
 /// Finds the only StatefulSet in the namespace that runs Consul's servers.
 async fn find(kube: &Kube) -> Result<String, Failure> {
-    let own = variable("HOSTNAME").as_deref().and_then(Ordinal::of_pod);
+    let own = env_var("HOSTNAME").as_deref().and_then(Ordinal::of_pod);
     let mut all: Vec<StatefulSet> = match (kube.list("", "").await, own) {
         // Inside a server's Pod, RBAC allows reading only that server's StatefulSet.
         (Err(error), Some(own)) if error.is_forbidden() => return Ok(own.stateful_set),
@@ -268,7 +268,7 @@ async fn find(kube: &Kube) -> Result<String, Failure> {
 
 /// Whether the StatefulSet's name or command indicates servers rather than clients.
 fn looks_like_servers(stateful_set: &StatefulSet) -> bool {
-    let words = words(&Objects::of(stateful_set.clone()).container);
+    let words = joined_command(&Objects::of(stateful_set.clone()).container);
     stateful_set.name_any().contains("server")
         || words
             .split_whitespace()
@@ -288,7 +288,7 @@ async fn not_found(kube: &Kube, name: &str) -> Failure {
          StatefulSet. If the servers run in {place}, this command cannot examine them. Use \
          `consul operator raft list-peers` to list the voters: see docs/migrate.md#a-deployment",
         kube.namespace,
-        kube.asked()
+        kube.describe_server()
     );
     Failure::new(Reason::InvalidConfiguration, message)
 }
@@ -299,5 +299,5 @@ fn first_container_runs_agent(deployment: &Deployment) -> Option<bool> {
     let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
     let container = pod.containers.first()?;
     // `consul-secure` has Consul's image too.
-    Some(runs_consul(container) && !words(container).contains("convene secrets"))
+    Some(runs_consul(container) && !joined_command(container).contains("convene secrets"))
 }

@@ -1,6 +1,6 @@
 //! Test helpers shared by the doctor checks and the rescue rules.
 
-use crate::cluster::{Agent, ClusterView, Disk, Known};
+use crate::cluster::{AgentState, ClusterView, DiskState, Known};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -28,17 +28,17 @@ pub fn known<T>(fact: &mut Known<T>) -> &mut T {
     fact
 }
 
-pub fn agent(view: &mut ClusterView, number: usize) -> &mut Agent {
+pub fn agent(view: &mut ClusterView, number: usize) -> &mut AgentState {
     known(&mut view.servers[number].agent)
 }
 
-pub fn disk(view: &mut ClusterView, number: usize) -> &mut Disk {
+pub fn disk(view: &mut ClusterView, number: usize) -> &mut DiskState {
     known(&mut view.servers[number].disk)
 }
 
 /// Asserts that the runbook shows `output` for `command`. With `UPDATE` set, rewrites the runbook
 /// instead.
-pub fn compare_with_manual(command: &str, output: &str) {
+pub fn assert_matches_runbook(command: &str, output: &str) {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbook.md");
     let (page, begin) = (
         std::fs::read_to_string(path).unwrap(),

@@ -35,10 +35,10 @@ pub struct Kubectl {
     pub context: Option<String>,
     /// Whether the user selected the cluster with a flag, so that a bare `kubectl` could target a
     /// different one.
-    pub is_chosen: bool,
+    pub has_cluster_flags: bool,
     pub namespace: String,
     /// Whether `kubectl delete` is known to support `--interactive`.
-    pub knows_interactive: bool,
+    pub supports_interactive: bool,
 }
 
 /// A local port that is forwarded to a Pod until this value is dropped.
@@ -144,9 +144,9 @@ impl Kubectl {
 }
 
 /// Whether `kubectl delete` supports `--interactive`. Older versions reject the flag.
-pub async fn knows_interactive() -> bool {
+pub async fn supports_interactive() -> bool {
     let mut help = command(&["delete".to_owned(), "--help".to_owned()]);
-    let help = finish(&mut help, CONNECT_TIMEOUT).await;
+    let help = run_with_timeout(&mut help, CONNECT_TIMEOUT).await;
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--interactive"))
 }
 
@@ -164,7 +164,7 @@ pub fn command(arguments: &[String]) -> Command {
 }
 
 /// Runs a `kubectl` command to completion with a timeout. A non-zero exit code is not an error.
-pub async fn finish(command: &mut Command, limit: Duration) -> io::Result<Output> {
+pub async fn run_with_timeout(command: &mut Command, limit: Duration) -> io::Result<Output> {
     let child = command
         .spawn()
         .map_err(|error| io::Error::other(format!("cannot run kubectl: {error}")))?;

@@ -30,15 +30,15 @@ mod table;
 mod wiring;
 mod zones;
 
-pub use agents::untracking;
-pub use check::{Check, Finding, Kind, Severity, Verdict};
+pub use agents::servers_not_tracking_leader;
+pub use check::{Check, CheckOutcome, Finding, Kind, Severity};
 pub use crashes::known_cause;
-pub use diagnosis::sealed;
+pub use diagnosis::servers_with_sealed_log;
 pub use keys::KeySplit;
 pub use logged::last_errors;
 pub use pods::SIDECARS;
 pub use problem::Problem;
-pub use table::{CHECKS, Report, causes, examine, is_found};
+pub use table::{CHECKS, DoctorReport, causes, examine, is_found};
 
 #[cfg(test)]
 mod fixtures;

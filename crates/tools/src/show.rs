@@ -2,8 +2,8 @@
 //! output is not a terminal.
 
 use crate::cluster::objects::image;
-use crate::cluster::{ClusterView, Server, Writes};
-use crate::problems::{Check, Finding, Problem, Report, Severity};
+use crate::cluster::{ClusterView, Server, WriteAvailability};
+use crate::problems::{Check, DoctorReport, Finding, Problem, Severity};
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -24,18 +24,18 @@ const RED: Style = AnsiColor::Red.on_default().bold();
 const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
 
 /// Returns the status summary, headed by the context, namespace and StatefulSet.
-pub fn placed_picture(view: &ClusterView) -> String {
+pub fn status_with_header(view: &ClusterView) -> String {
     let context = view.kubectl.context.iter();
     let context: String = context.map(|name| format!("context {name}   ")).collect();
     let (namespace, name) = (&view.kubectl.namespace, &view.name);
     format!(
         "{context}namespace {namespace}   statefulset {name}\n{}",
-        picture(view)
+        status(view)
     )
 }
 
 /// Returns the status summary: whether Consul accepts writes, and one line per server.
-pub fn picture(view: &ClusterView) -> String {
+pub fn status(view: &ClusterView) -> String {
     let (color, headline) = headline(view);
     let rows: Vec<_> = view.all().map(|server| row(view, server)).collect();
     let mut text = format!("{color}● {headline}{color:#}");
@@ -54,13 +54,13 @@ pub fn picture(view: &ClusterView) -> String {
 
 fn headline(view: &ClusterView) -> (Style, String) {
     match view.writes() {
-        Writes::Accepted => {
+        WriteAvailability::Accepted => {
             let voting = view
                 .servers
                 .iter()
                 .filter(|server| view.votes(server))
                 .count();
-            let spare = match view.may_fail() {
+            let spare = match view.failure_tolerance() {
                 Some(0) => "no server may fail".to_owned(),
                 Some(1) => "1 server may fail".to_owned(),
                 Some(count) => format!("{count} servers may fail"),
@@ -74,7 +74,7 @@ fn headline(view: &ClusterView) -> (Style, String) {
             let text = format!("{leader} leads   {votes}   {spare}");
             (GREEN, format!("Consul accepts writes   {text}"))
         }
-        Writes::Refused => {
+        WriteAvailability::Refused => {
             let mut text = "Consul accepts NO writes   no server leads".to_owned();
             let voters = view.voters();
             if !voters.is_empty() {
@@ -85,14 +85,14 @@ fn headline(view: &ClusterView) -> (Style, String) {
             }
             (RED, text)
         }
-        Writes::SeveralLeaders => (
+        WriteAvailability::SeveralLeaders => (
             RED,
             format!(
                 "Do not write now: {} servers are leaders of separate clusters",
                 view.leaders().len()
             ),
         ),
-        Writes::Unknown => (
+        WriteAvailability::Unknown => (
             YELLOW,
             "It is unknown whether Consul accepts writes".to_owned(),
         ),
@@ -101,7 +101,7 @@ fn headline(view: &ClusterView) -> (Style, String) {
 
 /// Returns the leader's name, or else its address. Empty if no leader is known.
 fn leader(view: &ClusterView) -> String {
-    let address = view.best().and_then(|(_, agent)| agent.leader);
+    let address = view.most_current().and_then(|(_, agent)| agent.leader);
     view.leader()
         .map(|leader| leader.name.clone())
         .or(address.map(|address| address.to_string()))
@@ -114,7 +114,7 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
     if !view.accepts_writes() {
         details.extend(keys(server).map(|keys| format!("{keys} keys")));
     }
-    if let Some((term, index)) = server.log_end().filter(|_| should_show_last_index(view)) {
+    if let Some((term, index)) = server.last_log().filter(|_| should_show_last_index(view)) {
         details.push(format!("log ends at index {index} of term {term}"));
     }
     if view.extra.iter().any(|extra| extra.name == server.name) {
@@ -135,8 +135,8 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
 
 /// Whether the last log indexes differ, and some server has no leader to catch up from.
 fn should_show_last_index(view: &ClusterView) -> bool {
-    let ends: BTreeSet<_> = view.all().filter_map(Server::log_end).collect();
-    ends.len() > 1 && view.with_data().any(|server| !server.sees_leader())
+    let ends: BTreeSet<_> = view.all().filter_map(Server::last_log).collect();
+    ends.len() > 1 && view.with_data().any(|server| !server.reports_leader())
 }
 
 fn keys(server: &Server) -> Option<usize> {
@@ -153,7 +153,7 @@ fn version<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
 
 /// Returns a server's replication lag in log entries, if it is above normal.
 fn lag(view: &ClusterView, server: &Server) -> Option<u64> {
-    let health = view.best()?.1.health.as_ref()?;
+    let health = view.most_current()?.1.health.as_ref()?;
     let newest = health.iter().map(|one| one.last_index).max()?;
     let own = health
         .iter()
@@ -178,8 +178,8 @@ pub fn finding((check, finding): &(&Check, Finding)) -> String {
 }
 
 /// Returns what `convene doctor` prints.
-pub fn report(view: &ClusterView, report: &Report) -> String {
-    let mut lines = vec![format!("{}\n", placed_picture(view))];
+pub fn report(view: &ClusterView, report: &DoctorReport) -> String {
+    let mut lines = vec![format!("{}\n", status_with_header(view))];
     lines.extend(report.findings.iter().map(finding));
     for why in &report.not_checked {
         lines.push(wrapped(&format!("not checked: {why}"), "    "));
@@ -189,7 +189,7 @@ pub fn report(view: &ClusterView, report: &Report) -> String {
     lines.join("\n")
 }
 
-pub fn report_json(view: &ClusterView, report: &Report) -> Value {
+pub fn report_json(view: &ClusterView, report: &DoctorReport) -> Value {
     let findings = report.findings.iter().map(|(check, finding)| {
         json!({
             "reason": check.reason,
@@ -203,13 +203,13 @@ pub fn report_json(view: &ClusterView, report: &Report) -> Value {
         "namespace": view.kubectl.namespace,
         "stateful_set": view.name,
         "leader": leader(view),
-        "look": picture_json(view, report),
+        "look": status_json(view, report),
         "findings": findings.collect::<Vec<_>>(),
         "not_checked": report.not_checked,
     })
 }
 
-pub fn picture_json(view: &ClusterView, report: &Report) -> Value {
+pub fn status_json(view: &ClusterView, report: &DoctorReport) -> Value {
     let servers = view.all().map(|server| {
         json!({
             "name": server.name,
@@ -232,9 +232,9 @@ pub fn picture_json(view: &ClusterView, report: &Report) -> Value {
         "context": view.kubectl.context,
         "namespace": view.kubectl.namespace,
         "stateful_set": view.name,
-        "accepts_writes": (view.writes() != Writes::Unknown).then(|| view.accepts_writes()),
+        "accepts_writes": (view.writes() != WriteAvailability::Unknown).then(|| view.accepts_writes()),
         "leader": view.leader().map(|leader| &leader.name),
-        "may_fail": view.may_fail(),
+        "may_fail": view.failure_tolerance(),
         "raft_peers": view.raft_peers(),
         "servers": servers.collect::<Vec<_>>(),
         "warnings": warnings.collect::<Vec<_>>(),

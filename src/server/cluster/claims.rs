@@ -3,9 +3,9 @@
 use super::marker::Marker;
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
-use crate::volume::State;
+use crate::volume::PersistedState;
 use convene_kubernetes::Error;
-use convene_kubernetes::pod::{claim_at, mounts_claim};
+use convene_kubernetes::pod::{mounts_pvc, pvc_at};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 /// Returns the UID of the PVC that held a server's latest data, if that PVC has been deleted. UIDs
@@ -33,8 +33,11 @@ pub async fn deleted_claim(
 ///
 /// Returns `None` if the PVC is unchanged, or if all servers have new PVCs. The latter means that
 /// all volumes were migrated or restored together, so none is behind the others.
-pub async fn peer_on_old_claim(context: &Context, state: &State) -> Result<Option<String>, Error> {
-    let Some(claim) = if_allowed(context.try_claim().await)?.flatten() else {
+pub async fn peer_on_old_claim(
+    context: &Context,
+    state: &PersistedState,
+) -> Result<Option<String>, Error> {
+    let Some(claim) = if_allowed(context.try_pvc().await)?.flatten() else {
         return Ok(None);
     };
     let (kube, stateful_set) = context.stateful_set_api()?;
@@ -59,8 +62,8 @@ pub async fn peer_on_old_claim(context: &Context, state: &State) -> Result<Optio
             .and_then(|pod| pod.spec)
             .filter(|pod| pod.volumes.is_some())
         {
-            Some(spec) => mounts_claim(&spec, name),
-            None => claim_at(&spec, pod, &context.data.path).is_none_or(|used| used == *name),
+            Some(spec) => mounts_pvc(&spec, name),
+            None => pvc_at(&spec, pod, &context.data.path).is_none_or(|used| used == *name),
         };
         if is_used {
             return Ok(Some(pod.to_owned()));

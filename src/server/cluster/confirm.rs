@@ -7,11 +7,11 @@
 use super::ledger::ReadyView;
 use super::marker::new_id;
 use super::record::{Error, record};
-use super::remove::{can_remove_peers, remove_scaled_away};
+use super::remove::{can_remove_peers, remove_scaled_down_peers};
 use super::{pending_recovery, restart_lock};
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
-use crate::server::observe::Local;
+use crate::server::observe::LocalAgent;
 use convene_consul::{self as consul, AgentClient, AgentSelf};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -30,21 +30,21 @@ pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
 /// an obsolete recovery, disables autopilot's dead server cleanup, and removes scaled-down servers.
 /// Runs periodically while the server is ready, and only writes what has changed.
 pub async fn save_cluster(context: &Context) -> Result<(), Error> {
-    pending_recovery::cancel_if_led(context).await?;
+    pending_recovery::cancel_if_leader_exists(context).await?;
     let state = context.data.state()?.unwrap_or_default();
     let agent_client = &context.agent_client().await;
-    let _ = keep_votes(context, agent_client).await;
-    remove_scaled_away(context, agent_client).await;
+    let _ = disable_autopilot_cleanup(context, agent_client).await;
+    remove_scaled_down_peers(context, agent_client).await;
     warn_if_pvc_terminating(context).await;
-    let agent = agent_client.describe().await.ok();
+    let agent = agent_client.agent_self().await.ok();
     let ready = ReadyView {
         is_committed: agent.as_ref().is_some_and(has_committed_peers),
         raft_peers: agent.map(|agent| agent.raft_peers()),
-        leads: state.recovery.is_some_and(|recovery| recovery.unrecorded)
-            && Local::new(&context.config, state.advertise)
+        is_leader: state.recovery.is_some_and(|recovery| recovery.unrecorded)
+            && LocalAgent::new(&context.config, state.advertise)
                 .own_view()
                 .await
-                .leads(),
+                .is_leader(),
         cluster_id: new_id(),
     };
     record(context, |ledger| ledger.ready(&ready)).await?;
@@ -56,16 +56,16 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
 /// Cleanup stays enabled if convene cannot remove Raft peers itself, because autopilot must then
 /// remove the old peer of a server that lost its volume. For the same reason, callers may ignore
 /// errors such as a missing ACL permission.
-pub async fn keep_votes(
+pub async fn disable_autopilot_cleanup(
     context: &Context,
     agent_client: &AgentClient,
 ) -> Result<(), consul::Error> {
     if !context.state().keeps_dead_servers {
         return Ok(());
     }
-    let agent = agent_client.describe().await;
+    let agent = agent_client.agent_self().await;
     if can_remove_peers(agent_client, agent.as_ref().ok())
-        && agent_client.keep_dead_servers().await?
+        && agent_client.disable_dead_server_cleanup().await?
     {
         info!("disabled autopilot's cleanup_dead_servers");
     }
@@ -82,7 +82,7 @@ pub fn has_committed_peers(agent: &AgentSelf) -> bool {
 /// once the Pod stops.
 async fn warn_if_pvc_terminating(context: &Context) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    let Some(claim) = context.claim().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
+    let Some(claim) = context.pvc().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
         return;
     };
     let found = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;

@@ -15,11 +15,11 @@
 //! | `convene recover` abandons the other servers | volume | Their data is still valid, and the recovery continues on the next start. |
 //!
 //! The code that observes an event passes the matching method to [`super::record`]. Startup uses
-//! [`Ledger::find_empty`] and [`Ledger::start`], [`super::confirm`] uses [`Ledger::ready`], and
+//! [`Ledger::found_empty`] and [`Ledger::start`], [`super::confirm`] uses [`Ledger::ready`], and
 //! shutdown uses [`Ledger::leave`] and [`Ledger::left`].
 
 use super::marker::{Marker, MarkerStatus};
-use crate::volume::{PendingRecovery, State};
+use crate::volume::{PendingRecovery, PersistedState};
 use convene_consul::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
@@ -32,19 +32,19 @@ pub struct Ledger<'a> {
     /// The PVC that the server mounts.
     pub claim: Option<&'a OwnerReference>,
     pub marker: MarkerStatus,
-    pub volume: Volume,
+    pub volume: VolumeRecord,
 }
 
 /// The facts on a volume that identify its data.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Volume {
+pub struct VolumeRecord {
     /// Whether the volume has a Raft log.
     pub has_data: bool,
     pub node_id: Option<String>,
     /// Whether `peers.json` exists, in which case the next start completes a recovery.
     pub has_peers_json: bool,
     /// The state file. `None` if convene has never started an agent on this volume.
-    pub state: Option<State>,
+    pub state: Option<PersistedState>,
 }
 
 /// Which of a transition's two writes must be persisted first.
@@ -56,11 +56,11 @@ pub enum WriteFirst {
 
 /// How a server with an empty volume gets its node ID.
 #[derive(Debug, Clone)]
-pub enum NodeId {
+pub enum NodeIdSource {
     /// Set in the user's config.
     Configured(String),
     /// Derived from the host by Consul.
-    OfHost,
+    HostBased,
     /// Chosen by convene. With a cluster marker, the server gets the `new` ID, which makes all of
     /// its previous data stale. Without one, it takes the `inherited` ID of a voter if there is
     /// one, and otherwise Consul generates an ID.
@@ -78,11 +78,11 @@ pub struct AgentStart {
     /// Whether an empty server takes part in the next election, either to vote for the only server
     /// that has data or to bootstrap a cluster.
     pub votes: bool,
-    pub node_id: NodeId,
+    pub node_id: NodeIdSource,
     /// The cluster ID to use if neither the marker nor the volume has one.
     pub cluster_id: String,
     /// The agent settings to store in the state file. Fields that describe the data are ignored.
-    pub settings: State,
+    pub settings: PersistedState,
 }
 
 /// A ready server's view of its cluster.
@@ -92,7 +92,7 @@ pub struct ReadyView {
     /// Whether `raft_peers` is committed. If not, a removal may still be rolled back.
     pub is_committed: bool,
     /// Whether this server is the leader.
-    pub leads: bool,
+    pub is_leader: bool,
     /// The cluster ID to use if neither the marker nor the volume has one.
     pub cluster_id: String,
 }
@@ -104,7 +104,7 @@ impl Ledger<'_> {
     /// The data is recorded as permanently lost if its PVC was deleted. The same applies if the
     /// volume has the node ID that is in the marker, which means that the server was interrupted
     /// before its agent wrote any data.
-    pub fn find_empty(&mut self, deleted: Option<&str>) -> WriteFirst {
+    pub fn found_empty(&mut self, deleted: Option<&str>) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && marker.formed
             && !self.volume.has_data
@@ -128,7 +128,7 @@ impl Ledger<'_> {
         };
         if starting.archive || !self.volume.has_data {
             self.reset_volume(starting);
-        } else if let NodeId::Configured(id) = &starting.node_id {
+        } else if let NodeIdSource::Configured(id) = &starting.node_id {
             self.volume.node_id = Some(id.clone());
         }
         let old = self.volume.state.take().unwrap_or_default();
@@ -158,17 +158,18 @@ impl Ledger<'_> {
     fn reset_volume(&mut self, starting: &AgentStart) {
         let votes = starting.votes;
         let node_id = match (&starting.node_id, &self.marker) {
-            (NodeId::Configured(id), _) => Some(id.clone()),
-            (NodeId::Chosen { new, .. }, MarkerStatus::Present(marker)) => {
+            (NodeIdSource::Configured(id), _) => Some(id.clone()),
+            (NodeIdSource::Chosen { new, .. }, MarkerStatus::Present(marker)) => {
                 let kept = marker.reusable_node_id(self.server).filter(|_| votes);
                 Some(kept.unwrap_or(new).to_owned())
             }
-            (NodeId::Chosen { inherited, .. }, MarkerStatus::Unused) => inherited.clone(),
-            (NodeId::Chosen { .. }, MarkerStatus::Unreadable(_)) | (NodeId::OfHost, _) => None,
+            (NodeIdSource::Chosen { inherited, .. }, MarkerStatus::Unused) => inherited.clone(),
+            (NodeIdSource::Chosen { .. }, MarkerStatus::Unreadable(_))
+            | (NodeIdSource::HostBased, _) => None,
         };
-        self.volume = Volume {
+        self.volume = VolumeRecord {
             node_id,
-            ..Volume::default()
+            ..VolumeRecord::default()
         };
         if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.forget_data(self.server);
@@ -215,7 +216,9 @@ impl Ledger<'_> {
         let recovery = state.recovery.take();
         if let MarkerStatus::Present(marker) = &mut self.marker {
             // If another server is the leader, the cluster continued without the recovery.
-            if let Some(recovery) = recovery.filter(|recovery| recovery.unrecorded && ready.leads) {
+            if let Some(recovery) =
+                recovery.filter(|recovery| recovery.unrecorded && ready.is_leader)
+            {
                 marker.record_recovery(&recovery.id, self.claim);
             }
             // Clear the server's "leaving" and "voting without data" states. `record_data` then
@@ -330,7 +333,7 @@ impl Ledger<'_> {
         self.volume.has_peers_json = true;
         // Drop the state that is specific to the original cluster.
         let (raft_peers, marker_id, claims, recovery) = Default::default();
-        self.volume.state = Some(State {
+        self.volume.state = Some(PersistedState {
             adopted: true,
             agent: None,
             discovery: None,
@@ -347,7 +350,7 @@ impl Ledger<'_> {
     }
 }
 
-impl State {
+impl PersistedState {
     /// Combines this state's fields about the data with the agent settings in `settings`.
     fn with_settings_of(self, settings: &Self) -> Self {
         Self {

@@ -8,7 +8,7 @@
 
 mod config_map;
 
-use crate::volume::State;
+use crate::volume::PersistedState;
 use convene_consul::RaftServer;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -241,11 +241,11 @@ impl Marker {
     ///
     /// Missing information never makes data stale. In particular, a volume without a state file was
     /// written by Consul without convene.
-    pub fn went_on_without(
+    pub fn is_stale(
         &self,
         server: &str,
         node_id: Option<&str>,
-        state: Option<&State>,
+        state: Option<&PersistedState>,
     ) -> bool {
         let Some(state) = state.filter(|_| self.formed) else {
             return false;
@@ -260,7 +260,7 @@ impl Marker {
     /// Whether the volume's cluster ID differs from the marker's. Between `convene recover` and the
     /// next start a volume has two IDs, because the recovery can still be cancelled, and either may
     /// match.
-    pub fn is_of_another_cluster(&self, state: &State) -> bool {
+    pub fn is_of_another_cluster(&self, state: &PersistedState) -> bool {
         let recovery = state.recovery.iter().map(|recovery| &recovery.id);
         let mut ids = state.marker_id.iter().chain(recovery).peekable();
         !self.ids.is_empty() && ids.peek().is_some() && !ids.any(|id| self.ids.contains(id))
@@ -294,7 +294,7 @@ impl Marker {
 }
 
 impl MarkerStatus {
-    pub fn content(&self) -> Option<&Marker> {
+    pub fn marker(&self) -> Option<&Marker> {
         if let Self::Present(marker) = self {
             Some(marker)
         } else {
@@ -304,7 +304,7 @@ impl MarkerStatus {
 
     /// Whether the marker records that a cluster has formed.
     pub fn has_cluster(&self) -> bool {
-        self.content().is_some_and(|marker| marker.formed)
+        self.marker().is_some_and(|marker| marker.formed)
     }
 }
 

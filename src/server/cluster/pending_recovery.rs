@@ -8,20 +8,24 @@
 //! A recovery is cancelled if the cluster has a leader, both at startup and while the agent runs.
 //! As long as there is no leader, a `peers.json` written by the operator is applied too.
 
-use super::ledger::Volume;
+use super::ledger::VolumeRecord;
 use super::marker::Marker;
 use super::peers_json;
-use super::record::{Error, remember};
+use super::record::{Error, update_volume};
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
-use crate::volume::{Space, State};
-use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
-use convene_report::{Failure, Reason, chain};
+use crate::volume::{PersistedState, RecoverySpace};
+use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
+use convene_report::{Failure, Reason, error_chain};
 use tracing::warn;
 
 /// Returns the reason why applying `peers.json` would make this server lead a second cluster, or
 /// `None` if the recovery may proceed.
-pub fn why_void(volume: &Volume, marker: Option<&Marker>, discovery: &Discovery) -> Option<String> {
+pub fn cancellation_reason(
+    volume: &VolumeRecord,
+    marker: Option<&Marker>,
+    discovery: &Discovery,
+) -> Option<String> {
     let mut views = discovery.in_cluster();
     if let Some((peer, leader)) = views.find_map(|(peer, view)| Some((&peer.name, view.leader?))) {
         return Some(format!("{peer} reports leader {leader}"));
@@ -42,7 +46,7 @@ pub fn why_void(volume: &Volume, marker: Option<&Marker>, discovery: &Discovery)
 
 /// Cancels a prepared recovery if the running agent reports a leader. Otherwise the recovery would
 /// be applied on some much later start, and discard everything the cluster has written since.
-pub async fn cancel_if_led(context: &Context) -> Result<(), Error> {
+pub async fn cancel_if_leader_exists(context: &Context) -> Result<(), Error> {
     // An adopted volume must never start without its `peers.json`.
     if !peers_json::exists(&context.data)? || context.state().adopted {
         return Ok(());
@@ -57,7 +61,7 @@ pub async fn cancel_if_led(context: &Context) -> Result<(), Error> {
 
 /// Cancels the recovery by renaming `peers.json`, so that Consul ignores it.
 pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
-    remember(context, |volume| volume.has_peers_json = false)?;
+    update_volume(context, |volume| volume.has_peers_json = false)?;
     warn!(
         reason = %Reason::RecoveryVoid,
         "cancelled the last `convene recover` on this volume, because {why}"
@@ -67,13 +71,13 @@ pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
 
 /// Returns a failure if starting with this volume's `peers.json` would crash the agent. An
 /// unreadable log is left for Consul to handle.
-pub fn why_fatal(context: &Context) -> Option<Failure> {
+pub fn predicted_crash(context: &Context) -> Option<Failure> {
     let data = &context.data;
-    let crashes = peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.crashes();
+    let crashes = peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.would_crash();
     crashes.then(|| {
         let message = format!(
-            "waiting until you remove raft/peers.json, because this server {SPLIT_CRASHES}. \
-             {ELECT_INSTEAD}"
+            "waiting until you remove raft/peers.json, because this server {CHUNKED_ENTRY_PROBLEM}. \
+             {ELECTION_ADVICE}"
         );
         Failure::new(Reason::RecoveryWouldCrash, message)
     })
@@ -90,12 +94,12 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     {
         return Ok(());
     }
-    let copy = if Space::of(data).is_some_and(|space| !space.has_room_for_copy()) {
+    let copy = if RecoverySpace::of(data).is_some_and(|space| !space.has_room_for_copy()) {
         "The volume has no space for a copy of the log".to_owned()
     } else {
         match data.archive_copy() {
             Ok(directory) => format!("{} has a copy of the log", directory.display()),
-            Err(error) => format!("Could not copy the log: {}", chain(&error)),
+            Err(error) => format!("Could not copy the log: {}", error_chain(&error)),
         }
     };
     let message = format!(
@@ -109,7 +113,7 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
 }
 
 /// Whether the marker already has the recovery's cluster ID, which makes all peers' data stale.
-fn is_recorded(state: &State, marker: Option<&Marker>) -> bool {
+fn is_recorded(state: &PersistedState, marker: Option<&Marker>) -> bool {
     let recovery = state.recovery.as_ref();
     marker
         .zip(recovery)

@@ -1,7 +1,7 @@
 //! Applies [`Ledger`] transitions: reads the cluster marker and the volume, and persists what has
 //! changed. No other module writes the marker or the state file.
 
-use super::ledger::{Ledger, Volume, WriteFirst};
+use super::ledger::{Ledger, VolumeRecord, WriteFirst};
 use super::marker::{Marker, MarkerStatus};
 use super::peers_json;
 use crate::server::context::Context;
@@ -52,21 +52,21 @@ pub async fn record_on(
 ) -> Result<MarkerStatus, Error> {
     loop {
         marker = match try_record(context, marker, &change).await? {
-            Recorded::Done(marker) => return Ok(marker),
-            Recorded::Changed(marker) => marker,
-            Recorded::Refused(_) => MarkerStatus::Unused,
+            RecordOutcome::Done(marker) => return Ok(marker),
+            RecordOutcome::Retry(marker) => marker,
+            RecordOutcome::Forbidden(_) => MarkerStatus::Unused,
         };
     }
 }
 
 /// The outcome of [`try_record`], with the current marker.
 #[must_use]
-pub enum Recorded {
+pub enum RecordOutcome {
     Done(MarkerStatus),
     /// The marker was not written, because of a conflict or a Kubernetes API error.
-    Changed(MarkerStatus),
+    Retry(MarkerStatus),
     /// Writing the marker was forbidden, with this message.
-    Refused(String),
+    Forbidden(String),
 }
 
 /// Applies `change` unless the marker has been modified since it was read. If the marker is
@@ -75,8 +75,8 @@ pub async fn try_record(
     context: &Context,
     mut marker: MarkerStatus,
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
-) -> Result<Recorded, Error> {
-    let claim = context.claim().await;
+) -> Result<RecordOutcome, Error> {
+    let claim = context.pvc().await;
     loop {
         let volume = read_volume(&context.data)?;
         let mut ledger = Ledger {
@@ -94,7 +94,7 @@ pub async fn try_record(
         {
             match new.write(context).await {
                 Ok(true) => {}
-                Ok(false) => return Ok(Recorded::Changed(read_marker(context).await)),
+                Ok(false) => return Ok(RecordOutcome::Retry(read_marker(context).await)),
                 Err(error) => return Ok(handle_write_error(context, &volume, &error)),
             }
         }
@@ -108,29 +108,32 @@ pub async fn try_record(
         }
         return match marker {
             MarkerStatus::Unreadable(why) => Err(Error::Kubernetes(why)),
-            marker => Ok(Recorded::Done(marker)),
+            marker => Ok(RecordOutcome::Done(marker)),
         };
     }
 }
 
 fn handle_write_error(
     context: &Context,
-    volume: &Volume,
+    volume: &VolumeRecord,
     error: &convene_kubernetes::Error,
-) -> Recorded {
+) -> RecordOutcome {
     if !error.is_forbidden() {
-        return Recorded::Changed(MarkerStatus::Unreadable(error.to_string()));
+        return RecordOutcome::Retry(MarkerStatus::Unreadable(error.to_string()));
     }
     let refusal = format!("could not write the cluster marker: {error}");
     // An empty server logs this itself, as the reason that it is waiting.
     if volume.has_data && context.may_log() {
         warn!(reason = %Reason::ClusterMarkerRefused, "{refusal}");
     }
-    Recorded::Refused(refusal)
+    RecordOutcome::Forbidden(refusal)
 }
 
 /// Applies a change that only affects this server's volume.
-pub fn remember(context: &Context, change: impl FnOnce(&mut Volume)) -> Result<(), Error> {
+pub fn update_volume(
+    context: &Context,
+    change: impl FnOnce(&mut VolumeRecord),
+) -> Result<(), Error> {
     let old = read_volume(&context.data)?;
     let mut new = old.clone();
     change(&mut new);
@@ -164,8 +167,8 @@ pub async fn read_marker(context: &Context) -> MarkerStatus {
     }
 }
 
-pub fn read_volume(data: &DataDir) -> Result<Volume, volume::Error> {
-    Ok(Volume {
+pub fn read_volume(data: &DataDir) -> Result<VolumeRecord, volume::Error> {
+    Ok(VolumeRecord {
         has_data: data.has_raft_data()?,
         node_id: data.node_id()?,
         has_peers_json: peers_json::exists(data)?,
@@ -175,7 +178,7 @@ pub fn read_volume(data: &DataDir) -> Result<Volume, volume::Error> {
 
 /// Persists the difference between `old` and `new`. The writes are ordered so that a crash never
 /// leaves `peers.json` without its matching state file.
-fn write_volume(context: &Context, old: &Volume, new: &Volume) -> Result<(), Error> {
+fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Result<(), Error> {
     let data = &context.data;
     if old.has_data && !new.has_data {
         archive(data)?;

@@ -12,7 +12,7 @@ use crate::server::kubernetes::if_allowed;
 use crate::server::observe::port;
 use crate::server::quorum::leave_lowers_quorum;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
-use convene_kubernetes::stateful_set::{Ordinal, ordinals};
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_report::{Failure, Reason};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -63,7 +63,7 @@ async fn try_remove_predecessor(
     // Wait until gossip has detected that the old server is gone. If this server joined before
     // that, the leader could take up to 60 s to notice it, and the catalog would keep the name
     // bound to the old node ID (Consul 1.22.6).
-    let Some(servers) = port::peers_after_end_of(agent, leader, name).await? else {
+    let Some(servers) = port::raft_peers_unless_alive(agent, leader, name).await? else {
         return Ok(false);
     };
     let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
@@ -148,7 +148,7 @@ impl PartitionedPeers {
 
 /// Returns the Raft peers that were scaled out of the StatefulSet. Returns an empty list if convene
 /// lacks the permissions to check, and `None` if Kubernetes or the leader is unavailable.
-pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
+pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
     let Some(found) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
         return Some(Vec::new());
     };
@@ -162,7 +162,7 @@ pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<S
         marker.as_ref(),
         servers.ok()?,
     );
-    Some(peers.scaled_away(ordinals(&found)))
+    Some(peers.scaled_away(start_and_replicas(&found)))
 }
 
 /// Returns the voters outside this StatefulSet, if their quorum shrinks when this StatefulSet's
@@ -191,8 +191,8 @@ pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<Raft
 /// Has the leader remove scaled-down servers that are unresponsive. They cannot leave on their own,
 /// and would still count toward the quorum. A server that is in fact alive refutes its removal
 /// through gossip, and stays.
-pub async fn remove_scaled_away(context: &Context, agent: &AgentClient) {
-    let servers = scaled_away(context, agent).await.unwrap_or_default();
+pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
+    let servers = scaled_down_peers(context, agent).await.unwrap_or_default();
     for Sibling { pod, peer } in servers {
         let pod = format!("{}-{}", pod.stateful_set, pod.number);
         if pod == context.config.pod_name || reports_leader(agent, &peer).await {
@@ -236,7 +236,7 @@ async fn reports_leader(agent: &AgentClient, server: &RaftServer) -> bool {
     let Some(address) = server.socket() else {
         return false;
     };
-    port::report(agent, address, port::ANSWER_TIMEOUT)
+    port::report(agent, address, port::RESPONSE_TIMEOUT)
         .await
         .is_some_and(|report| report.leader.is_some())
 }

@@ -4,7 +4,7 @@ use super::observer::AgentObserver;
 use super::{Monitor, rules};
 use crate::server::context::Context;
 use crate::server::observe::peer_disk::{self, FSYNC_TIMEOUT, PeerDiskStatus};
-use crate::server::peers::discover_within;
+use crate::server::peers::discover_with_timeout;
 use convene_report::{Failure, Reason};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ impl Monitor {
             .map(SocketAddr::ip)
             .collect();
         // A per-Pod Service does not expose the probe port, so use the Pod's address instead.
-        for peer in discover_within(config, kube, &own, Duration::ZERO)
+        for peer in discover_with_timeout(config, kube, &own, Duration::ZERO)
             .await
             .peers
         {

@@ -11,7 +11,7 @@
 
 use crate::server::view::Replicas;
 use convene_kubernetes::pod;
-use convene_kubernetes::stateful_set::{Ordinal, ordinals};
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -65,7 +65,7 @@ impl Failover {
     pub fn record_round(&mut self, results: &[(IpAddr, bool)]) {
         let reaches_majority = self
             .replicas
-            .most(|pod| address_of(pod).is_some_and(|ip| results.contains(&(ip, true))));
+            .majority(|pod| address_of(pod).is_some_and(|ip| results.contains(&(ip, true))));
         self.unreachable
             .retain(|address, _| results.contains(&(*address, false)));
         for (address, _) in results.iter().filter(|(_, is_reachable)| !is_reachable) {
@@ -82,10 +82,9 @@ impl Failover {
     /// Ready Pods stand in for voters, because convene's readiness probe requires voter status
     /// whenever its token may read the Raft configuration.
     pub fn pod_to_mark(&self) -> Option<(Pod, IpAddr)> {
-        if !self
-            .replicas
-            .most(|pod| serving_address(pod).is_some_and(|ip| !self.unreachable.contains_key(&ip)))
-        {
+        if !self.replicas.majority(|pod| {
+            serving_address(pod).is_some_and(|ip| !self.unreachable.contains_key(&ip))
+        }) {
             return None;
         }
         self.replicas.pods.iter().find_map(|pod| {
@@ -112,7 +111,7 @@ impl Failover {
             .rolling_update
             .and_then(|update| u32::try_from(update.partition?).ok())
             .unwrap_or_default();
-        let (first, _) = ordinals(&self.replicas.stateful_set);
+        let (first, _) = start_and_replicas(&self.replicas.stateful_set);
         let first_replaced = first.saturating_add(partition);
         let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
             || Ordinal::of_pod(&pod.name_any())

@@ -7,12 +7,13 @@ use super::state::MonitorState;
 use crate::server::executor::SerialExecutor;
 use crate::server::observe::disk::DiskWatcher;
 use crate::server::observe::{
-    Local, REPLICATION_TIME, answer_of, check_members, is_leaving, unavailable, vote,
+    LocalAgent, REPLICATION_TIMEOUT, check_members, classify_leader_result, is_leaving,
+    unavailable_failure, vote,
 };
 use crate::settings::{Config, Role};
 use clap::ValueEnum;
 use convene_consul::Error;
-use convene_consul::log::Logged;
+use convene_consul::log::LogPattern;
 use convene_report::{Failure, Reason};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,7 +43,7 @@ pub struct AgentObserver {
     /// The wall-clock start of this run, for comparison with the timestamps of snapshots.
     pub started: SystemTime,
     /// The monotonic start of this run. All times in the state are relative to it.
-    clock: Instant,
+    started_monotonic: Instant,
     state: Mutex<MonitorState>,
 }
 
@@ -68,7 +69,7 @@ impl AgentObserver {
             config: config.clone(),
             disk,
             started: SystemTime::now(),
-            clock: Instant::now(),
+            started_monotonic: Instant::now(),
             state: state.into(),
         })
     }
@@ -76,15 +77,15 @@ impl AgentObserver {
     /// Locks the state, after updating its clock and its view of the disk.
     pub fn state(&self) -> MutexGuard<'_, MonitorState> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.advance_to(self.clock.elapsed());
+        state.advance_to(self.started_monotonic.elapsed());
         state.disk.record_view(self.disk.view());
         state
     }
 
     /// Returns a client for the local agent's HTTP API and server RPC port.
-    pub fn local(&self) -> Local {
+    pub fn local(&self) -> LocalAgent {
         let advertise = self.state().address.current();
-        Local::new(&self.config, advertise)
+        LocalAgent::new(&self.config, advertise)
     }
 
     /// Marks `task` as running from now until `work` completes or is dropped.
@@ -145,14 +146,14 @@ impl AgentObserver {
             Query::Forwarding => self.query_forwarding().await,
             Query::Cluster => {
                 let peers = self.state().replication.peers().clone();
-                let view = self.local().cluster(&peers, REPLICATION_TIME).await;
+                let view = self.local().cluster(&peers, REPLICATION_TIMEOUT).await;
                 self.state().record_cluster(view);
             }
         }
     }
 
     async fn query_liveness(&self) {
-        let result = match self.config.agent_client.answers().await {
+        let result = match self.config.agent_client.ping().await {
             Ok(()) => Ok("live: the agent responds".to_owned()),
             Err(error @ Error::Timeout { .. }) => {
                 Err(Failure::from_error(Reason::AgentHangs, &error))
@@ -167,7 +168,7 @@ impl AgentObserver {
 
     async fn query_leader(&self) {
         let result = self.config.agent_client.leader().await;
-        let mut answer = answer_of(&result);
+        let mut answer = classify_leader_result(&result);
         // Fall back to the server RPC port only if the HTTP API may still work for other clients,
         // as after a rate limit or a TLS error. An API that times out or refuses connections serves
         // nobody, whatever the port reports.
@@ -178,8 +179,10 @@ impl AgentObserver {
             answer = report.leader.into();
         }
         let mut state = self.state();
-        state.agent.record_http_answer(answer_of(&result));
-        state.record_leader(answer, result.as_ref().err().map(unavailable));
+        state
+            .agent
+            .record_http_answer(classify_leader_result(&result));
+        state.record_leader(answer, result.as_ref().err().map(unavailable_failure));
     }
 
     async fn query_voter(self: &Arc<Self>) {
@@ -209,7 +212,7 @@ impl AgentObserver {
         };
         let is_leader_untracked = error
             .as_ref()
-            .is_some_and(|it| Logged::LeaderNotTracked.is_in(it))
+            .is_some_and(|it| LogPattern::LeaderNotTracked.matches(it))
             && self.is_leader_alive().await
             && !is_leaving(agent).await;
         let failure = error.map(|error| {

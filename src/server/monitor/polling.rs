@@ -4,7 +4,7 @@
 use super::failover::CONNECT_INTERVAL;
 use super::schedule::{Query, Task};
 use super::state::{DiskSpace, MonitorState};
-use crate::server::view::Answer;
+use crate::server::view::LeaderStatus;
 use std::time::Duration;
 
 /// For a result that readiness or a failover is currently waiting on.
@@ -59,10 +59,10 @@ fn client_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
 
 fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     let cluster = state.replication.view();
-    let peer_disks = if state.disk.is_slow() || state.disk.view().hangs() {
+    let peer_disks = if state.disk.is_slow() || state.disk.view().is_hung() {
         Some(FAST_POLL_INTERVAL)
     } else {
-        (!cluster.behind().is_empty()).then_some(STEADY_POLL_INTERVAL)
+        (!cluster.lagging_voters().is_empty()).then_some(STEADY_POLL_INTERVAL)
     };
     let has_failover = state.failover.is_enabled();
     let pods = if has_failover {
@@ -76,7 +76,10 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         query(state, Query::Voter),
         query(state, Query::Forwarding),
         query(state, Query::Cluster),
-        (Task::QueryPeerDisks, peer_disks.filter(|_| cluster.leads())),
+        (
+            Task::QueryPeerDisks,
+            peer_disks.filter(|_| cluster.is_leader()),
+        ),
         (Task::ReadService, Some(KUBERNETES_POLL_INTERVAL)),
         (
             Task::ReadAutoRepairAnnotation,
@@ -114,7 +117,7 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
             Some(URGENT_POLL_INTERVAL)
         }
         Leader => Some(FAST_POLL_INTERVAL),
-        Members if !has_leader && agent.answer() != Answer::Limited => None,
+        Members if !has_leader && agent.answer() != LeaderStatus::RateLimited => None,
         Members if agent.no_server_alive().is_some() => Some(CLIENT_POLL_INTERVAL),
         Members => Some(CLIENT_MEMBERSHIP_POLL_INTERVAL),
         Voter if !voter.is_voter() || !voter.is_readiness_recorded() && !voter.is_verified() => {
@@ -122,7 +125,7 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
         }
         Voter => has_leader.then_some(STEADY_POLL_INTERVAL),
         Forwarding => (has_leader && !voter.is_verified()).then_some(FORWARDING_POLL_INTERVAL),
-        Cluster if agent.answer() == Answer::Refused => None,
+        Cluster if agent.answer() == LeaderStatus::Refused => None,
         Cluster if state.is_serving() && state.replication.is_isolated() => {
             Some(URGENT_POLL_INTERVAL)
         }
@@ -140,7 +143,8 @@ fn needs_fresh_view(state: &MonitorState) -> bool {
         disk,
         ..
     } = state;
-    let has_leader_changed = !agent.has_leader() || agent.answer() != replication.view().answer;
+    let has_leader_changed =
+        !agent.has_leader() || agent.answer() != replication.view().leader_status;
     state.is_serving() && has_leader_changed
         || replication.peers().is_empty()
         || replication.is_stalled()

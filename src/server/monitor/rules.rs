@@ -31,8 +31,8 @@ use super::restart_cause::RestartCause;
 use super::schedule::{Query, Task};
 use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, not_storing};
 use crate::server::observe::peer_disk::PeerDiskStatus;
-use crate::server::view::{Answer, DiskView, Position, Servers};
-use convene_consul::rpc::LogEnd;
+use crate::server::view::{DiskView, LeaderStatus, ReplicationStatus, ServerAddrs};
+use convene_consul::rpc::LogPosition;
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -177,7 +177,7 @@ fn restarts(state: &MonitorState) -> Vec<RestartCause> {
     }
     // Consul never retries creating a WAL segment after that has failed once (raft-wal 0.4.1).
     if state.replication.sealed_for() >= SEALED_AFTER
-        && state.replication.view().position() != Position::Unknown
+        && state.replication.view().replication_status() != ReplicationStatus::Unknown
         && fsync_wait < SLOW_FSYNC
     {
         causes.push(RestartCause::LogSealed);
@@ -198,7 +198,7 @@ fn is_view_fresh(state: &MonitorState) -> bool {
 
 /// Whether a fresh view shows that a majority is caught up without this server.
 fn is_majority_caught_up(state: &MonitorState) -> bool {
-    is_view_fresh(state) && state.replication.view().majority_keeps_up()
+    is_view_fresh(state) && state.replication.view().is_majority_caught_up()
 }
 
 /// Returns this cluster's voters that have just completed an fsync and match `filter`. They may
@@ -206,9 +206,9 @@ fn is_majority_caught_up(state: &MonitorState) -> bool {
 fn voters_with_working_disk(
     state: &MonitorState,
     filter: impl Fn(&PeerDiskStatus) -> bool,
-) -> Servers {
+) -> ServerAddrs {
     if !state.finished_within(Task::QueryPeerDisks, MAX_RESPONSE_AGE) {
-        return Servers::new();
+        return ServerAddrs::new();
     }
     let voters = state.replication.view().voters();
     state
@@ -233,8 +233,8 @@ fn is_hung_leader(state: &MonitorState) -> bool {
         .is_some_and(|timeout| hung_for >= timeout + snapshot_delay(state))
         && !disk.is_device_progressing()
         && is_view_fresh(state)
-        && cluster.leads()
-        && cluster.log_end.is_some()
+        && cluster.is_leader()
+        && cluster.last_log.is_some()
         && cluster.are_majority(&voters_with_working_disk(state, |_| true))
 }
 
@@ -253,7 +253,7 @@ fn snapshot_delay(state: &MonitorState) -> Duration {
 }
 
 /// Returns the voters that have just reported a fast disk.
-pub fn fast_voters(state: &MonitorState) -> Servers {
+pub fn fast_voters(state: &MonitorState) -> ServerAddrs {
     voters_with_working_disk(state, |peer| {
         peer.busy.is_some_and(|busy| busy < FAST_DISK_MAX_WAIT)
     })
@@ -263,7 +263,7 @@ pub fn fast_voters(state: &MonitorState) -> Servers {
 fn is_slow_leader(state: &MonitorState) -> bool {
     let cluster = state.replication.view();
     state.disk.is_slow()
-        && cluster.leads()
+        && cluster.is_leader()
         && state.disk.snapshot_idle_for() >= DiskView::WINDOW
         && is_majority_caught_up(state)
         && cluster.are_majority(&fast_voters(state))
@@ -274,7 +274,7 @@ fn is_slow_leader(state: &MonitorState) -> bool {
 /// After a follower has failed to persist an entry, the leader can stop replicating to it until the
 /// next election (hashicorp/raft#612). The follower is starved if it was restarted after a full
 /// volume and has received nothing since.
-pub fn starved_at(state: &MonitorState) -> Option<LogEnd> {
+pub fn starved_at(state: &MonitorState) -> Option<LogPosition> {
     let MonitorState {
         replication, disk, ..
     } = state;
@@ -291,14 +291,21 @@ pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
     let (cluster, disk) = (state.replication.view(), &state.disk);
     let term = cluster.term()?;
     let would_survive_restart = disk.space() != DiskSpace::Full && disk.view().waited < SLOW_FSYNC;
-    if disk.peers().is_empty() || !cluster.leads() || !would_survive_restart || !state.may_restart()
+    if disk.peers().is_empty()
+        || !cluster.is_leader()
+        || !would_survive_restart
+        || !state.may_restart()
     {
         return None;
     }
     let starved = voters_with_working_disk(state, |peer| {
-        peer.leader == cluster.answer.leader() && peer.starved_at.is_some_and(|(at, _)| at == term)
+        peer.leader == cluster.leader_status.leader()
+            && peer.starved_at.is_some_and(|(at, _)| at == term)
     });
-    starved.intersection(&cluster.behind()).next().copied()
+    starved
+        .intersection(&cluster.lagging_voters())
+        .next()
+        .copied()
 }
 
 /// Whether this server has started at an address that the leader does not list yet.
@@ -340,7 +347,7 @@ fn search_interval(state: &MonitorState) -> Option<Duration> {
 /// `servers_have_leader` is `None` if none of the discovered servers responded.
 pub fn after_search(
     state: &MonitorState,
-    answer: Answer,
+    answer: LeaderStatus,
     servers_have_leader: Option<bool>,
 ) -> AfterSearch {
     let agent = &state.agent;
@@ -353,13 +360,15 @@ pub fn after_search(
         .joined_at()
         .is_some_and(|at| at + STUCK_AFTER <= state.now());
     match (answer, servers_have_leader) {
-        (Answer::Refused | Answer::Limited | Answer::Unknown, _) => AfterSearch::Wait,
-        (Answer::Leader(_), _) if agent.not_in_catalog().is_some() => AfterSearch::Join,
-        (Answer::Leader(_), _) if agent.no_server_alive().is_none() => AfterSearch::Wait,
+        (LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown, _) => {
+            AfterSearch::Wait
+        }
+        (LeaderStatus::Leader(_), _) if agent.not_in_catalog().is_some() => AfterSearch::Join,
+        (LeaderStatus::Leader(_), _) if agent.no_server_alive().is_none() => AfterSearch::Wait,
         (_, Some(true)) if is_stuck && state.may_restart() => AfterSearch::Restart,
         // The client already reaches a server, and each join exchanges the full member list.
-        (Answer::NoLeader, Some(false)) => AfterSearch::Wait,
-        (Answer::NoLeader, None) if agent.has_joined() => AfterSearch::Wait,
+        (LeaderStatus::NoLeader, Some(false)) => AfterSearch::Wait,
+        (LeaderStatus::NoLeader, None) if agent.has_joined() => AfterSearch::Wait,
         _ => AfterSearch::Join,
     }
 }
@@ -378,7 +387,7 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
         let message = "the volume is almost full, so Consul may be unable to write its Raft log";
         warnings.push(Failure::new(Reason::VolumeNotWritable, message));
     }
-    if disk.view().hangs() {
+    if disk.view().is_hung() {
         let seconds = disk.view().waited.as_secs();
         let message = format!("an fsync on the volume has been pending for {seconds} s");
         warnings.push(Failure::new(Reason::DiskHangs, message));

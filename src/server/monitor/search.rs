@@ -9,7 +9,7 @@ use super::restart_cause::RestartCause;
 use super::rules::{self, AfterSearch};
 use crate::server::cluster::marker::Marker;
 use crate::server::context::Context;
-use crate::server::observe::{answer_of, is_leaving};
+use crate::server::observe::{classify_leader_result, is_leaving};
 use crate::server::peers::discover;
 use crate::server::rejoin::join;
 use crate::server::wiring;
@@ -17,7 +17,7 @@ use crate::settings::Role;
 use convene_consul::Error;
 use convene_consul::agent_config::AgentConfig;
 use convene_consul::quorum::bootstrap_expect;
-use convene_kubernetes::stateful_set::ordinals;
+use convene_kubernetes::stateful_set::start_and_replicas;
 use convene_report::Reason;
 use convene_report::metrics::METRICS;
 use futures_util::future::join_all;
@@ -38,13 +38,13 @@ impl Monitor {
         let discovery = discover(config, kube, &self.context.own_addresses()).await;
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
-        let leader = config.agent_client.leader_patiently().await;
+        let leader = config.agent_client.leader_with_long_timeout().await;
         let discovered = discovery
             .in_cluster()
             .map(|(_, view)| view.leader.is_some())
             .max();
         let have_leader = servers_have_leader(&config.agent, leader.as_ref().err(), discovered);
-        let next = rules::after_search(&self.state(), answer_of(&leader), have_leader);
+        let next = rules::after_search(&self.state(), classify_leader_result(&leader), have_leader);
         if next == AfterSearch::Restart {
             self.state()
                 .request_restart(RestartCause::ClientDisconnected);
@@ -65,9 +65,7 @@ impl Monitor {
                     METRICS.joins.inc();
                     has_joined = true;
                 }
-                Some(Err(error))
-                    if config.role == Role::Client && error.is_about_ended_gossip() =>
-                {
+                Some(Err(error)) if config.role == Role::Client && error.is_serf_shut_down() => {
                     self.state().request_restart(RestartCause::GossipShutDown);
                 }
                 _ => {}
@@ -110,7 +108,7 @@ fn servers_have_leader(
     error: Option<&Error>,
     discovered: Option<bool>,
 ) -> Option<bool> {
-    let is_rejected = error.is_some_and(Error::is_about_closed_connection);
+    let is_rejected = error.is_some_and(Error::is_closed_by_servers);
     if is_rejected && agent.boolean("auto_encrypt.tls") == Some(true) {
         return Some(true);
     }
@@ -129,7 +127,7 @@ async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     {
         return None;
     }
-    let (_, replicas) = ordinals(&context.stateful_set().await.ok()??);
+    let (_, replicas) = start_and_replicas(&context.stateful_set().await.ok()??);
     let new = bootstrap_expect(context.config.expect, Some(replicas))?;
     (new != old).then_some(RestartCause::ExpectChanged { old, new })
 }

@@ -27,8 +27,8 @@ use super::failover::Failover;
 use super::restart_cause::RestartCause;
 use super::schedule::{Query, Schedule, Task};
 use crate::server::observe::check_error::VoterCheckError;
-use crate::server::view::{Answer, ClusterView};
-use crate::volume::Snapshot;
+use crate::server::view::{ClusterView, LeaderStatus};
+use crate::volume::SnapshotFile;
 use convene_report::Failure;
 use serving::Serving;
 use std::net::IpAddr;
@@ -90,7 +90,7 @@ impl MonitorState {
 
     /// Records the result of a leader query. `http_failure` is set if the HTTP API failed, in which
     /// case `answer` may have come from the server port.
-    pub fn record_leader(&mut self, answer: Answer, http_failure: Option<Failure>) {
+    pub fn record_leader(&mut self, answer: LeaderStatus, http_failure: Option<Failure>) {
         if answer != self.agent.answer() {
             self.expedite(Task::Query(Query::Voter));
             self.voter.record_leader_change();
@@ -115,7 +115,7 @@ impl MonitorState {
     }
 
     pub fn record_cluster(&mut self, view: ClusterView) {
-        self.disk.record_log_end(view.log_end);
+        self.disk.record_log_end(view.last_log);
         self.replication
             .record_view(self.now, view, self.disk.is_space_freed());
         self.update_serving();
@@ -129,7 +129,7 @@ impl MonitorState {
     }
 
     /// Records the snapshots in `raft/snapshots` that the running agent has started.
-    pub fn record_snapshots(&mut self, snapshots: Vec<Snapshot>) {
+    pub fn record_snapshots(&mut self, snapshots: Vec<SnapshotFile>) {
         let log_end = self.replication.log_end();
         if self.disk.record_snapshots(self.now, snapshots, log_end) {
             self.replication.record_snapshot_progress();

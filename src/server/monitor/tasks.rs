@@ -4,7 +4,7 @@ use super::failover::{CONNECT_INTERVAL, Failover};
 use super::restart_cause::RestartCause;
 use super::schedule::Task;
 use super::{Monitor, rules};
-use crate::server::cluster::confirm::{confirm_ready, keep_votes, save_cluster};
+use crate::server::cluster::confirm::{confirm_ready, disable_autopilot_cleanup, save_cluster};
 use crate::server::cluster::record;
 use crate::server::context::Context;
 use crate::server::executor::SerialExecutor;
@@ -12,15 +12,15 @@ use crate::server::observe::{port, replicas, temp_snapshot};
 use crate::server::peers::service_by_api;
 use crate::server::rejoin::join_running_servers;
 use crate::server::stop::leadership::{NextLeader, transfer};
-use crate::server::view::Servers;
+use crate::server::view::ServerAddrs;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
-use convene_consul::survivors::SEGMENT;
+use convene_consul::survivors::WAL_SEGMENT_SIZE;
 use convene_kubernetes::auto_repair::{self, ANNOTATION};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, pod};
 use convene_report::metrics::METRICS;
-use convene_report::{Failure, Reason, chain};
+use convene_report::{Failure, Reason, error_chain};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -64,7 +64,9 @@ impl Monitor {
             }
             Task::RecordReady => self.record_ready().await,
             Task::DisableAutopilotCleanup => {
-                let result = keep_votes(&self.context, &self.context.agent_client().await).await;
+                let result =
+                    disable_autopilot_cleanup(&self.context, &self.context.agent_client().await)
+                        .await;
                 let is_token_unknown = result.is_err_and(|error| error.is_unknown_token());
                 self.state()
                     .voter
@@ -141,7 +143,7 @@ impl Monitor {
         state.address.record_current(state_file.advertise);
         if let Some(space) = space {
             METRICS.set_volume(space.free, space.size);
-            state.record_space(space.free < SEGMENT);
+            state.record_space(space.free < WAL_SEGMENT_SIZE);
         }
         state.disk.record_temp_snapshot(temp_snapshot);
         if let Some(snapshots) = snapshots {
@@ -213,7 +215,7 @@ impl Monitor {
             Err(record::Error::Volume(error) | record::Error::Archive(error)) => warn!(
                 reason = %Reason::VolumeNotWritable,
                 "{summary}, but could not persist that: {}",
-                chain(&error)
+                error_chain(&error)
             ),
             Err(record::Error::Kubernetes(error)) => {
                 if self.context.may_log() {
@@ -259,15 +261,15 @@ impl Monitor {
         );
         self.warn(Failure::new(Reason::ReplicationStuck, message));
         let before = self.state().replication.view().clone();
-        self.transfer_leadership(&before.behind()).await;
+        self.transfer_leadership(&before.lagging_voters()).await;
         // Any election helps, even one that this server wins.
         let after = self.observer.local().own_view().await;
-        if after.leads() && after.term() == before.term() {
+        if after.is_leader() && after.term() == before.term() {
             self.state().request_restart(RestartCause::ReplicationStuck);
         }
     }
 
-    async fn transfer_leadership(&self, avoid: &Servers) {
+    async fn transfer_leadership(&self, avoid: &ServerAddrs) {
         let mut local = self.observer.local();
         // Reload the token: HashiCorp's chart creates it only after the first start.
         local.agent = self.context.agent_client().await;

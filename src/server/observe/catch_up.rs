@@ -6,10 +6,10 @@
 //! stored on the volume, because each `convene check ready` is a new process.
 
 use super::check_error::{VoterCheckError, failed};
-use super::{Local, port};
+use super::{LocalAgent, port};
 use crate::volume::{DataDir, LOG_APPLIED};
 use convene_consul::AgentSelf;
-use convene_consul::sockets::names_at;
+use convene_consul::sockets::socket_ids;
 use convene_report::Reason;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -70,7 +70,7 @@ impl FsmSample {
 }
 
 /// Whether an earlier check found the running agent ready, and no later one contradicted it.
-pub fn has_passed_before(local: &Local, data: &DataDir) -> bool {
+pub fn has_passed_before(local: &LocalAgent, data: &DataDir) -> bool {
     let sockets = sockets(local);
     CatchUp::read(data)
         .is_some_and(|known| known.is_applied && known.agent.iter().any(|it| sockets.contains(it)))
@@ -81,8 +81,8 @@ pub(super) fn forget(data: &DataDir) {
     let _ = data.delete_file(LOG_APPLIED);
 }
 
-fn sockets(local: &Local) -> Vec<String> {
-    local.own.iter().copied().flat_map(names_at).collect()
+fn sockets(local: &LocalAgent) -> Vec<String> {
+    local.own.iter().copied().flat_map(socket_ids).collect()
 }
 
 /// Fails until this server has applied the target index. Passes if the progress cannot be stored,
@@ -92,14 +92,14 @@ fn sockets(local: &Local) -> Vec<String> {
 /// received. If the server ports do not report that either, the check passes, because they might
 /// never do so.
 pub(super) async fn check(
-    local: &Local,
+    local: &LocalAgent,
     described: Option<&AgentSelf>,
     leader: SocketAddr,
     data: &DataDir,
 ) -> Result<(), VoterCheckError> {
     let agent = described
-        .and_then(AgentSelf::server_socket)
-        .map_or_else(|| sockets(local), names_at);
+        .and_then(AgentSelf::rpc_bind_address)
+        .map_or_else(|| sockets(local), socket_ids);
     let log_end = match CatchUp::read(data).filter(|known| known.agent == agent) {
         Some(known) if known.is_applied => return Ok(()),
         Some(known) if known.leader == Some(leader) => known.log_end,
@@ -111,7 +111,7 @@ pub(super) async fn check(
         Some(applied) if applied.index < log_end => (applied.index, false),
         Some(applied) => {
             sleep(SAMPLE_INTERVAL).await;
-            let later = FsmSample::of(&local.agent.describe().await?);
+            let later = FsmSample::of(&local.agent.agent_self().await?);
             (
                 applied.index,
                 later.is_some_and(|later| applied.has_applied(later, log_end)),
@@ -131,7 +131,7 @@ pub(super) async fn check(
         log_end,
         is_applied,
     };
-    let saved = data.note(LOG_APPLIED, &serde_json::json!(progress).to_string());
+    let saved = data.write_without_fsync(LOG_APPLIED, &serde_json::json!(progress).to_string());
     if is_applied || saved.is_err() {
         return Ok(());
     }
@@ -145,11 +145,11 @@ pub(super) async fn check(
 /// The leader's last log index. Falls back to this server's commit index if the leader does not
 /// respond.
 async fn leader_last_index(
-    local: &Local,
+    local: &LocalAgent,
     described: Option<&AgentSelf>,
     leader: SocketAddr,
 ) -> Option<u64> {
-    if described.is_some_and(AgentSelf::leads) {
+    if described.is_some_and(AgentSelf::is_leader) {
         return described?.raft("last_log_index");
     }
     port::last_index(&local.agent, leader)

@@ -1,6 +1,6 @@
 //! The error type of the voter check, shared by its membership and catch-up parts.
 
-use super::unavailable;
+use super::unavailable_failure;
 use convene_consul::Error;
 use convene_report::{Failure, Reason};
 
@@ -15,7 +15,7 @@ pub enum VoterCheckError {
 
 impl From<Error> for VoterCheckError {
     fn from(error: Error) -> Self {
-        Self::Inconclusive(unavailable(&error))
+        Self::Inconclusive(unavailable_failure(&error))
     }
 }
 

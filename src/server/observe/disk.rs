@@ -86,7 +86,7 @@ impl DiskWatcher {
     pub async fn until_hung(&self) {
         loop {
             let view = self.view();
-            if view.hangs() && !view.is_device_progressing() {
+            if view.is_hung() && !view.is_device_progressing() {
                 return;
             }
             tokio::time::sleep(INTERVAL).await;

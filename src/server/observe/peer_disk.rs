@@ -1,9 +1,9 @@
 //! The `/disk` endpoint's format and client. A leader queries it on its peers' probe ports to make
 //! sure that they could take over before it is killed or transfers leadership.
 
-use crate::server::view::Servers;
+use crate::server::view::ServerAddrs;
 use convene_consul::api::Api;
-use convene_consul::rpc::LogEnd;
+use convene_consul::rpc::LogPosition;
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -20,12 +20,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerDiskStatus {
     /// The addresses under which the server may appear in the Raft configuration.
-    pub addresses: Servers,
+    pub addresses: ServerAddrs,
     /// The leader that its agent reports. Proves that the agent runs, and identifies its cluster.
     pub leader: Option<SocketAddr>,
     /// The leader's term and the server's last log index, if it has received no entries since it
     /// was restarted after a full volume.
-    pub starved_at: Option<LogEnd>,
+    pub starved_at: Option<LogPosition>,
     /// The total recent fsync wait. Earlier versions omit it.
     pub busy: Option<Duration>,
 }

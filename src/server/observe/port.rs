@@ -1,7 +1,7 @@
 //! RPCs to the server port of any server. They need no ACL token unless noted otherwise.
 
-use crate::server::view::{Report, Servers};
-use convene_consul::rpc::{Connection, DataEnd, connect, connect_within};
+use crate::server::view::{ServerAddrs, ServerStatus};
+use convene_consul::rpc::{Connection, DataIndexes, connect, connect_with_timeout};
 use convene_consul::{AgentClient, Error, RaftServer};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The default timeout for a server's first response.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The connect timeout on the critical path of a startup or shutdown.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -32,10 +32,10 @@ pub async fn is_host_reachable(server: SocketAddr, limit: Duration) -> Option<bo
 
 /// Whether anything listens at this address, which may be that of a Service.
 pub async fn accepts(server: SocketAddr) -> bool {
-    connect_within(server, CONNECT_TIMEOUT).await.is_ok()
+    connect_with_timeout(server, CONNECT_TIMEOUT).await.is_ok()
 }
 
-pub async fn any_accepts(servers: &Servers) -> bool {
+pub async fn any_accepts(servers: &ServerAddrs) -> bool {
     join_all(servers.iter().copied().map(accepts))
         .await
         .contains(&true)
@@ -43,23 +43,27 @@ pub async fn any_accepts(servers: &Servers) -> bool {
 
 /// Queries a server's leader, Raft peers and log position. Returns `None` if the server is
 /// unreachable, or if its first response takes longer than `limit`.
-pub async fn report(agent: &AgentClient, server: SocketAddr, limit: Duration) -> Option<Report> {
+pub async fn report(
+    agent: &AgentClient,
+    server: SocketAddr,
+    limit: Duration,
+) -> Option<ServerStatus> {
     let (mut server, leader) = timeout(limit, leader(agent, server)).await.ok()?.ok()?;
     let stats = server.stats().await.unwrap_or_default();
-    Some(Report {
+    Some(ServerStatus {
         leader,
-        log_end: stats.log_end(),
+        last_log: stats.last_log_position(),
         has_fresh_contact: stats.has_fresh_contact(),
-        peers: server.raft_peers().await.ok().map(Servers::from_iter),
+        peers: server.raft_peers().await.ok().map(ServerAddrs::from_iter),
     })
 }
 
 /// Queries all `servers` concurrently, and omits those that do not respond.
 pub async fn reports(
     agent: &AgentClient,
-    servers: &Servers,
+    servers: &ServerAddrs,
     limit: Duration,
-) -> BTreeMap<SocketAddr, Report> {
+) -> BTreeMap<SocketAddr, ServerStatus> {
     let requests = servers.iter().map(|server| report(agent, *server, limit));
     servers
         .iter()
@@ -79,11 +83,11 @@ async fn leader(
 
 /// Whether an agent is running behind this server port. A timeout or a TLS error still indicates
 /// one.
-pub async fn runs(agent: &AgentClient, server: SocketAddr) -> bool {
+pub async fn is_agent_running(agent: &AgentClient, server: SocketAddr) -> bool {
     connect(server).await.is_ok()
         && match leader(agent, server).await {
             Ok(_) | Err(Error::Timeout { .. } | Error::File { .. } | Error::Tls { .. }) => true,
-            Err(error) => error.is_about_certificate(),
+            Err(error) => error.is_certificate_rejected(),
         }
 }
 
@@ -102,18 +106,23 @@ pub async fn is_blocked(agent: &AgentClient, leader: SocketAddr) -> bool {
 /// The server's last log index.
 pub async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> {
     let stats = Connection::connect(agent, server).await.ok()?.stats().await;
-    stats.ok()?.log_end().map(|(_, index)| index)
+    stats.ok()?.last_log_position().map(|(_, index)| index)
 }
 
 /// Returns the latest indexes in a server's state store, which show how far it has applied its log.
-pub async fn data_end(agent: &AgentClient, server: SocketAddr) -> Option<DataEnd> {
-    let request = async { Connection::connect(agent, server).await?.data_end().await };
-    timeout(ANSWER_TIMEOUT, request).await.ok()?.ok()
+pub async fn data_end(agent: &AgentClient, server: SocketAddr) -> Option<DataIndexes> {
+    let request = async {
+        Connection::connect(agent, server)
+            .await?
+            .data_indexes()
+            .await
+    };
+    timeout(RESPONSE_TIMEOUT, request).await.ok()?.ok()
 }
 
 /// Returns the leader's Raft configuration, or `None` while the leader still lists the node `name`
 /// as alive. With ACLs, this needs `operator:read`.
-pub async fn peers_after_end_of(
+pub async fn raft_peers_unless_alive(
     agent: &AgentClient,
     leader: SocketAddr,
     name: &str,

@@ -1,7 +1,7 @@
 //! Queries a discovered server for its cluster membership. Its agent may not have started yet.
 
 use crate::settings::Config;
-use convene_consul::rpc::{Connection, LogEnd, connect};
+use convene_consul::rpc::{Connection, LogPosition, connect};
 use convene_consul::survivors::Membership;
 use convene_consul::{Error, RaftServer};
 use std::collections::BTreeSet;
@@ -23,8 +23,8 @@ const MAX_GREETING_BYTES: u64 = 1024;
 
 /// What a query has revealed about a discovered server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Status {
-    InCluster(View),
+pub enum PeerStatus {
+    InCluster(PeerView),
     /// The agent is running, but has never been part of a cluster.
     Uninitialized,
     /// convene is preparing the server, which has no data.
@@ -41,17 +41,17 @@ pub enum Status {
 
 /// A cluster as reported by one of its servers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct View {
+pub struct PeerView {
     pub leader: Option<SocketAddr>,
     pub raft_peers: BTreeSet<SocketAddr>,
     /// The Raft peers with their voter status, node IDs and names. `None` if the token may not read
     /// them, or if the server has had no contact with a peer since it started.
     pub servers: Option<Vec<RaftServer>>,
     /// The term and index of the server's last log entry.
-    pub log_end: Option<LogEnd>,
+    pub log_end: Option<LogPosition>,
 }
 
-impl View {
+impl PeerView {
     /// The voters, or all Raft peers if their voter status is unknown.
     pub fn possible_voters(&self) -> BTreeSet<SocketAddr> {
         let Some(servers) = &self.servers else {
@@ -76,37 +76,40 @@ impl View {
 }
 
 /// Returns a server's status and, for an empty server, the node name from its greeting.
-pub async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> (Status, Option<String>) {
+pub async fn query_peer(
+    config: &Config,
+    ip: IpAddr,
+    serf_port: u16,
+) -> (PeerStatus, Option<String>) {
     let address = SocketAddr::new(ip, config.server_port);
     let status = match query_agent(config, address).await {
         Ok(status) => status,
         Err(Error::Refused { .. }) => {
-            Status::NotRunning("is not listening on the server port".to_owned())
+            PeerStatus::NotRunning("is not listening on the server port".to_owned())
         }
         // The local TLS files are unusable, which implies nothing about the peer.
         Err(error @ (Error::Tls { .. } | Error::File { .. })) => {
-            Status::Unknown(format!("could not be queried: {error}"))
+            PeerStatus::Unknown(format!("could not be queried: {error}"))
         }
         Err(error) => return diagnose_failure(config, address, serf_port, &error).await,
     };
     (status, None)
 }
 
-async fn query_agent(config: &Config, address: SocketAddr) -> Result<Status, Error> {
+async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus, Error> {
     let mut server = Connection::connect(&config.agent_client, address).await?;
     let raft_peers: BTreeSet<SocketAddr> = server.raft_peers().await?.into_iter().collect();
     if raft_peers.is_empty() {
-        return Ok(Status::Uninitialized);
+        return Ok(PeerStatus::Uninitialized);
     }
     let leader = server.leader().await?;
     // The local datacenter may be set in a config file that convene cannot read.
-    let knows_datacenter =
-        !config.lacks_agents_files() || config.agent.text("datacenter").is_some();
+    let knows_datacenter = !config.lacks_agent_files() || config.agent.text("datacenter").is_some();
     if knows_datacenter
         && let Ok(Some(theirs)) = server.datacenter().await
         && theirs != config.agent_client.datacenter()
     {
-        return Ok(Status::Foreign(format!(
+        return Ok(PeerStatus::Foreign(format!(
             "is in datacenter {theirs}, not {}",
             config.agent_client.datacenter()
         )));
@@ -120,11 +123,11 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<Status, Err
     if let (None, Some(servers)) = (leader, &mut servers) {
         name_by_catalog(&mut server, servers).await;
     }
-    Ok(Status::InCluster(View {
+    Ok(PeerStatus::InCluster(PeerView {
         leader,
         raft_peers,
         servers,
-        log_end: stats.log_end(),
+        log_end: stats.last_log_position(),
     }))
 }
 
@@ -150,16 +153,16 @@ async fn diagnose_failure(
     server: SocketAddr,
     serf_port: u16,
     error: &Error,
-) -> (Status, Option<String>) {
+) -> (PeerStatus, Option<String>) {
     let serf = SocketAddr::new(server.ip(), serf_port);
     let (greeted, serf) = tokio::join!(greeting(server), connect(serf));
     let Ok(text) = greeted else {
         let status = match serf {
-            Ok(_) => Status::NotRunning("is a Service without the server port".to_owned()),
+            Ok(_) => PeerStatus::NotRunning("is a Service without the server port".to_owned()),
             Err(ErrorKind::ConnectionRefused) => {
-                Status::NotRunning("is not listening on the Serf port".to_owned())
+                PeerStatus::NotRunning("is not listening on the Serf port".to_owned())
             }
-            Err(_) => Status::Unknown(format!("does not respond: {error}")),
+            Err(_) => PeerStatus::Unknown(format!("does not respond: {error}")),
         };
         return (status, None);
     };
@@ -167,7 +170,7 @@ async fn diagnose_failure(
         return parsed;
     }
     let why = match text.as_deref() {
-        _ if config.lacks_agents_files() => format!(
+        _ if config.lacks_agent_files() => format!(
             "is running, but does not respond: {error}. If the servers use TLS, mount the agent's \
              config and certificates into convene's container too"
         ),
@@ -182,14 +185,17 @@ async fn diagnose_failure(
         ),
         _ => format!("is running, but does not respond: {error}"),
     };
-    (Status::Unknown(why), None)
+    (PeerStatus::Unknown(why), None)
 }
 
 /// Returns `None` if `text` is not a greeting.
-fn parse_greeting(text: &str) -> Option<(Status, Option<String>)> {
+fn parse_greeting(text: &str) -> Option<(PeerStatus, Option<String>)> {
     match text.strip_prefix(EMPTY_GREETING) {
-        Some(name) => Some((Status::Empty, name.strip_suffix('\n').map(str::to_owned))),
-        None => (text == GREETING).then_some((Status::Starting, None)),
+        Some(name) => Some((
+            PeerStatus::Empty,
+            name.strip_suffix('\n').map(str::to_owned),
+        )),
+        None => (text == GREETING).then_some((PeerStatus::Starting, None)),
     }
 }
 
@@ -203,7 +209,7 @@ pub async fn greeting(server: SocketAddr) -> Result<Option<String>, ErrorKind> {
     Ok(has_closed.then(|| String::from_utf8_lossy(&text).into_owned()))
 }
 
-impl Status {
+impl PeerStatus {
     pub fn name(&self) -> &'static str {
         match self {
             Self::InCluster(_) => "InCluster",
@@ -215,10 +221,10 @@ impl Status {
     }
 }
 
-impl fmt::Display for Status {
+impl fmt::Display for PeerStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::InCluster(View {
+            Self::InCluster(PeerView {
                 leader, raft_peers, ..
             }) => {
                 let leader = leader.map_or("without a leader".to_owned(), |leader| {
@@ -246,9 +252,9 @@ mod tests {
 
     #[test]
     fn greeting_reports_data_and_an_optional_node_name() {
-        let empty = |name| Some((Status::Empty, name));
+        let empty = |name| Some((PeerStatus::Empty, name));
         for (text, expected) in [
-            ("convene prepares\n", Some((Status::Starting, None))),
+            ("convene prepares\n", Some((PeerStatus::Starting, None))),
             ("convene prepares\nwithout data\n", empty(None)),
             ("convene prepares\nwithout data\na-1\n", empty(Some("a-1"))),
             // Without its newline, the name may be truncated.

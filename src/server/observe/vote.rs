@@ -2,16 +2,16 @@
 //! agent belongs to another server.
 
 use super::check_error::{VoterCheckError, failed};
-use super::{Local, catch_up, check_members};
+use super::{LocalAgent, catch_up, check_members};
 use crate::settings::Config;
-use crate::volume::{DataDir, State};
+use crate::volume::{DataDir, PersistedState};
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_report::{Failure, Reason};
 use std::net::{IpAddr, SocketAddr};
 
 /// Fails if the response came from another server's agent. This can happen if `CONSUL_HTTP_ADDR`
 /// points to a Service.
-pub fn check_name(agent: &AgentSelf, state: Option<&State>) -> Result<(), Failure> {
+pub fn check_name(agent: &AgentSelf, state: Option<&PersistedState>) -> Result<(), Failure> {
     let found = &agent.config.node_name;
     let Some(node_name) = state.and_then(|state| state.node_name.as_ref()) else {
         return Ok(());
@@ -36,7 +36,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
         .as_ref()
         .and_then(|data| data.state().ok()?)
         .unwrap_or_default();
-    let (described, configuration) = tokio::join!(agent.describe(), agent.raft_configuration());
+    let (described, configuration) = tokio::join!(agent.agent_self(), agent.raft_configuration());
     let described = match described {
         // Tokens are replicated through the log. After a restart, a server has only those in its
         // last snapshot, while heartbeats already give it a leader. The exception is a leader
@@ -44,7 +44,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
         Err(error)
             if error.is_unknown_token()
                 && is_token_known(&configuration)
-                && !agent.leader_lacks_acls().await =>
+                && !agent.leader_has_acls_disabled().await =>
         {
             return failed(
                 Reason::NotCaughtUp,
@@ -78,7 +78,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
     let summary = check_membership(agent, &state, described.as_ref(), configuration).await;
     match (&summary, &data) {
         (Ok(_), Some(data)) => {
-            let local = Local::new(config, state.advertise);
+            let local = LocalAgent::new(config, state.advertise);
             catch_up::check(&local, described.as_ref(), leader, data).await?;
         }
         (Err(VoterCheckError::Failed(_)), Some(data)) => catch_up::forget(data),
@@ -98,7 +98,7 @@ fn is_token_known<T>(response: &Result<T, Error>) -> bool {
 /// Checks this server's voter status, as far as the token permits. Returns a one-line summary.
 async fn check_membership(
     agent: &AgentClient,
-    state: &State,
+    state: &PersistedState,
     described: Option<&AgentSelf>,
     configuration: Result<Vec<RaftServer>, Error>,
 ) -> Result<String, VoterCheckError> {

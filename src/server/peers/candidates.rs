@@ -5,8 +5,8 @@ use crate::server::kubernetes::KubeApi;
 use crate::settings::Config;
 use convene_consul::source::{Host, Selector, Source};
 use convene_kubernetes as kubernetes;
-use convene_kubernetes::pod::{addresses, annotation, is_over, is_terminating};
-use convene_kubernetes::stateful_set::{Ordinal, ordinals};
+use convene_kubernetes::pod::{addresses, annotation, has_terminated, is_terminating};
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_network::dns;
 use convene_report::{Failure, Reason};
 use futures_util::future::join_all;
@@ -49,7 +49,7 @@ pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>
             inside.extend(found.peers.iter().flat_map(Peer::all_addresses));
             all.replicas = found.replicas;
         } else if is_outside(&found.peers, &inside) {
-            all.has_outsider = true;
+            all.has_external_server = true;
         }
         all.includes_self |= found.includes_self;
         all.peers.extend(found.peers);
@@ -110,7 +110,7 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
     let mut found = Discovery::default();
     match kube.get(&ordinal.stateful_set).await {
         Ok(Some(stateful_set)) => {
-            let (start, count) = ordinals(&stateful_set);
+            let (start, count) = start_and_replicas(&stateful_set);
             (first, api) = (start, kube);
             found.replicas = Some(count);
             found.includes_self = true;
@@ -153,7 +153,7 @@ async fn sibling(
     let (pod, service) = tokio::join!(kube.get(&name), service_addresses(config, kube, &name));
     let mut peer = match pod {
         Ok(None) => Peer::new(name, [], "has no Pod"),
-        Ok(Some(pod)) if is_over(&pod) => Peer::new(name, [], "has ended"),
+        Ok(Some(pod)) if has_terminated(&pod) => Peer::new(name, [], "has ended"),
         Ok(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
         Err(_) => {
             // The headless Service usually has the name of the StatefulSet.
@@ -172,7 +172,7 @@ async fn sibling(
 
 async fn resolve(config: &Config, host: &str) -> Result<BTreeSet<IpAddr>, AnyError> {
     let addresses = config.dns.addresses(host).await?;
-    if addresses.is_empty() && host.contains(".svc") && !config.dns.knows_cluster().await {
+    if addresses.is_empty() && host.contains(".svc") && !config.dns.resolves_services().await {
         return Err(
             "the nameserver does not resolve Kubernetes Services: with hostNetwork, set \
              dnsPolicy: ClusterFirstWithHostNet"
@@ -211,7 +211,7 @@ pub async fn service_addresses(
             config,
             found
                 .into_iter()
-                .filter(|ip| !config.pod_ips.contains(ip) && config.second_ip != Some(*ip))
+                .filter(|ip| !config.pod_ips.contains(ip) && config.dual_stack_ipv6 != Some(*ip))
                 .collect(),
         ),
         problem: None,
@@ -309,7 +309,7 @@ async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) 
             for pod in &pods {
                 if is_own_namespace && pod.metadata.name.as_ref() == Some(&config.pod_name) {
                     found.includes_self = true;
-                } else if !is_over(pod) && !is_terminating(pod) {
+                } else if !has_terminated(pod) && !is_terminating(pod) {
                     found.peers.push(peer_from_pod(pod, selector.host_network));
                 }
             }
@@ -385,7 +385,7 @@ async fn resolve_srv(
     name: &str,
     own: &BTreeSet<IpAddr>,
 ) -> Result<Discovery, AnyError> {
-    let targets = config.dns.services(name).await?.into_iter();
+    let targets = config.dns.srv_targets(name).await?.into_iter();
     let hosts: Vec<Host> = targets.map(|name| Host { name, port: None }).collect();
     Ok(resolve_hosts(config, &hosts, own).await)
 }

@@ -1,27 +1,27 @@
-use crate::server::view::{Answer, ClusterView, Report, Servers};
+use crate::server::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
 use std::net::SocketAddr;
 
 pub fn at(number: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, number], 8300))
 }
 
-pub fn servers(numbers: &[u8]) -> Servers {
+pub fn servers(numbers: &[u8]) -> ServerAddrs {
     numbers.iter().copied().map(at).collect()
 }
 
 /// Returns the view of server `own` in a healthy cluster whose last log index is 9.
 pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
-    let peers: Servers = (0..size).map(at).collect();
-    let report = |number| Report {
+    let peers: ServerAddrs = (0..size).map(at).collect();
+    let report = |number| ServerStatus {
         leader: Some(at(leader)),
         peers: Some(peers.clone()),
-        log_end: Some((1, 9)),
+        last_log: Some((1, 9)),
         has_fresh_contact: number != leader,
     };
     ClusterView {
         own: servers(&[own]),
-        answer: Answer::Leader(at(leader)),
-        log_end: Some((1, 9)),
+        leader_status: LeaderStatus::Leader(at(leader)),
+        last_log: Some((1, 9)),
         others: (0..size)
             .filter(|it| *it != own)
             .map(|it| (at(it), report(it)))
@@ -33,7 +33,8 @@ pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
 
 #[test]
 fn restart_and_leave_require_a_remaining_majority() {
-    let faults: [fn(&mut Report); 2] = [|it| it.leader = None, |it| it.log_end = Some((1, 8))];
+    let faults: [fn(&mut ServerStatus); 2] =
+        [|it| it.leader = None, |it| it.last_log = Some((1, 8))];
     for (voters, working, restart, leave) in [
         (0, 0, false, false),
         (1, 0, true, false),
@@ -47,14 +48,14 @@ fn restart_and_leave_require_a_remaining_majority() {
         for fault in faults {
             let mut view = healthy(voters, 0, 0);
             view.others.values_mut().skip(working).for_each(fault);
-            let found = (view.allow_restart(), view.keep_quorum_after_leave());
+            let found = (view.allows_restart(), view.keeps_quorum_after_leave());
             assert_eq!(found, (restart, leave), "{view:?}");
         }
     }
     let mut view = healthy(3, 0, 0);
     view.non_voters = servers(&[2]);
     assert!(
-        !view.allow_restart(),
+        !view.allows_restart(),
         "a third server is about to become a voter"
     );
 }
@@ -62,13 +63,13 @@ fn restart_and_leave_require_a_remaining_majority() {
 #[test]
 fn shutdown_counts_an_unknown_log_but_not_a_blocked_leader() {
     let mut view = healthy(3, 2, 0);
-    assert!(view.allow_restart() && view.majority_keeps_up());
-    view.others.get_mut(&at(1)).unwrap().log_end = None;
-    assert!(view.allow_restart() && !view.majority_keeps_up());
+    assert!(view.allows_restart() && view.is_majority_caught_up());
+    view.others.get_mut(&at(1)).unwrap().last_log = None;
+    assert!(view.allows_restart() && !view.is_majority_caught_up());
     for (size, expected) in [(3, false), (5, true)] {
         let mut view = healthy(size, 2, 0);
         view.is_leader_blocked = true;
-        assert_eq!(view.allow_restart(), expected);
+        assert_eq!(view.allows_restart(), expected);
     }
 }
 
@@ -78,7 +79,11 @@ fn external_voters_must_all_remain_and_mostly_report_a_leader() {
     for (size, led, expected) in [(4, 3, true), (4, 2, true), (4, 1, false), (3, 2, false)] {
         let mut view = healthy(size, 0, 1);
         view.others.retain(|server, _| *server <= at(led));
-        assert_eq!(view.go_on(&servers(&[1, 2, 3])), expected, "{view:?}");
+        assert_eq!(
+            view.external_voters_have_quorum(&servers(&[1, 2, 3])),
+            expected,
+            "{view:?}"
+        );
     }
 }
 

@@ -5,7 +5,7 @@
 #[cfg_attr(not(target_os = "linux"), path = "process/not_linux.rs")]
 mod linux;
 
-use convene_consul::variable;
+use convene_consul::env_var;
 use convene_report::{Failure, Reason};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
@@ -37,7 +37,7 @@ pub const PREPARED: &str = "PREPARED_BY_CONVENE";
 pub const HAS_STAND_IN: &str = "STAND_IN_BY_CONVENE";
 
 /// The `argv[0]` with which convene re-executes itself to become the agent.
-pub const AGENT: &str = "convene-agent";
+pub const AGENT_ARGV0: &str = "convene-agent";
 /// Keeps the agent in its process group, so that [`Process::kill`] reaches it. The entrypoint of
 /// Consul's image runs under `dumb-init`, which would otherwise start a new session.
 const SAME_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
@@ -64,7 +64,7 @@ pub enum Launch {
 
 /// The received signals, in order of arrival.
 #[derive(Debug)]
-pub struct Signals(mpsc::UnboundedReceiver<Signal>);
+pub struct SignalReceiver(mpsc::UnboundedReceiver<Signal>);
 
 /// A child process in its own process group.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub fn exit_code_of(signal: Signal) -> u8 {
     128_u8.saturating_add(u8::try_from(signal as i32).unwrap_or_default())
 }
 
-impl Signals {
+impl SignalReceiver {
     /// Installs the signal handlers. Call this first, because the kernel drops any signal for which
     /// PID 1 has no handler.
     pub fn install() -> Result<Self, Failure> {
@@ -109,7 +109,7 @@ impl Signals {
 impl Process {
     /// Starts the command.
     ///
-    /// convene first re-executes itself under the name [`AGENT`]. That process sets a parent-death
+    /// convene first re-executes itself under the name [`AGENT_ARGV0`]. That process sets a parent-death
     /// signal and then execs the command (see [`become_agent`]). The detour is needed because only
     /// a process itself can set that signal, and `pre_exec` requires `unsafe`.
     ///
@@ -118,13 +118,13 @@ impl Process {
         let prepared = launch != Launch::Unchanged;
         let (program, _) = split(words)?;
         let socket =
-            variable(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
+            env_var(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
         let mut command = Command::new("/proc/self/exe");
         if let Launch::WithStandIn(address) = launch {
             redirect_api_client(&mut command, address);
         }
         let child = command
-            .arg0(AGENT)
+            .arg0(AGENT_ARGV0)
             .args(words)
             .envs(prepared.then_some((PREPARED, "true")))
             .envs(prepared.then_some(SAME_GROUP))
@@ -195,7 +195,7 @@ fn redirect_api_client(command: &mut Command, address: SocketAddr) {
     command.env(HAS_STAND_IN, "true");
     command.env_remove("CONSUL_HTTP_SSL");
     for name in CLIENT_FILES {
-        if variable(name).is_some_and(|file| !Path::new(&file).exists()) {
+        if env_var(name).is_some_and(|file| !Path::new(&file).exists()) {
             command.env_remove(name);
         }
     }

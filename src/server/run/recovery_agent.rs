@@ -24,7 +24,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The outcome of running the recovery agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Recovery {
+pub enum RecoveryOutcome {
     /// Consul has written a snapshot with all data and the new Raft configuration, and has deleted
     /// `peers.json`.
     Complete,
@@ -37,13 +37,13 @@ pub async fn complete_recovery(
     context: &Context,
     command: &AgentCommand,
     last_flag: &OsStr,
-) -> Result<Recovery, Failure> {
+) -> Result<RecoveryOutcome, Failure> {
     let Context { config, data, .. } = context;
     let words = command.with_flag(last_flag);
     let (wrapper, agent) = words.split_at(command.wrapper_words());
     let recovery = apply_peers_json(wrapper, agent, data, config).await?;
     // Retry only if a wrapper may be at fault. Codes from 128 up mean death by a signal.
-    if wrapper.is_empty() || !matches!(recovery, Recovery::Failed(..128)) {
+    if wrapper.is_empty() || !matches!(recovery, RecoveryOutcome::Failed(..128)) {
         return Ok(recovery);
     }
     let message = "the wrapper could not run the recovery through `env`; retrying with its usual \
@@ -63,7 +63,7 @@ pub async fn apply_peers_json(
     words: &[OsString],
     data: &DataDir,
     config: &Config,
-) -> Result<Recovery, Failure> {
+) -> Result<RecoveryOutcome, Failure> {
     let stand_in = StandIn::open(config).await?;
     let address = stand_in.address;
     // Consul binds its gossip port after the recovery. Giving it a port that is already taken makes
@@ -91,14 +91,14 @@ pub async fn apply_peers_json(
 }
 
 /// Waits until Consul deletes `peers.json`, which is the last step of a recovery.
-async fn until_applied(agent: &mut Process, data: &DataDir) -> Result<Recovery, Failure> {
+async fn until_applied(agent: &mut Process, data: &DataDir) -> Result<RecoveryOutcome, Failure> {
     loop {
         let exited = agent.reap();
         if !peers_json::exists(data)? {
-            return Ok(Recovery::Complete);
+            return Ok(RecoveryOutcome::Complete);
         }
         if let Some(code) = exited {
-            return Ok(Recovery::Failed(code));
+            return Ok(RecoveryOutcome::Failed(code));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -51,7 +51,7 @@ impl StandIn {
     /// run any of those, for a client, or if no port can be bound.
     pub async fn for_start(command: &AgentCommand, config: &Config) -> Option<Self> {
         if config.role == Role::Client || command.runs_other_programs() {
-            report_absence(config);
+            log_start_without_stand_in(config);
             return None;
         }
         Self::open(config).await.ok()
@@ -70,7 +70,7 @@ impl Drop for StandIn {
 }
 
 /// Logs once that a server starts without a stand-in. This affects only service mesh users.
-pub fn report_absence(config: &Config) {
+pub fn log_start_without_stand_in(config: &Config) {
     static REPORTED: Once = Once::new();
     if config.role == Role::Client {
         return;

@@ -4,7 +4,7 @@
 use crate::server::kubernetes::KubeApi;
 use crate::server::peers::{EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses};
 use crate::settings::{Advertise, Config};
-use crate::volume::State;
+use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
 use futures_util::future::join_all;
 use std::convert::Infallible;
@@ -42,7 +42,7 @@ pub struct Advertised {
 pub async fn find(
     config: &Config,
     kube: &KubeApi,
-    state: Option<&State>,
+    state: Option<&PersistedState>,
 ) -> Result<Advertised, Failure> {
     // Outside a StatefulSet, a Service with the Pod's name is a coincidence.
     if config.ordinal.is_none() || config.advertise != Advertise::Auto {
@@ -173,7 +173,7 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
             .pod_ips
             .iter()
             .copied()
-            .chain(config.second_ip)
+            .chain(config.dual_stack_ipv6)
             .collect(),
     };
     let greetings = addresses.into_iter().map(async |ip| {

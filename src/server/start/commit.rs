@@ -5,13 +5,13 @@ use super::decide::{
     Decision, Rule, Start, StartFacts, decide, inherited_node_id, inherits_vote, wait,
 };
 use super::handle_unwritable_volume;
-use crate::server::cluster::ledger::{AgentStart, NodeId};
+use crate::server::cluster::ledger::{AgentStart, NodeIdSource};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
-use crate::server::cluster::record::{self, Recorded, archive, record_on, try_record};
+use crate::server::cluster::record::{self, RecordOutcome, archive, record_on, try_record};
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::settings::{Container, Role};
-use crate::volume::State;
+use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
 use tracing::warn;
 
@@ -69,12 +69,13 @@ async fn try_record_start(
         return Ok(Decision::Start(start));
     }
     loop {
-        facts.marker =
-            match try_record(context, facts.marker, |ledger| ledger.start(starting)).await? {
-                Recorded::Done(_) => return Ok(Decision::Start(start)),
-                Recorded::Refused(why) => return Ok(wait(Reason::ClusterMarkerRefused, why)),
-                Recorded::Changed(marker) => marker,
-            };
+        facts.marker = match try_record(context, facts.marker, |ledger| ledger.start(starting))
+            .await?
+        {
+            RecordOutcome::Done(_) => return Ok(Decision::Start(start)),
+            RecordOutcome::Forbidden(why) => return Ok(wait(Reason::ClusterMarkerRefused, why)),
+            RecordOutcome::Retry(marker) => marker,
+        };
         let decision = recheck(start, &facts);
         if decision != Decision::Start(start) {
             return Ok(decision);
@@ -108,14 +109,14 @@ fn recheck(start: Start, facts: &StartFacts<'_>) -> Decision {
 }
 
 /// Returns the source of this server's node ID if it starts empty.
-fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeId {
+fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeIdSource {
     let agent = &context.config.agent;
     if let Some(id) = agent.node_id() {
-        NodeId::Configured(id)
+        NodeIdSource::Configured(id)
     } else if agent.boolean("disable_host_node_id") == Some(false) {
-        NodeId::OfHost
+        NodeIdSource::HostBased
     } else {
-        NodeId::Chosen {
+        NodeIdSource::Chosen {
             new: new_id(),
             inherited: inherited_node_id(start, discovery, &context.config.node_name),
         }
@@ -127,13 +128,13 @@ pub(super) fn settings(
     context: &Context,
     address: &Advertised,
     bootstrap_expect: Option<u32>,
-) -> State {
+) -> PersistedState {
     let config = &context.config;
     let ordinal = config.ordinal.as_ref();
     // An unreadable config file may override any default.
     let is_config_complete = !config.has_unread_files;
     let is_port_known = is_config_complete || config.agent.get("ports.server").is_some();
-    State {
+    PersistedState {
         node_name: Some(config.node_name.clone()),
         namespace: config.namespace.clone(),
         stateful_set: ordinal.map(|ordinal| ordinal.stateful_set.clone()),
@@ -148,6 +149,6 @@ pub(super) fn settings(
         agent_client: is_config_complete.then(|| config.agent_client.clone()),
         agent: config.saved_agent(),
         discovery: Some(config.saved_discovery()),
-        ..State::default()
+        ..PersistedState::default()
     }
 }

@@ -27,13 +27,13 @@
 mod join;
 mod vote;
 
-use crate::server::cluster::ledger::Volume;
+use crate::server::cluster::ledger::VolumeRecord;
 use crate::server::cluster::marker::MarkerStatus;
-use crate::server::peers::{Discovery, Status};
+use crate::server::peers::{Discovery, PeerStatus};
 use crate::settings::Config;
 pub use crate::settings::Identity;
 use crate::settings::args::AdoptVolume;
-use crate::volume::{STATE, State};
+use crate::volume::{PersistedState, STATE};
 use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
@@ -80,11 +80,11 @@ pub struct StartFacts<'a> {
     pub adopt_volume: Option<AdoptVolume>,
     /// Whether an agent flag makes an empty server bootstrap alone, regardless of the decision.
     pub forces_bootstrap: bool,
-    pub volume: Volume,
+    pub volume: VolumeRecord,
     /// The node ID stored with the data, if the user has configured a different one.
     pub replaced_id: Option<String>,
     /// The parse error, if the state file is damaged.
-    pub damage: Option<String>,
+    pub state_file_error: Option<String>,
     /// A peer that is still on its original PVC while this volume is on a new one, which means that
     /// this volume may be a stale copy. See [`crate::server::cluster::claims::peer_on_old_claim`].
     pub peer_on_old_claim: Option<String>,
@@ -155,7 +155,7 @@ impl Expect {
     /// See [`bootstrap_expect`]. If the user set no count and `retry_join` points outside the
     /// StatefulSet, the server is meant to join an existing cluster.
     pub fn new(config: &Config, discovery: &Discovery) -> Self {
-        let joins_outside = config.left_to_consul || discovery.has_outsider;
+        let joins_outside = config.has_unresolved_joins || discovery.has_external_server;
         match bootstrap_expect(config.expect, discovery.replicas) {
             _ if config.expect.is_none() && joins_outside => Self::ToJoin,
             Some(servers) => Self::Servers(servers),
@@ -220,7 +220,7 @@ fn would_lead_second_cluster(facts: &StartFacts<'_>, start: Start) -> bool {
 }
 
 fn apply_rules(facts: &StartFacts<'_>) -> Decision {
-    if let Some(damage) = &facts.damage {
+    if let Some(damage) = &facts.state_file_error {
         return unknown_volume(facts, damage);
     }
     // Outside Kubernetes, a server's name can change, as in a container without a fixed hostname.
@@ -322,7 +322,7 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
         obstacle.reason.can_be_overridden()
     };
     let start = Rule::StartNow.start();
-    let is_safe = facts.damage.is_none() && !would_lead_second_cluster(facts, start);
+    let is_safe = facts.state_file_error.is_none() && !would_lead_second_cluster(facts, start);
     (may_start && is_safe).then_some(start)
 }
 
@@ -371,7 +371,7 @@ fn all_are_empty(facts: &StartFacts<'_>) -> bool {
             .discovery
             .peers
             .iter()
-            .all(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty))
+            .all(|peer| matches!(peer.status, PeerStatus::Uninitialized | PeerStatus::Empty))
 }
 
 /// Whether discovery found at least as many servers as the user's `bootstrap_expect`.
@@ -382,7 +382,7 @@ fn found_expected_servers(facts: &StartFacts<'_>) -> bool {
 
 /// Whether a state file belongs to another server, that is, to a different namespace, StatefulSet
 /// or StatefulSet Pod. Other node names, such as `-node=$(POD_IP)`, are allowed to change.
-pub fn is_another_server(state: &State, identity: Identity<'_>) -> bool {
+pub fn is_another_server(state: &PersistedState, identity: Identity<'_>) -> bool {
     let differs =
         |old: Option<&String>, new: Option<&str>| old.zip(new).is_some_and(|(old, new)| old != new);
     let old_name = state.node_name.as_ref();
@@ -395,7 +395,7 @@ pub fn is_another_server(state: &State, identity: Identity<'_>) -> bool {
 /// `OtherVolume`: the volume belongs to another server, or is a copy chosen with `convene recover
 /// --adopt`. Such a copy starts only with that recovery's `peers.json`, without which the agent
 /// would contact the original cluster.
-fn other_volume(facts: &StartFacts<'_>, previous: &State) -> Decision {
+fn other_volume(facts: &StartFacts<'_>, previous: &PersistedState) -> Decision {
     if previous.adopted && facts.volume.has_peers_json {
         return Decision::Start(Rule::OtherVolume.start());
     }
@@ -468,10 +468,11 @@ fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
 /// Whether the data is stale, because the cluster continued without this volume. Only the cluster
 /// marker can prove that. Data chosen with `convene recover` is never stale.
 fn is_stale(facts: &StartFacts<'_>) -> bool {
-    let Volume { state, node_id, .. } = &facts.volume;
-    let is_superseded = facts.marker.content().is_some_and(|marker| {
-        marker.went_on_without(facts.pod_name, node_id.as_deref(), state.as_ref())
-    });
+    let VolumeRecord { state, node_id, .. } = &facts.volume;
+    let is_superseded = facts
+        .marker
+        .marker()
+        .is_some_and(|marker| marker.is_stale(facts.pod_name, node_id.as_deref(), state.as_ref()));
     !facts.volume.has_peers_json && (is_superseded || facts.peer_on_old_claim.is_some())
 }
 
@@ -541,11 +542,13 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
         return None;
     }
     let peers = &facts.discovery.peers;
-    let starting = peers.iter().find(|peer| peer.status == Status::Starting);
+    let starting = peers
+        .iter()
+        .find(|peer| peer.status == PeerStatus::Starting);
     let are_most_empty = facts
         .discovery
         .completes_majority(facts.expect.servers()? as usize, |peer| {
-            matches!(peer.status, Status::Empty | Status::Uninitialized)
+            matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized)
         });
     let problem = match starting {
         Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
@@ -593,7 +596,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     };
     let unresponsive = peers
         .iter()
-        .find(|peer| matches!(peer.status, Status::Unknown(_) | Status::Foreign(_)))
+        .find(|peer| matches!(peer.status, PeerStatus::Unknown(_) | PeerStatus::Foreign(_)))
         .map(|peer| {
             let problem = format!("{} {}", peer.name, peer.status);
             (Reason::PeerUnknown, problem)

@@ -7,7 +7,9 @@ use crate::server::cluster::marker::{Marker, MarkerStatus};
 use crate::server::cluster::record::read_volume;
 use crate::server::context::Context;
 use crate::server::gossip;
-use crate::server::peers::{Discovery, Peer, Status, discover, discover_within, service_by_api};
+use crate::server::peers::{
+    Discovery, Peer, PeerStatus, discover, discover_with_timeout, service_by_api,
+};
 use crate::settings::Config;
 use crate::volume::StateFile;
 use convene_consul::source::Source;
@@ -63,7 +65,7 @@ pub(super) async fn observe<'a>(
         forces_bootstrap: config.forces_bootstrap(),
         replaced_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         volume,
-        damage,
+        state_file_error: damage,
         peer_on_old_claim,
         marker,
         deleted_claims: BTreeSet::new(),
@@ -71,7 +73,7 @@ pub(super) async fn observe<'a>(
         waited: Duration::ZERO,
     };
     let mut discovery = find_servers(context, &facts, start_time).await;
-    if let Some(marker) = facts.marker.content() {
+    if let Some(marker) = facts.marker.marker() {
         facts
             .own_addresses
             .extend(discovery.add_listed(&marker.addresses, facts.pod_name));
@@ -99,7 +101,7 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
     }
     loop {
         let discovery = if starts_regardless_of_peers(facts) {
-            discover_within(config, &context.kube, &facts.own_addresses, MEMBER_TIMEOUT).await
+            discover_with_timeout(config, &context.kube, &facts.own_addresses, MEMBER_TIMEOUT).await
         } else {
             discover(config, &context.kube, &facts.own_addresses).await
         };
@@ -119,7 +121,7 @@ async fn add_node_names(context: &Context, discovery: &mut Discovery) {
     {
         return;
     }
-    let running = discovery.peers.iter_mut().filter(|peer| peer.runs());
+    let running = discovery.peers.iter_mut().filter(|peer| peer.is_running());
     let queries = running.map(async |peer| peer.node_name = node_name(context, peer).await);
     join_all(queries).await;
 }
@@ -149,7 +151,7 @@ fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
             .sources
             .iter()
             .any(|source| matches!(source, Source::Pods(_)));
-    if !uses_api || !discovery.failures.is_empty() || peers.iter().any(Peer::runs) {
+    if !uses_api || !discovery.failures.is_empty() || peers.iter().any(Peer::is_running) {
         return false;
     }
     let expected = replicas.or(config.expect).unwrap_or(1) as usize;
@@ -175,7 +177,7 @@ async fn find_other_losses(
     {
         let pod = discovery.peers.iter().find(|peer| peer.name == *server);
         let may_be_lost = match pod {
-            Some(peer) => peer.status == Status::Empty,
+            Some(peer) => peer.status == PeerStatus::Empty,
             None => discovery.replicas.is_some(),
         };
         if !may_be_lost {
@@ -202,11 +204,11 @@ async fn mark_as_empty(context: &Context, server: &str, discovery: &mut Discover
         .peers
         .iter_mut()
         .find(|peer| addresses.iter().any(|ip| peer.is_at(*ip)))
-        .filter(|peer| matches!(peer.status, Status::NotRunning(_)));
+        .filter(|peer| matches!(peer.status, PeerStatus::NotRunning(_)));
     let Some(peer) = peer else {
         return false;
     };
     server.clone_into(&mut peer.name);
-    peer.status = Status::Empty;
+    peer.status = PeerStatus::Empty;
     true
 }

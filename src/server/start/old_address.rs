@@ -20,8 +20,8 @@ use super::decide::StartFacts;
 use crate::server::context::Context;
 use crate::server::gossip::{KEYRING, encryption, exchange};
 use crate::server::observe::port::any_accepts;
-use crate::server::peers::{Peer, Status};
-use convene_consul::gossip::{self, Encryption, Member, State};
+use crate::server::peers::{Peer, PeerStatus};
+use convene_consul::gossip::{self, Encryption, GossipMember, MemberState};
 use convene_report::Reason;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +84,7 @@ enum GossipObstacle {
 struct Announcement<'a> {
     this: MovedServer<'a>,
     /// The latest member list of each peer that may respond, by gossip address.
-    member_lists: BTreeMap<SocketAddr, Vec<Member>>,
+    member_lists: BTreeMap<SocketAddr, Vec<GossipMember>>,
     /// The addresses that have been announced as left.
     announced: BTreeSet<SocketAddr>,
     /// The obstacle to report on a timeout.
@@ -106,7 +106,8 @@ pub(super) async fn announce(
     match announcement.run_with_timeout(context).await {
         Ok(()) => {}
         // Peers that are not running have no member list to update.
-        Err(GossipObstacle::NoResponse(_)) if !facts.discovery.peers.iter().any(Peer::runs) => {}
+        Err(GossipObstacle::NoResponse(_))
+            if !facts.discovery.peers.iter().any(Peer::is_running) => {}
         Err(obstacle) => warn!(
             reason = %Reason::OldAddressKept,
             "peers may reject this server's new address for a minute: {obstacle}"
@@ -138,43 +139,43 @@ pub(super) async fn announce_dead_predecessor(
 
 impl MovedServer<'_> {
     /// Whether this is an earlier agent with this server's name, at another address.
-    fn is_old_entry(&self, member: &Member) -> bool {
+    fn is_old_entry(&self, member: &GossipMember) -> bool {
         let is_here = member
             .address()
             .is_some_and(|address| self.addresses.contains(&address.ip()));
-        member.name == self.name && member.state != State::Left && !is_here
+        member.name == self.name && member.state != MemberState::Left && !is_here
     }
 
     /// Whether another member is still listed at this server's new address.
-    fn is_occupant(&self, member: &Member) -> bool {
+    fn is_occupant(&self, member: &GossipMember) -> bool {
         member.name != self.name && member.is_present() && member.address() == Some(self.gossip)
     }
 
     /// Whether this member has the server's name but a different node ID.
-    fn is_name_conflict(&self, member: &Member) -> bool {
+    fn is_name_conflict(&self, member: &GossipMember) -> bool {
         let has_other_id = self
             .node_id
             .is_some_and(|id| member.node_id().as_deref() != Some(id));
-        member.name == self.name && member.state != State::Left && has_other_id
+        member.name == self.name && member.state != MemberState::Left && has_other_id
     }
 
-    fn must_leave(&self, member: &Member) -> bool {
+    fn must_leave(&self, member: &GossipMember) -> bool {
         self.is_old_entry(member) || self.is_occupant(member)
     }
 }
 
 /// Chooses the next step from the combined member lists of all peers.
-fn decide(this: &MovedServer, members: &[&Member]) -> GossipStep {
+fn decide(this: &MovedServer, members: &[&GossipMember]) -> GossipStep {
     // A gossip leave message identifies a member by name only, so it would also evict another node
     // with this name.
     if members.iter().any(|member| this.is_name_conflict(member)) {
         return GossipStep::GiveUp(GossipObstacle::OtherNodeId);
     }
-    let (old, occupants): (Vec<&Member>, Vec<&Member>) = members
+    let (old, occupants): (Vec<&GossipMember>, Vec<&GossipMember>) = members
         .iter()
         .filter(|member| this.must_leave(member))
         .partition(|member| member.name == this.name);
-    let is_alive = |member: &&Member| member.state == State::Alive;
+    let is_alive = |member: &&GossipMember| member.state == MemberState::Alive;
     if occupants.iter().any(is_alive) {
         return GossipStep::Wait(GossipObstacle::NewAddressTaken);
     }
@@ -187,7 +188,9 @@ fn decide(this: &MovedServer, members: &[&Member]) -> GossipStep {
     if old.iter().any(is_alive) {
         return GossipStep::Wait(GossipObstacle::MayStillRun);
     }
-    let mut dead = old.iter().filter(|member| member.state == State::Dead);
+    let mut dead = old
+        .iter()
+        .filter(|member| member.state == MemberState::Dead);
     if dead.any(|dead| shares_address(dead, members)) {
         return GossipStep::GiveUp(GossipObstacle::OldAddressTaken);
     }
@@ -196,7 +199,7 @@ fn decide(this: &MovedServer, members: &[&Member]) -> GossipStep {
 
 /// Whether another member is listed at this one's address. Even a failed member may still be a Raft
 /// peer there.
-fn shares_address(member: &Member, members: &[&Member]) -> bool {
+fn shares_address(member: &GossipMember, members: &[&GossipMember]) -> bool {
     members
         .iter()
         .any(|other| other.name != member.name && other.address() == member.address())
@@ -229,7 +232,12 @@ impl<'a> Announcement<'a> {
             member_lists: discovery
                 .peers
                 .iter()
-                .filter(|peer| matches!(peer.status, Status::InCluster(_) | Status::Unknown(_)))
+                .filter(|peer| {
+                    matches!(
+                        peer.status,
+                        PeerStatus::InCluster(_) | PeerStatus::Unknown(_)
+                    )
+                })
                 .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
                 .collect(),
             announced: BTreeSet::new(),
@@ -247,7 +255,7 @@ impl<'a> Announcement<'a> {
                 .member_lists
                 .values()
                 .flatten()
-                .any(|member| self.this.is_old_entry(member) && member.state == State::Dead)
+                .any(|member| self.this.is_old_entry(member) && member.state == MemberState::Dead)
     }
 
     /// Calls [`Self::run`] with a timeout, and logs the announced addresses if it succeeds.
@@ -281,7 +289,7 @@ impl<'a> Announcement<'a> {
         let encryption = encryption(context).ok_or(GossipObstacle::KeysUnreadable)?;
         loop {
             self.exchange(&encryption, &BTreeSet::new()).await?;
-            let members: Vec<&Member> = self.member_lists.values().flatten().collect();
+            let members: Vec<&GossipMember> = self.member_lists.values().flatten().collect();
             match decide(&self.this, &members) {
                 GossipStep::Done => return Ok(()),
                 GossipStep::GiveUp(obstacle) => return Err(obstacle),
@@ -307,11 +315,11 @@ impl<'a> Announcement<'a> {
         addresses: &BTreeSet<SocketAddr>,
     ) -> Result<(), GossipObstacle> {
         let exchanges = self.member_lists.iter().map(async |(peer, members)| {
-            let updates: Vec<Member> = members
+            let updates: Vec<GossipMember> = members
                 .iter()
                 .filter(|member| self.this.must_leave(member))
                 .filter(|member| member.address().is_some_and(|at| addresses.contains(&at)))
-                .flat_map(Member::leave)
+                .flat_map(GossipMember::leave_updates)
                 .collect();
             (*peer, exchange(*peer, encryption, &updates).await)
         });

@@ -4,7 +4,7 @@ use crate::server::context::Context;
 use crate::settings::Container;
 use crate::volume::START_NOW;
 use convene_kubernetes::events::EventType;
-use convene_report::log::Limit;
+use convene_report::log::LogRateLimiter;
 use convene_report::{Failure, Reason};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,7 +26,7 @@ pub(super) struct WaitReporter<'a> {
     since: Instant,
     /// The wiring mistake behind the obstacle, if there is one.
     cause: Option<Failure>,
-    log: Limit,
+    log: LogRateLimiter,
     next_event: Instant,
 }
 
@@ -38,7 +38,7 @@ impl<'a> WaitReporter<'a> {
             reason: None,
             since: now,
             cause: None,
-            log: Limit::default(),
+            log: LogRateLimiter::default(),
             next_event: now,
         }
     }
@@ -48,7 +48,7 @@ impl<'a> WaitReporter<'a> {
     pub(super) fn set_cause(&mut self, cause: Option<Failure>) {
         let reason = |cause: &Option<Failure>| cause.as_ref().map(|it| it.reason);
         if reason(&cause) != reason(&self.cause) {
-            self.log = Limit::default();
+            self.log = LogRateLimiter::default();
         }
         self.cause = cause;
     }
@@ -106,14 +106,16 @@ impl<'a> WaitReporter<'a> {
         if let Some(cause) = &self.cause {
             failure.message = format!("{cause}. Still {failure}");
         }
-        self.context.obstacle.send_replace(Some(failure.clone()));
+        self.context
+            .start_blocker
+            .send_replace(Some(failure.clone()));
         let Failure { reason, message } = failure;
         let message = message + self.hint(reason) + override_help;
         let now = Instant::now();
         if self.reason != Some(reason) {
             self.reason = Some(reason);
             self.since = now;
-            self.log = Limit::default();
+            self.log = LogRateLimiter::default();
             self.next_event = now + EVENT_DELAY;
         }
         if self.log.allows() {
@@ -133,6 +135,6 @@ impl<'a> WaitReporter<'a> {
 
 impl Drop for WaitReporter<'_> {
     fn drop(&mut self) {
-        self.context.obstacle.send_replace(None);
+        self.context.start_blocker.send_replace(None);
     }
 }

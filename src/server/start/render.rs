@@ -114,7 +114,7 @@ fn render(
     // Keep Consul's interval if the user limits the join attempts, which would otherwise run out
     // too soon. Keep it for clients too: thousands may retry concurrently, and each attempt is
     // logged.
-    if config.role == Role::Server && !config.left_to_consul && !is_set("retry_max") {
+    if config.role == Role::Server && !config.has_unresolved_joins && !is_set("retry_max") {
         set_default("retry_interval", json!(RETRY_INTERVAL));
     }
     // With the default of 0.0.0.0, Consul looks only for an IPv4 address.

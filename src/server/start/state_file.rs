@@ -15,7 +15,7 @@ pub(super) async fn replace_if_safe(
     context: &Context,
     facts: &mut StartFacts<'_>,
 ) -> Result<(), Failure> {
-    let Some(damage) = &facts.damage else {
+    let Some(damage) = &facts.state_file_error else {
         return Ok(());
     };
     // Volume ownership is only checked on Kubernetes.
@@ -34,7 +34,7 @@ pub(super) async fn replace_if_safe(
     if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
         super::handle_unwritable_volume(context, error)?;
     }
-    facts.damage = None;
+    facts.state_file_error = None;
     Ok(())
 }
 
@@ -49,7 +49,7 @@ async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
         // A volume on a different PVC is a copy.
         MarkerStatus::Present(marker) => {
             let recorded = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
-            is_listed && recorded == context.claim().await.map(|claim| &claim.uid)
+            is_listed && recorded == context.pvc().await.map(|claim| &claim.uid)
         }
         // Without a marker, data is never considered stale.
         MarkerStatus::Unused => {
@@ -62,7 +62,7 @@ async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
 /// Returns this server's node ID from the marker, if a peer lists that ID. After a full outage,
 /// peers list IDs without node names.
 fn listed_by_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
-    let id = facts.marker.content()?.node_ids.get(facts.pod_name)?;
+    let id = facts.marker.marker()?.node_ids.get(facts.pod_name)?;
     facts
         .discovery
         .in_cluster()

@@ -24,9 +24,9 @@ use crate::server::context::Context;
 use crate::server::observe::port;
 use crate::settings::Config;
 use crate::settings::args::Leave;
-use crate::volume::State;
+use crate::volume::PersistedState;
 use clap::ValueEnum;
-use convene_kubernetes::stateful_set::ordinals;
+use convene_kubernetes::stateful_set::start_and_replicas;
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Pod;
@@ -180,7 +180,7 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
 }
 
 /// Whether this server advertises a per-Pod Service that no longer accepts connections.
-pub async fn is_service_gone(config: &Config, state: &State) -> bool {
+pub async fn is_service_gone(config: &Config, state: &PersistedState) -> bool {
     match state.advertise {
         Some(ip) if state.outlives_pod => !port::accepts((ip, config.server_port).into()).await,
         _ => false,
@@ -224,7 +224,7 @@ async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error
         Err(error) => return Err(error),
     };
     let pod_name = &context.config.pod_name;
-    Ok(match ordinals(&stateful_set) {
+    Ok(match start_and_replicas(&stateful_set) {
         (_, 0) => Cause::TornDown,
         (start, replicas) if !(start..start + replicas).contains(&ordinal.number) => {
             Cause::ScaledDown

@@ -2,9 +2,9 @@
 //! timeout.
 
 pub use super::rules::NextLeader;
-use crate::server::observe::{Local, port};
-use crate::server::view::Servers;
-use convene_consul::rpc::DataEnd;
+use crate::server::observe::{LocalAgent, port};
+use crate::server::view::ServerAddrs;
+use convene_consul::rpc::DataIndexes;
 use convene_consul::{AgentClient, Error, RaftServer};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::{Kube, pod};
@@ -33,11 +33,11 @@ const POD_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct FollowerHealth {
     /// The voters that report a leader.
-    pub healthy: Servers,
+    pub healthy: ServerAddrs,
     /// The voters that are still receiving or applying the log. As leader they would block writes.
-    pub behind: Servers,
+    pub behind: ServerAddrs,
     /// The servers that restarted within the last few seconds. Connections to them can still hang.
-    pub just_restarted: Servers,
+    pub just_restarted: ServerAddrs,
 }
 
 /// Returns the candidates for leadership, best first. Servers that have just restarted rank lower,
@@ -78,17 +78,21 @@ fn rank(server: &RaftServer) -> (Option<u32>, &str) {
     (number, &server.node)
 }
 
-fn is_in(servers: &Servers, server: &RaftServer) -> bool {
+fn is_in(servers: &ServerAddrs, server: &RaftServer) -> bool {
     server.socket().is_some_and(|at| servers.contains(&at))
 }
 
 /// Returns the `servers` that are still applying their log, as after a restart. A new leader
 /// accepts no write until it has applied its whole log.
-async fn still_applying(agent: &AgentClient, leader: SocketAddr, servers: &Servers) -> Servers {
+async fn still_applying(
+    agent: &AgentClient,
+    leader: SocketAddr,
+    servers: &ServerAddrs,
+) -> ServerAddrs {
     let Some(leader_indexes) = port::data_end(agent, leader).await else {
-        return Servers::new();
+        return ServerAddrs::new();
     };
-    let lacks_data = |own: DataEnd| {
+    let lacks_data = |own: DataIndexes| {
         own.into_iter()
             .zip(leader_indexes)
             .any(|(own, leader)| own < leader)
@@ -106,7 +110,7 @@ async fn still_applying(agent: &AgentClient, leader: SocketAddr, servers: &Serve
 
 /// Returns the followers whose Pods started a container within [`SERVICE_SETTLE_TIME`]. Pods that
 /// cannot be read are omitted.
-async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> Servers {
+async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> ServerAddrs {
     let others = servers.iter().filter(|server| !server.leader);
     let queries = others.map(async |server| {
         let found = timeout(POD_TIMEOUT, kube?.get::<Pod>(&server.node)).await;
@@ -126,25 +130,25 @@ async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> Servers 
 /// server could take over.
 pub async fn transfer(
     kube: Option<&Kube>,
-    local: &Local,
+    local: &LocalAgent,
     choice: NextLeader,
-    avoid: &Servers,
+    avoid: &ServerAddrs,
 ) -> Result<Option<String>, Error> {
-    let Local { agent, own, .. } = local;
+    let LocalAgent { agent, own, .. } = local;
     let leader = agent.leader().await?;
     let Some(leader) = leader.filter(|leader| own.contains(leader)) else {
         return Ok(None);
     };
     let servers = agent.raft_configuration().await?;
-    let view = local.cluster(&Servers::new(), Duration::ZERO).await;
-    let healthy = &view.led() - avoid;
+    let view = local.cluster(&ServerAddrs::new(), Duration::ZERO).await;
+    let healthy = &view.voters_with_leader() - avoid;
     let (applying, just_restarted) = tokio::join!(
         still_applying(agent, leader, &healthy),
         just_restarted(kube, &servers)
     );
     let followers = FollowerHealth {
         healthy,
-        behind: &view.behind() | &applying,
+        behind: &view.lagging_voters() | &applying,
         just_restarted,
     };
     let started = Instant::now();
@@ -194,7 +198,7 @@ mod tests {
         }
     }
 
-    fn at(numbers: &[u8]) -> Servers {
+    fn at(numbers: &[u8]) -> ServerAddrs {
         let address = |number: &u8| SocketAddr::from(([10, 0, 0, *number], 8300));
         numbers.iter().map(address).collect()
     }

@@ -9,11 +9,11 @@ use crate::server::cluster::record::record;
 use crate::server::cluster::restart_lock;
 use crate::server::gossip;
 use crate::server::observe::vote::check_name;
-use crate::server::observe::{describe, port, unavailable};
-use crate::server::view::Servers;
+use crate::server::observe::{describe, port, unavailable_failure};
+use crate::server::view::ServerAddrs;
 use convene_consul::agent_command::RunningAgent;
 use convene_consul::{AgentSelf, Error};
-use convene_report::{Failure, Reason, chain};
+use convene_report::{Failure, Reason, error_chain};
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use std::net::SocketAddr;
@@ -41,9 +41,9 @@ pub(super) enum LeaveStatus {
 impl Shutdown<'_> {
     /// Fails if no agent is running, or if the responding agent belongs to another server.
     pub(super) async fn check_agent(&self) -> Result<(), Failure> {
-        match self.local.agent.describe().await {
+        match self.local.agent.agent_self().await {
             Ok(described) => check_name(&described, Some(&self.state)),
-            Err(error) if error.is_refused() => Err(unavailable(&error)),
+            Err(error) if error.is_refused() => Err(unavailable_failure(&error)),
             Err(_) => Ok(()),
         }
     }
@@ -128,7 +128,7 @@ impl Shutdown<'_> {
             }
             Some(agent) => match kill(agent.pid, Signal::SIGINT) {
                 Ok(()) => {
-                    info!(signal = %Signal::SIGINT, "falling back to a signal to leave: {}", chain(api_error));
+                    info!(signal = %Signal::SIGINT, "falling back to a signal to leave: {}", error_chain(api_error));
                     return Ok(());
                 }
                 Err(error) => error.to_string(),
@@ -137,7 +137,7 @@ impl Shutdown<'_> {
         let message = format!(
             "could not leave through Consul's API ({}) or with SIGINT ({signal_error}). With ACLs, \
              set CONSUL_HTTP_TOKEN_FILE to a file with a token that has agent:write",
-            chain(api_error)
+            error_chain(api_error)
         );
         Err(Failure::new(Reason::NotLeft, message))
     }
@@ -148,9 +148,9 @@ impl Shutdown<'_> {
     /// The removal must also reach this server's own log, or its data would be unusable later.
     /// Waiting for the response to the leave request instead would take several seconds longer.
     async fn wait_until_removed(&self, left: &mut LeaveStatus, id: Option<&str>, until: Instant) {
-        let others = self.progress.observed.cluster.led();
+        let others = self.progress.observed.cluster.voters_with_leader();
         let excludes_self =
-            |peers: &Servers| !peers.is_empty() && peers.is_disjoint(&self.local.own);
+            |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own);
         let mut next_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
         let mut has_requested = false;
         loop {
@@ -198,12 +198,18 @@ impl Shutdown<'_> {
             }
             // A terminating leader may have picked this server as its successor. A leader cannot
             // remove itself, so pass leadership on.
-            let _ = transfer(None, &self.local, NextLeader::FirstOrdinal, &Servers::new()).await;
+            let _ = transfer(
+                None,
+                &self.local,
+                NextLeader::FirstOrdinal,
+                &ServerAddrs::new(),
+            )
+            .await;
             sleep(POLL_INTERVAL / 2).await;
         }
     }
 
-    async fn request_removal(&self, others: &Servers, id: &str) {
+    async fn request_removal(&self, others: &ServerAddrs, id: &str) {
         for peer in others {
             let Err(error) = port::remove_peer(&self.local.agent, *peer, id).await else {
                 return;
@@ -213,7 +219,7 @@ impl Shutdown<'_> {
     }
 
     /// Whether any peer's gossip no longer lists this server as alive. `None` if no peer responded.
-    async fn has_left_gossip(&self, others: &Servers) -> Option<bool> {
+    async fn has_left_gossip(&self, others: &ServerAddrs) -> Option<bool> {
         let config = &self.context.config;
         let queries = others.iter().map(async |other| {
             let other = SocketAddr::new(other.ip(), config.serf_port);
@@ -230,7 +236,7 @@ impl Shutdown<'_> {
         if self.leave_status == LeaveStatus::Left
             && let Err(error) = record(self.context, |ledger| ledger.left(will_return)).await
         {
-            return info!(error = chain(&error), "could not record the leave");
+            return info!(error = error_chain(&error), "could not record the leave");
         }
         if let Some(lock) = restart_lock(self.context).filter(|_| !will_return)
             && let Err(error) = lock.release().await

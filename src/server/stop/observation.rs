@@ -1,7 +1,7 @@
 //! What a shutdown observes in each round, as plain data.
 
-use crate::server::view::{ClusterView, Servers};
-use crate::volume::Snapshot;
+use crate::server::view::{ClusterView, ServerAddrs};
+use crate::volume::SnapshotFile;
 
 /// The state of the cluster at one moment, with what Kubernetes and gossip add to it.
 #[derive(Debug, Clone, Default)]
@@ -12,9 +12,9 @@ pub struct Observation {
     /// Whether the servers are being uninstalled, so that waiting for the others cannot succeed.
     pub is_uninstalled: bool,
     /// The voters that accept no connections. Probed only when it could confirm a stall.
-    pub down: Servers,
+    pub down: ServerAddrs,
     /// The recent snapshots in this server's data directory.
-    pub snapshots: Vec<Snapshot>,
+    pub snapshots: Vec<SnapshotFile>,
     /// Whether Consul's temporary directory holds a snapshot that is being saved or restored.
     pub has_temp_snapshot: bool,
 }

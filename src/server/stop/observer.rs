@@ -4,14 +4,14 @@ use super::cause::{Cause, ShutdownMode, is_service_gone};
 use super::observation::{LockResult, Observation, PendingLeave, Siblings};
 use super::timing::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
-use crate::server::cluster::remove::scaled_away;
+use crate::server::cluster::remove::scaled_down_peers;
 use crate::server::context::Context;
 use crate::server::gossip;
 use crate::server::observe::{port, replicas, temp_snapshot};
 use crate::server::peers::discover;
-use crate::server::view::{ClusterView, Commits, Replicas, Servers};
+use crate::server::view::{ClusterView, Commits, Replicas, ServerAddrs};
 use convene_consul::Member;
-use convene_kubernetes::stateful_set::{Ordinal, ordinals};
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_kubernetes::{Error, pod};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
@@ -67,13 +67,13 @@ impl Shutdown<'_> {
     }
 
     /// Returns the voters that accept no connections, if that could confirm a stall.
-    async fn down_voters(&self, cluster: &ClusterView) -> Servers {
+    async fn down_voters(&self, cluster: &ClusterView) -> ServerAddrs {
         let mut unresponsive = &cluster.voters() - &cluster.own;
         unresponsive.retain(|voter| !cluster.others.contains_key(voter));
         if !self.looks_for_stall()
             || !matches!(cluster.commits(&unresponsive), Commits::StalledAt(_))
         {
-            return Servers::new();
+            return ServerAddrs::new();
         }
         let probes = unresponsive
             .iter()
@@ -92,12 +92,12 @@ impl Shutdown<'_> {
             .copied()
             .collect();
         let mut cluster = self.local.cluster(&previous_peers, CATCH_UP_TIMEOUT).await;
-        let Some(leader) = cluster.answer.leader() else {
+        let Some(leader) = cluster.leader_status.leader() else {
             return cluster;
         };
         // A connection timeout, as to a deleted Service, must not pass for a blocked leader.
         if cluster.others.contains_key(&leader)
-            || cluster.leads() && self.looks_for_stall() && port::accepts(leader).await
+            || cluster.is_leader() && self.looks_for_stall() && port::accepts(leader).await
         {
             cluster.is_leader_blocked = port::is_blocked(&self.local.agent, leader).await;
         }
@@ -124,7 +124,7 @@ impl Shutdown<'_> {
         let holder = self.progress.lock.holder()?;
         let config = &self.context.config;
         let ordinal = Ordinal::of_pod(holder)?.number;
-        let (start, replicas) = ordinals(&self.context.stateful_set().await.ok()??);
+        let (start, replicas) = start_and_replicas(&self.context.stateful_set().await.ok()??);
         if (start..start + replicas).contains(&ordinal) {
             return None;
         }
@@ -139,9 +139,9 @@ impl Shutdown<'_> {
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
         let Context { config, kube, .. } = self.context;
         let params = &self.progress.params;
-        if params.address_changed && !cluster.allow_restart() {
+        if params.address_changed && !cluster.allows_restart() {
             let found = discover(config, kube, &self.context.own_addresses()).await;
-            if found.in_cluster().count() > cluster.led().len() {
+            if found.in_cluster().count() > cluster.voters_with_leader().len() {
                 return Siblings::AddressesChanged;
             }
         }
@@ -176,14 +176,19 @@ impl Shutdown<'_> {
         {
             None => Siblings::MayKeepRunning,
             Some(first) if cluster.own.contains(&first) => Siblings::ThisIsFirst,
-            Some(first) if port::runs(&self.local.agent, first).await => Siblings::FirstRunning,
+            Some(first) if port::is_agent_running(&self.local.agent, first).await => {
+                Siblings::FirstRunning
+            }
             Some(_) => Siblings::FirstDown,
         }
     }
 
     async fn pending_leave(&self, cluster: &ClusterView) -> PendingLeave {
         if self.progress.params.mode == ShutdownMode::Leave {
-            let (led, wan) = (cluster.led(), self.local.agent.wan_members().await);
+            let (led, wan) = (
+                cluster.voters_with_leader(),
+                self.local.agent.wan_members().await,
+            );
             return match wan {
                 Ok(wan) if !wan.is_empty() => pending_leave(&led, &wan),
                 // With ACLs and no token, the API returns an empty list.
@@ -198,7 +203,7 @@ impl Shutdown<'_> {
         if self.progress.lock.is_requested() || self.cause == Cause::Unknown {
             return PendingLeave::Absent;
         }
-        match scaled_away(self.context, &self.local.agent)
+        match scaled_down_peers(self.context, &self.local.agent)
             .await
             .as_deref()
         {
@@ -209,7 +214,7 @@ impl Shutdown<'_> {
     }
 }
 
-async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &Servers) -> Option<SocketAddr> {
+async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Option<SocketAddr> {
     let config = &shutdown.context.config;
     let ordinal = config.ordinal.as_ref()?;
     let names = server_names(shutdown).await;
@@ -249,7 +254,7 @@ async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
 fn first_ordinal(
     own: &Ordinal,
     own_name: &str,
-    peers: &Servers,
+    peers: &ServerAddrs,
     names: &BTreeMap<IpAddr, String>,
 ) -> Option<SocketAddr> {
     let (prefix, suffix) = own_name.split_once(&format!("{}-{}", own.stateful_set, own.number))?;
@@ -263,7 +268,7 @@ fn first_ordinal(
 }
 
 /// Whether no Raft peer has this node name. False if the name of any peer is unknown.
-fn is_absent(node_name: &str, peers: &Servers, names: &BTreeMap<IpAddr, String>) -> bool {
+fn is_absent(node_name: &str, peers: &ServerAddrs, names: &BTreeMap<IpAddr, String>) -> bool {
     peers
         .iter()
         .all(|peer| names.get(&peer.ip()).is_some_and(|name| name != node_name))
@@ -279,7 +284,7 @@ fn are_others_terminating(replicas: &Replicas, own: &str) -> bool {
 }
 
 /// Determines from the WAN pool's `members` whether one of `servers` is leaving.
-fn pending_leave(servers: &Servers, members: &[Member]) -> PendingLeave {
+fn pending_leave(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
     let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
         let mut members = members.iter();
         members.any(|member| status(member) && member.ip() == Some(server.ip()))
@@ -299,7 +304,7 @@ fn pending_leave(servers: &Servers, members: &[Member]) -> PendingLeave {
 
 /// Queries each server for its own entry in the WAN pool. That entry shows a leave half a second
 /// before its peers' gossip does.
-async fn wan_members_from_gossip(context: &Context, servers: &Servers) -> Vec<Member> {
+async fn wan_members_from_gossip(context: &Context, servers: &ServerAddrs) -> Vec<Member> {
     let port = context.config.agent.number("ports.serf_wan");
     let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
         return Vec::new();
@@ -314,7 +319,7 @@ async fn wan_members_from_gossip(context: &Context, servers: &Servers) -> Vec<Me
 }
 
 /// Like [`pending_leave`], but never rules out a leave: gossip lags the API by up to a second.
-fn pending_leave_from_gossip(servers: &Servers, members: &[Member]) -> PendingLeave {
+fn pending_leave_from_gossip(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
     match pending_leave(servers, members) {
         PendingLeave::Absent => PendingLeave::Unknown,
         found => found,
@@ -324,7 +329,7 @@ fn pending_leave_from_gossip(servers: &Servers, members: &[Member]) -> PendingLe
 #[cfg(test)]
 mod tests {
     use super::*;
-    use convene_consul::gossip::{Member as GossipMember, State};
+    use convene_consul::gossip::{GossipMember, MemberState};
     use serde_json::json;
 
     fn at(host: u8) -> SocketAddr {
@@ -359,7 +364,7 @@ mod tests {
 
     #[test]
     fn gossip_can_confirm_a_leave_but_not_rule_one_out() {
-        let member = |(host, state): &(u8, State)| GossipMember {
+        let member = |(host, state): &(u8, MemberState)| GossipMember {
             name: String::new(),
             addr: vec![10, 0, 0, *host].into(),
             port: SERF_WAN_PORT,
@@ -369,20 +374,20 @@ mod tests {
             vsn: Vec::new().into(),
         };
         for (members, expected) in [
-            (&[(1, State::Left)][..], PendingLeave::InProgress),
+            (&[(1, MemberState::Left)][..], PendingLeave::InProgress),
             (
-                &[(1, State::Alive), (2, State::Left)],
+                &[(1, MemberState::Alive), (2, MemberState::Left)],
                 PendingLeave::Unknown,
             ),
             (
-                &[(1, State::Left), (1, State::Alive)],
+                &[(1, MemberState::Left), (1, MemberState::Alive)],
                 PendingLeave::Unknown,
             ),
-            (&[(1, State::Dead)], PendingLeave::Unknown),
+            (&[(1, MemberState::Dead)], PendingLeave::Unknown),
         ] {
             let listed: Vec<_> = members
                 .iter()
-                .filter_map(|it| member(it).listed())
+                .filter_map(|it| member(it).to_api_member())
                 .collect();
             let found = pending_leave_from_gossip(&[at(1)].into(), &listed);
             assert_eq!(found, expected, "{members:?}");

@@ -8,7 +8,7 @@ use super::stall::StallDetector;
 use super::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE, last_throttle_extension,
 };
-use crate::server::view::{Answer, Servers};
+use crate::server::view::{LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
 /// What is fixed when a shutdown starts.
@@ -26,7 +26,7 @@ pub struct ShutdownParams {
     pub address_changed: bool,
     /// The healthy voters outside this StatefulSet if the whole StatefulSet is shutting down.
     /// Otherwise empty.
-    pub external_voters: Servers,
+    pub external_voters: ServerAddrs,
 }
 
 /// How far the shutdown has got with the restart lock.
@@ -139,9 +139,12 @@ impl ShutdownProgress {
         let cluster = &observed.cluster;
         self.now = now;
         self.first_was_down |= observed.siblings == Siblings::FirstDown;
-        self.has_followed |= cluster.answer.leader().is_some() && !cluster.leads();
-        self.has_tried_transfer &= cluster.leads();
-        if !matches!(cluster.answer, Answer::NoLeader | Answer::Refused) {
+        self.has_followed |= cluster.leader_status.leader().is_some() && !cluster.is_leader();
+        self.has_tried_transfer &= cluster.is_leader();
+        if !matches!(
+            cluster.leader_status,
+            LeaderStatus::NoLeader | LeaderStatus::Refused
+        ) {
             self.last_leader = now;
         }
         if cluster.peers.is_some() {
@@ -150,10 +153,12 @@ impl ShutdownProgress {
         if observed.pending_leave != PendingLeave::Unknown {
             self.pending_leave_known_at = now;
         }
-        if cluster.has_joining() || !cluster.allow_restart() {
+        if cluster.has_joining() || !cluster.allows_restart() {
             self.last_degraded = Some(now);
         }
-        if !cluster.allow_restart() && (self.last_lag.is_some() || !cluster.behind().is_empty()) {
+        if !cluster.allows_restart()
+            && (self.last_lag.is_some() || !cluster.lagging_voters().is_empty())
+        {
             self.last_lag = Some(now);
         }
         self.stall.update(&observed, now);

@@ -69,7 +69,7 @@ use super::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REMOVAL_TIME,
     STOP_RESERVE,
 };
-use crate::server::view::{Answer, Servers};
+use crate::server::view::{LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
 /// The shortest time in which a leave completes: [`REMOVAL_TIME`], plus recording the result.
@@ -185,12 +185,12 @@ impl ShutdownProgress {
 
     /// Whether the cluster keeps its quorum if this server restarts now.
     fn is_restart_safe(&self) -> bool {
-        self.observed.cluster.allow_restart() && !self.has_just_lagged()
+        self.observed.cluster.allows_restart() && !self.has_just_lagged()
     }
 
     /// Whether this server is the leader, and has time for a transfer that it has not tried yet.
     fn should_transfer(&self) -> bool {
-        self.observed.cluster.leads()
+        self.observed.cluster.is_leader()
             && !self.has_tried_transfer
             && !self.remains_at_most(STOP_RESERVE)
     }
@@ -222,7 +222,9 @@ fn restart(progress: &ShutdownProgress) -> ShutdownStep {
     if progress.observed.is_uninstalled {
         return ShutdownStep::Finish(Verdict::Stay(StayReason::AllTerminating));
     }
-    if cluster.answer == Answer::Refused || cluster.peers.as_ref().is_some_and(Servers::is_empty) {
+    if cluster.leader_status == LeaderStatus::Refused
+        || cluster.peers.as_ref().is_some_and(ServerAddrs::is_empty)
+    {
         return ShutdownStep::Finish(Verdict::NoCluster);
     }
     // After this long, another server may have taken the lock over and would now stop too.
@@ -251,7 +253,7 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
     if params.address_changed && progress.should_transfer() {
         return ShutdownStep::TransferLeadership(NextLeader::RestartsLast);
     }
-    if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allow_restart() {
+    if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allows_restart() {
         // The majority may only be missing because of a leadership transfer.
         if progress.since(progress.waiting_since) < QUICK_TIMEOUT {
             return ShutdownStep::Wait;
@@ -277,7 +279,7 @@ fn wait_for_majority(progress: &ShutdownProgress) -> ShutdownStep {
     // Outside Kubernetes, all servers may be shutting down together. Only a new server that is
     // about to become a voter justifies a longer wait there.
     let may_return = progress.params.is_in_pod
-        || cluster.has_joining() && !cluster.led().is_empty()
+        || cluster.has_joining() && !cluster.voters_with_leader().is_empty()
         || progress.since(progress.waiting_since) < QUICK_TIMEOUT;
     if may_return && progress.can_others_recover() && !progress.remains_at_most(STOP_RESERVE) {
         return ShutdownStep::Wait;
@@ -329,7 +331,7 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     if let Some(step) = check_external_voters(progress, lock_finished_at) {
         return step;
     }
-    let leaves_last = observed.cluster.leads()
+    let leaves_last = observed.cluster.is_leader()
         && !lock.is_taken()
         && may_yield(progress)
         && !is_leaving_alone(progress);
@@ -386,7 +388,7 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     // too. If the rest is no majority, a restart would wait in vain, and a new leader could
     // acknowledge writes that this server lacks. So it keeps leadership and stops immediately.
     let keeps_leadership =
-        observed.cluster.leads() && progress.has_followed && !observed.cluster.can_spare_two();
+        observed.cluster.is_leader() && progress.has_followed && !observed.cluster.can_spare_two();
     if progress.should_transfer() && !progress.has_followed {
         ShutdownStep::TransferLeadership(NextLeader::RestartsLast)
     } else if progress.is_draining() {
@@ -411,7 +413,7 @@ fn check_external_voters(progress: &ShutdownProgress, started: Duration) -> Opti
     }
     let has_lowest_address = cluster.voters().first() < external_voters.first();
     let watch_time = EXTERNAL_WATCH_TIME * if has_lowest_address { 1 } else { 2 };
-    let have_quorum = cluster.go_on(external_voters);
+    let have_quorum = cluster.external_voters_have_quorum(external_voters);
     if have_quorum && progress.since(started) >= watch_time {
         return None;
     }
@@ -432,7 +434,7 @@ fn check_external_voters(progress: &ShutdownProgress, started: Duration) -> Opti
 /// are voters too. `None` if this server can leave.
 fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
-    let keeps_quorum = cluster.keep_quorum_after_leave();
+    let keeps_quorum = cluster.keeps_quorum_after_leave();
     let is_unsettled = !keeps_quorum || cluster.has_joining() || progress.has_just_lagged();
     // If the quorum depends on a server that is not a voter yet, no leave is possible before its
     // promotion. So that wait may also use the time reserved for the leave.

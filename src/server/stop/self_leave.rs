@@ -3,7 +3,7 @@
 
 use crate::server::context::Context;
 use crate::server::observe::vote::check_name;
-use crate::server::observe::{describe, unavailable};
+use crate::server::observe::{describe, unavailable_failure};
 use crate::settings::Role;
 use convene_consul::Error;
 use convene_report::{Failure, Reason};
@@ -37,7 +37,7 @@ async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Resu
     let limit = until.min(started + API_TIMEOUT);
     let described = describe(&agent, limit)
         .await
-        .map_err(|error| unavailable(&error))?;
+        .map_err(|error| unavailable_failure(&error))?;
     check_name(&described, Some(&context.state()))?;
     if !described.leaves_on(signal) {
         return Ok(());

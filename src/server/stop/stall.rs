@@ -11,7 +11,7 @@
 
 use super::observation::Observation;
 use crate::server::view::Commits;
-use convene_consul::rpc::LogEnd;
+use convene_consul::rpc::LogPosition;
 use std::time::Duration;
 
 /// How long commits must be stalled before the leader stops waiting.
@@ -22,13 +22,13 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A log position, and when it was first observed.
 #[derive(Debug, Clone, Copy)]
 struct Unchanged {
-    end: LogEnd,
+    end: LogPosition,
     since: Duration,
 }
 
 impl Unchanged {
     /// Records `end` in `slot`, and returns for how long it has had that value.
-    fn track(slot: &mut Option<Self>, end: LogEnd, now: Duration) -> Duration {
+    fn track(slot: &mut Option<Self>, end: LogPosition, now: Duration) -> Duration {
         slot.take_if(|previous| previous.end != end);
         now.saturating_sub(slot.get_or_insert(Self { end, since: now }).since)
     }
@@ -46,14 +46,14 @@ impl StallDetector {
     pub fn update(&mut self, observed: &Observation, now: Duration) {
         let cluster = &observed.cluster;
         self.is_stalled = false;
-        let Some(own_end) = cluster.log_end else {
+        let Some(own_end) = cluster.last_log else {
             return;
         };
         let own_stall = Unchanged::track(&mut self.own_log, own_end, now);
         match cluster.commits(&observed.down) {
             Commits::StalledAt(end) if !is_snapshot_in_progress(observed, end.min(own_end)) => {
                 let stall = Unchanged::track(&mut self.majority_log, end, now);
-                self.is_stalled = if cluster.leads() {
+                self.is_stalled = if cluster.is_leader() {
                     stall >= LEADER_TIMEOUT
                 } else {
                     stall.min(own_stall) >= FOLLOWER_TIMEOUT
@@ -72,7 +72,7 @@ impl StallDetector {
 
 /// Whether a snapshot is incomplete, or lies beyond `end`. An ordinary snapshot covers only
 /// committed entries, so one beyond the stalled log is still being restored or installed.
-fn is_snapshot_in_progress(observed: &Observation, end: LogEnd) -> bool {
+fn is_snapshot_in_progress(observed: &Observation, end: LogPosition) -> bool {
     observed.has_temp_snapshot
         || observed
             .snapshots

@@ -6,10 +6,10 @@ use super::observation::LockResult;
 use super::rules::{ShutdownStep, Verdict, next_step};
 use super::timing::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
-use crate::server::cluster::remove::remove_scaled_away;
+use crate::server::cluster::remove::remove_scaled_down_peers;
 use crate::server::cluster::restart_lock;
 use crate::server::observe::port;
-use crate::server::view::Servers;
+use crate::server::view::ServerAddrs;
 use convene_kubernetes::Error;
 use convene_report::Reason;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Shutdown<'_> {
     async fn take_lock(&mut self) {
         // Scaled-down servers that are not running would still count toward the quorum size.
         if !self.progress.lock.is_requested() && self.cause.is_final() {
-            remove_scaled_away(self.context, &self.local.agent).await;
+            remove_scaled_down_peers(self.context, &self.local.agent).await;
         }
         // Allow at least one attempt, even if the grace period is very short.
         let limit = self
@@ -108,7 +108,7 @@ impl Shutdown<'_> {
     pub(super) async fn prepare_restart(&mut self) {
         // A leader that cannot commit cannot transfer leadership either, and writes are down until
         // it exits.
-        if !(self.progress.is_waiting_futile() && self.progress.observed.cluster.leads()) {
+        if !(self.progress.is_waiting_futile() && self.progress.observed.cluster.is_leader()) {
             self.transfer_leadership(NextLeader::RestartsLast).await;
             if self.progress.params.mode == ShutdownMode::Restart && self.cause != Cause::Unknown {
                 self.remove_from_service().await;
@@ -134,7 +134,7 @@ impl Shutdown<'_> {
             .client()
             .ok()
             .filter(|_| self.state.outlives_pod);
-        let transferred = transfer(kube, &self.local, choice, &Servers::new()).await;
+        let transferred = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
         let text = match &transferred {
             Ok(None) => return false,
             Ok(Some(name)) => format!("leadership transferred to {name}"),

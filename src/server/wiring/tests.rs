@@ -1,5 +1,5 @@
 use super::*;
-use crate::server::peers::View;
+use crate::server::peers::PeerView;
 use crate::settings::Container;
 use crate::settings::args::StartArgs;
 use convene_consul::agent_command::AgentCommand;
@@ -16,12 +16,12 @@ fn config(source: &str) -> Config {
         ordinal: Ordinal::of_pod("consul-0"),
         sources: vec![source.parse().unwrap()],
         expect: Some(3),
-        ..Config::read(&StartArgs::default(), &command, Container::OfAgent)
+        ..Config::read(&StartArgs::default(), &command, Container::Agent)
     }
 }
 
 /// A working discovery that returns this server, and one peer for each status.
-fn found(statuses: &[Status]) -> Discovery {
+fn found(statuses: &[PeerStatus]) -> Discovery {
     let peers = (1..).zip(statuses).map(|(number, status)| Peer {
         name: format!("consul-{number}"),
         addresses: [IpAddr::from([127, 0, 0, number])].into(),
@@ -38,7 +38,7 @@ fn found(statuses: &[Status]) -> Discovery {
     }
 }
 
-fn without_self(statuses: &[Status]) -> Discovery {
+fn without_self(statuses: &[PeerStatus]) -> Discovery {
     Discovery {
         includes_self: false,
         ..found(statuses)
@@ -59,9 +59,9 @@ fn failed(discovery: Discovery) -> Discovery {
     }
 }
 
-const NEW: Status = Status::Uninitialized;
-const REFUSED: Status = Status::NotRunning(String::new());
-const TIMED_OUT: Status = Status::Unknown(String::new());
+const NEW: PeerStatus = PeerStatus::Uninitialized;
+const REFUSED: PeerStatus = PeerStatus::NotRunning(String::new());
+const TIMED_OUT: PeerStatus = PeerStatus::Unknown(String::new());
 
 #[test]
 fn each_mistake_has_its_reason_and_names_the_setting() {
@@ -98,7 +98,7 @@ fn each_mistake_has_its_reason_and_names_the_setting() {
         ),
         (
             DNS,
-            at_port(8500, found(&[Status::InCluster(View::default())])),
+            at_port(8500, found(&[PeerStatus::InCluster(PeerView::default())])),
             GossipUnreachable,
             "8301",
         ),
@@ -116,14 +116,14 @@ fn correct_wiring_has_no_diagnosis() {
         found(&[NEW; 2]),
         // The other Pods are still starting.
         found(&[REFUSED; 2]),
-        found(&[Status::Empty, TIMED_OUT]),
+        found(&[PeerStatus::Empty, TIMED_OUT]),
         // The peers run in another StatefulSet, or use another gossip port.
         without_self(&[NEW; 2]),
         at_port(9301, found(&[NEW; 2])),
         // Another source found all servers.
         failed(found(&[NEW; 2])),
         // An existing cluster has lost a server.
-        found(&[Status::InCluster(View::default())]),
+        found(&[PeerStatus::InCluster(PeerView::default())]),
     ] {
         let diagnosis = diagnose_discovery(&config("dns:consul"), &discovery, false);
         assert_eq!(diagnosis, None, "{discovery:?}");
@@ -141,7 +141,7 @@ fn clients_single_servers_and_cloud_auto_join_need_no_peers() {
         ..config("dns:consul")
     };
     let cloud = Config {
-        left_to_consul: true,
+        has_unresolved_joins: true,
         ..config("statefulset")
     };
     for config in [client, single, cloud] {
@@ -170,8 +170,8 @@ async fn gossip_is_unreachable_only_if_no_running_peer_accepts_a_connection() {
     for (statuses, expected) in [
         // Only the first peer has the listener's address.
         ([NEW, NEW], None),
-        ([Status::Empty, NEW], Some(Reason::GossipUnreachable)),
-        ([Status::Empty, Status::Empty], None),
+        ([PeerStatus::Empty, NEW], Some(Reason::GossipUnreachable)),
+        ([PeerStatus::Empty, PeerStatus::Empty], None),
     ] {
         let diagnosis = diagnose(&config, &at_port(port, found(&statuses)), false).await;
         assert_eq!(diagnosis.map(|it| it.reason), expected, "{statuses:?}");

@@ -1,7 +1,7 @@
 //! Tests that a blocked start reports the setting or the rejection that blocks it.
 
-use crate::common::fake_agent::{ALONE, agent, fake};
-use crate::common::setup::one;
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
+use crate::common::setup::single_server;
 use serde_json::json;
 use std::net::SocketAddr;
 use support::server::new_ip;
@@ -9,12 +9,12 @@ use support::server::new_ip;
 #[test]
 fn new_cluster_reports_an_exhausted_quota_and_starts_once_it_is_lifted() {
     const QUOTA: &str = "resourcequotas/small";
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     kubernetes.apply(QUOTA, json!({}));
     let limited = kubernetes.at(SocketAddr::new(new_ip(), 6443), |api, request| {
         let creates = request.method == "POST" && request.path.ends_with("/configmaps");
         if !creates || api.get(QUOTA).is_null() {
-            return Some(api.answer(request));
+            return Some(api.handle(request));
         }
         let status =
             json!({"status": "Failure", "code": 403, "reason": "Forbidden", "message": QUOTA});
@@ -23,10 +23,10 @@ fn new_cluster_reports_an_exhausted_quota_and_starts_once_it_is_lifted() {
     server.in_kubernetes(&limited);
     server.run(&[], &agent(&server));
     server.until_logged("ClusterMarkerRefused");
-    assert!(server.count_naming("ClusterMarkerRefused", QUOTA) > 0);
+    assert!(server.count_mentioning("ClusterMarkerRefused", QUOTA) > 0);
     assert!(!server.output().contains("start-now"));
     kubernetes.delete(QUOTA);
-    assert_eq!(server.end(), 7);
+    assert_eq!(server.wait_for_exit(), 7);
 }
 
 #[test]
@@ -36,9 +36,9 @@ fn client_with_server_only_flags_warns() {
         let mut command = agent(&server);
         command.retain(|word| word != "-server");
         command.extend(flags.iter().map(ToString::to_string));
-        assert_eq!(server.run_to_end(&ALONE, &command), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
         assert_eq!(
-            server.count_naming("ConfigurationUnclear", "--expect"),
+            server.count_mentioning("ConfigurationUnclear", "--expect"),
             warnings
         );
     }
@@ -57,6 +57,9 @@ fn briefly_closing_port_is_not_mistaken_for_a_service_mesh() {
     });
     let mut server = fake("exit 7");
     let options = ["--expect=2", &format!("--discover=static:{peer}")];
-    assert_eq!(server.run_to_end(&options, &agent(&server)), 7);
-    assert_eq!(server.count_naming("PeerUnknown", "excludeInboundPorts"), 0);
+    assert_eq!(server.run_to_exit(&options, &agent(&server)), 7);
+    assert_eq!(
+        server.count_mentioning("PeerUnknown", "excludeInboundPorts"),
+        0
+    );
 }

@@ -1,14 +1,14 @@
 //! Tests that convene keeps the user's config, and starts the agent unchanged if it cannot read it.
 
 use crate::common::fake_agent::{
-    ALONE, agent, agent_with, fake, trapping, until_printed, until_up,
+    SINGLE_SERVER, agent, agent_with, fake, trapping, until_printed, until_up,
 };
 use std::fs;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// Runs an agent with this config file and these flags, and returns the exit code. In the file,
 /// `DIR` is a placeholder for the server's directory.
-fn run_with(server: &mut Server, file: &str, content: &[u8], flags: &[&str]) -> i32 {
+fn run_with(server: &mut LocalServer, file: &str, content: &[u8], flags: &[&str]) -> i32 {
     let dir = server.file("").display().to_string();
     let text: String = content.iter().map(|byte| *byte as char).collect();
     let text: Vec<u8> = text
@@ -19,7 +19,10 @@ fn run_with(server: &mut Server, file: &str, content: &[u8], flags: &[&str]) -> 
     fs::write(server.file(file), text).unwrap();
     let file = format!("-config-file={}", server.file(file).display());
     let command = [&["consul", "agent", &file], flags].concat();
-    server.run_to_end(&["--create-data-dir", ALONE[0], ALONE[1]], &command)
+    server.run_to_exit(
+        &["--create-data-dir", SINGLE_SERVER[0], SINGLE_SERVER[1]],
+        &command,
+    )
 }
 
 #[test]
@@ -101,7 +104,7 @@ fn agent_starts_unchanged_if_its_config_is_unreadable() {
     // convene execs the command, so its parent can see which signal terminated it.
     for (script, code) in [("kill -9 $$", -9), ("exit 137", 137)] {
         let mut server = fake("");
-        assert_eq!(server.run_to_end(&[], &["sh", "-c", script]), code);
+        assert_eq!(server.run_to_exit(&[], &["sh", "-c", script]), code);
         server.until_logged("ConfigurationUnclear");
     }
 }
@@ -126,7 +129,7 @@ fn user_retry_settings_are_kept() {
     ] {
         let mut server = fake("exit 7");
         let command = agent_with(&server, flags);
-        assert_eq!(server.run_to_end(&ALONE, &command), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
         assert_eq!(
             server.rendered()["retry_interval"]
                 .as_str()
@@ -145,7 +148,7 @@ fn server_rejoin_age_max_applies_only_if_the_user_sets_it() {
         fs::write(&file, r#"{"last_seen_unix": 1}"#).unwrap();
         let mut command = agent(&server);
         command.extend(setting.map(str::to_owned));
-        assert_eq!(server.run_to_end(&ALONE, &command), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
         assert_eq!(file.exists(), setting.is_some());
     }
 }
@@ -159,7 +162,7 @@ fn server_with_cloud_auto_join_leaves_discovery_to_consul() {
             "-retry-join=127.0.0.250",
         ];
         let command = agent_with(&server, &[&join, flags].concat());
-        assert_eq!(server.run_to_end(&[], &command), 7);
+        assert_eq!(server.run_to_exit(&[], &command), 7);
         assert_eq!(server.rendered()["bootstrap_expect"], expect);
     }
 }
@@ -173,7 +176,10 @@ fn configured_node_id_is_written_to_the_volume() {
         ("-node-id=none".to_owned(), false),
     ] {
         let _ = fs::remove_file(server.data.join("node-id"));
-        assert_eq!(server.run_to_end(&ALONE, &agent_with(&server, &[&flag])), 7);
+        assert_eq!(
+            server.run_to_exit(&SINGLE_SERVER, &agent_with(&server, &[&flag])),
+            7
+        );
         let found = fs::read_to_string(server.data.join("node-id")).ok();
         assert_eq!(found, written.then(|| id.to_lowercase()));
     }

@@ -8,18 +8,22 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 use support::kubernetes::{Kubernetes, NAMESPACE};
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const SERVER_PORT: u16 = 8300;
 
 /// Starts the first of three ready servers, whose agent reports server number `leader` as the
 /// leader. The other two refuse connections.
-fn running(kubernetes: &Kubernetes, leader: usize) -> (Server, [IpAddr; 3]) {
+fn running(kubernetes: &Kubernetes, leader: usize) -> (LocalServer, [IpAddr; 3]) {
     running_with(kubernetes, leader, &[])
 }
 
 /// Like [`running`], with additional flags for `convene run`.
-fn running_with(kubernetes: &Kubernetes, leader: usize, flags: &[&str]) -> (Server, [IpAddr; 3]) {
+fn running_with(
+    kubernetes: &Kubernetes,
+    leader: usize,
+    flags: &[&str],
+) -> (LocalServer, [IpAddr; 3]) {
     let mut server = fake("echo up; exec sleep 600");
     let ips = [server.ip, new_ip(), new_ip()];
     kubernetes.stateful_set("consul-server", &ips);
@@ -51,7 +55,7 @@ fn running_with(kubernetes: &Kubernetes, leader: usize, flags: &[&str]) -> (Serv
 
 /// Makes a port unresponsive until the result is dropped. Linux drops new connections while a
 /// listener's backlog is full.
-pub fn silence(ip: IpAddr, port: u16) -> impl Sized {
+pub fn blackhole(ip: IpAddr, port: u16) -> impl Sized {
     let address = SocketAddr::new(ip, port);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
@@ -92,7 +96,7 @@ fn marks(kubernetes: &Kubernetes) -> usize {
 }
 
 /// Returns the reason of each logged warning or error that mentions the last server.
-fn warnings(server: &Server) -> Vec<Value> {
+fn warnings(server: &LocalServer) -> Vec<Value> {
     let log = server.log().into_iter();
     log.filter(|line| line["level"] == "WARN" || line["level"] == "ERROR")
         .filter(|line| line.to_string().contains("consul-server-2"))
@@ -113,10 +117,10 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
     let others =
         [(&following, 1), (&not_allowed, 0), (&forbidden, 0)].map(|(kubernetes, leader)| {
             let (server, ips) = running(kubernetes, leader);
-            (kubernetes, server, silence(ips[2], SERVER_PORT))
+            (kubernetes, server, blackhole(ips[2], SERVER_PORT))
         });
 
-    let blocked = silence(ips[2], SERVER_PORT);
+    let blocked = blackhole(ips[2], SERVER_PORT);
     leader.until("an Event", || (marks(&allowed) == 1).then_some(()));
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "True", "False"]);
@@ -125,7 +129,7 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
     drop(blocked);
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     allowed.apply("pods/consul-server-2", ready);
-    let _blocked = silence(ips[1], SERVER_PORT);
+    let _blocked = blackhole(ips[1], SERVER_PORT);
     leader.until("an Event", || (marks(&allowed) == 2).then_some(()));
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "False", "True"]);
@@ -142,7 +146,7 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
 }
 
 /// Sets the auto-repair annotation on the first Pod, and waits until convene has read it.
-fn set_auto_repair(kubernetes: &Kubernetes, server: &Server, enabled: bool) {
+fn set_auto_repair(kubernetes: &Kubernetes, server: &LocalServer, enabled: bool) {
     let annotations = json!({"convene.dev/auto-repair": enabled.to_string()});
     kubernetes.apply(
         "pods/consul-server-0",
@@ -161,7 +165,7 @@ fn auto_repair_flag_prevents_marking_until_the_annotation_overrides_it() {
     let kubernetes = api();
     kubernetes.allow(&status_permission());
     let (leader, ips) = running_with(&kubernetes, 0, &["--auto-repair=false"]);
-    let _blocked = silence(ips[2], SERVER_PORT);
+    let _blocked = blackhole(ips[2], SERVER_PORT);
     leader.until_logged("RepairSkipped");
     assert_eq!(readiness(&kubernetes, 2), "True");
 
@@ -177,13 +181,13 @@ fn auto_repair_annotation_survives_api_errors() {
     kubernetes.allow(&status_permission());
     let (leader, ips) = running(&kubernetes, 0);
     set_auto_repair(&kubernetes, &leader, false);
-    let _blocked = silence(ips[2], SERVER_PORT);
+    let _blocked = blackhole(ips[2], SERVER_PORT);
     leader.until_logged("RepairSkipped");
 
     kubernetes.fail("GET", "pods/consul-server-0", 500);
     // The annotation poll and fast failover each read this Pod once per interval.
     leader.until("a failed poll", || (kubernetes.failed() >= 2).then_some(()));
-    kubernetes.recover();
+    kubernetes.clear_failures();
     // Had the error enabled auto-repair, the Pod would be marked before the next poll.
     set_auto_repair(&kubernetes, &leader, true);
     leader.until_logged("ServerSilent");

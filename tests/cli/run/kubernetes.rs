@@ -1,9 +1,11 @@
 //! Tests `convene run` in a Pod: the cluster marker, the restart lock, Events, and how a server
 //! determines its shutdown mode.
 
-use crate::common::fake_agent::{ALONE, RUNS, agent, fake, run_fake, write_file};
+use crate::common::fake_agent::{
+    RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake, run_fake, write_file,
+};
 use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{LOCK, MARKER, SET, delete_all, installed, one};
+use crate::common::setup::{LOCK, MARKER, STATEFUL_SET, delete_all, installed, single_server};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
@@ -36,19 +38,24 @@ fn shutdown_cause_is_derived_from_kubernetes() {
             "Leave",
         ),
         (
-            SET,
+            STATEFUL_SET,
             json!({"spec": {"ordinals": {"start": 1}}}),
             "ScaledDown",
             "Leave",
         ),
-        (SET, json!({"spec": {"replicas": 0}}), "TornDown", "Stop"),
-        (SET, deleted(), "TornDown", "Stop"),
-        (SET, json!({}), "Unknown", "Restart"),
-        (SET, json!({}), "NoAccess", "Restart"),
+        (
+            STATEFUL_SET,
+            json!({"spec": {"replicas": 0}}),
+            "TornDown",
+            "Stop",
+        ),
+        (STATEFUL_SET, deleted(), "TornDown", "Stop"),
+        (STATEFUL_SET, json!({}), "Unknown", "Restart"),
+        (STATEFUL_SET, json!({}), "NoAccess", "Restart"),
         (POD, json!({}), "TornDown", "Stop"),
     ] {
-        let (kubernetes, mut server) = one();
-        server.set("FAKE_AGENT", RUNS);
+        let (kubernetes, mut server) = single_server();
+        server.set("FAKE_AGENT", RUN_UNTIL_SIGTERM);
         run_fake(&mut server, &[]);
         if cause != "ContainerRestarted" {
             kubernetes.terminate(&server.name);
@@ -78,12 +85,12 @@ fn shutdown_cause_is_derived_from_kubernetes() {
 #[test]
 fn marker_is_read_and_written_before_the_agent_starts() {
     for method in ["GET", "POST"] {
-        let (kubernetes, mut server) = one();
+        let (kubernetes, mut server) = single_server();
         kubernetes.fail(method, "configmaps", 500);
         server.run(&[], &agent(&server));
         server.until_logged("ClusterMarkerUnreadable");
-        kubernetes.recover();
-        assert_eq!(server.end(), 7, "{method}");
+        kubernetes.clear_failures();
+        assert_eq!(server.wait_for_exit(), 7, "{method}");
         let marker = kubernetes.get(MARKER);
         let node_id = fs::read_to_string(server.data.join("node-id")).unwrap();
         assert_eq!(
@@ -96,7 +103,7 @@ fn marker_is_read_and_written_before_the_agent_starts() {
 
 #[test]
 fn empty_server_waits_while_the_marker_records_a_cluster() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
     server.run(&[], &agent(&server));
     server.until("an Event", || {
@@ -106,16 +113,16 @@ fn empty_server_waits_while_the_marker_records_a_cluster() {
             .then_some(())
     });
     kubernetes.delete(MARKER);
-    assert_eq!(server.end(), 7);
+    assert_eq!(server.wait_for_exit(), 7);
 }
 
 #[test]
 fn reachable_label_is_set_as_soon_as_the_api_responds() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     kubernetes.fail("PATCH", "pods", 500);
-    server.set("FAKE_AGENT", RUNS);
+    server.set("FAKE_AGENT", RUN_UNTIL_SIGTERM);
     run_fake(&mut server, &[]);
-    kubernetes.recover();
+    kubernetes.clear_failures();
     let label = || {
         kubernetes.get("pods/consul-server-0")["metadata"]["labels"]["convene.dev/reachable"]
             == "true"
@@ -125,18 +132,18 @@ fn reachable_label_is_set_as_soon_as_the_api_responds() {
 
 #[test]
 fn server_keeps_its_load_balancer_address_while_the_api_fails() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     let state = json!({"node_name": server.name, "advertise": "192.0.2.7", "outlives_pod": true});
     write_file(&server, "convene/state.json", state.to_string());
     kubernetes.fail("GET", "services", 500);
-    assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+    assert_eq!(server.run_to_exit(&[], &agent(&server)), 7);
     assert_eq!(server.json("convene/state.json")["advertise"], "192.0.2.7");
 }
 
 #[test]
 fn shutdown_does_not_wait_for_a_failing_api() {
-    let (kubernetes, mut server) = one();
-    server.set("FAKE_AGENT", RUNS);
+    let (kubernetes, mut server) = single_server();
+    server.set("FAKE_AGENT", RUN_UNTIL_SIGTERM);
     run_fake(&mut server, &[]);
     kubernetes.terminate(&server.name);
     kubernetes.fail("GET", "", 500);
@@ -148,13 +155,13 @@ fn shutdown_does_not_wait_for_a_failing_api() {
 
 #[test]
 fn volume_without_a_raft_log_counts_as_empty() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     fs::create_dir_all(server.data.join("raft/snapshots/2-9-1")).unwrap();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
     server.run(&[], &agent(&server));
     server.until_logged("ClusterMarkerExists");
     kubernetes.delete(MARKER);
-    assert_eq!(server.end(), 7);
+    assert_eq!(server.wait_for_exit(), 7);
     assert!(
         !server.data.join("raft").exists(),
         "Consul would start with the snapshot"
@@ -173,11 +180,19 @@ fn corrupt_state_file_blocks_the_start_of_a_server_with_data() {
         server.in_namespace("demo");
         write_file(&server, "raft/raft.db", "data");
         write_file(&server, "convene/state.json", text);
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 78, "{text}");
+        assert_eq!(
+            server.run_to_exit(&SINGLE_SERVER, &agent(&server)),
+            78,
+            "{text}"
+        );
         server.until_logged("StateFileDamaged");
         // Apply the fix that the message suggests.
         fs::remove_file(server.data.join("convene/state.json")).unwrap();
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7, "{text}");
+        assert_eq!(
+            server.run_to_exit(&SINGLE_SERVER, &agent(&server)),
+            7,
+            "{text}"
+        );
         assert_eq!(fs::read(server.data.join("raft/raft.db")).unwrap(), b"data");
     }
 }
@@ -191,11 +206,15 @@ fn corrupt_state_file_is_replaced_only_on_the_servers_own_volume() {
     ] {
         let mut server = fake("exit 7");
         server.in_namespace("demo");
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
         write_file(&server, "raft/raft.db", "data");
         write_file(&server, "convene/state.json", damaged);
         server.set("POD_NAME", pod);
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), code, "{pod}");
+        assert_eq!(
+            server.run_to_exit(&SINGLE_SERVER, &agent(&server)),
+            code,
+            "{pod}"
+        );
         server.until_logged("StateFileDamaged");
         assert_eq!(fs::read(server.data.join("raft/raft.db")).unwrap(), b"data");
         let kept = fs::read(server.data.join("convene/state.json.damaged")).ok();
@@ -219,10 +238,10 @@ fn with_a_marker_corrupt_state_is_replaced_only_if_raft_lists_the_server() {
         ("own", "(unknown)", "other", 78),
         ("other", "(unknown)", "own", 78),
     ] {
-        let (kubernetes, mut server) = one();
+        let (kubernetes, mut server) = single_server();
         write_file(&server, "raft/raft.db", "data");
         write_file(&server, "node-id", recorded);
-        assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+        assert_eq!(server.run_to_exit(&[], &agent(&server)), 7);
         write_file(&server, "node-id", "own");
         write_file(&server, "convene/state.json", "");
         let peer = new_ip();
@@ -240,7 +259,7 @@ fn with_a_marker_corrupt_state_is_replaced_only_if_raft_lists_the_server() {
         assert!(!kubernetes.get(MARKER).is_null());
         let discover = format!("--discover=static:{peer}");
         assert_eq!(
-            server.run_to_end(&[&discover], &agent(&server)),
+            server.run_to_exit(&[&discover], &agent(&server)),
             code,
             "{listed} {name} {recorded}"
         );
@@ -257,7 +276,9 @@ fn only_one_server_takes_over_an_abandoned_lock() {
     let (kubernetes, mut servers) = installed::<3>("30s");
     for server in &mut servers {
         let address = format!("{}:8500", server.ip);
-        server.fake_agent(RUNS).set("CONSUL_HTTP_ADDR", &address);
+        server
+            .fake_agent(RUN_UNTIL_SIGTERM)
+            .set("CONSUL_HTTP_ADDR", &address);
         run_fake(server, &[]);
     }
     let peers: Vec<String> = servers
@@ -282,13 +303,13 @@ fn only_one_server_takes_over_an_abandoned_lock() {
 /// for a few seconds.
 #[test]
 fn uninstalled_server_does_not_wait_for_its_peers() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     let address = SocketAddr::new(server.ip, 8500);
     server
-        .fake_agent(RUNS)
+        .fake_agent(RUN_UNTIL_SIGTERM)
         .set("CONSUL_HTTP_ADDR", &address.to_string());
     server.set("CONVENE_GRACE_PERIOD", "1h");
-    run_fake(&mut server, &ALONE);
+    run_fake(&mut server, &SINGLE_SERVER);
     // The other two servers have already stopped, but this one still reports a leader.
     let mut responses = healthy(&server);
     let gone = [new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));
@@ -305,16 +326,16 @@ fn uninstalled_server_does_not_wait_for_its_peers() {
             .any(|line| line["cause"].is_string())
             .then_some(())
     });
-    kubernetes.recover();
+    kubernetes.clear_failures();
     kubernetes.fail("GET", "", 401);
-    assert_eq!(server.end(), 0);
+    assert_eq!(server.wait_for_exit(), 0);
 }
 
 #[test]
 fn server_without_a_volume_starts_like_plain_consul() {
-    let (_kubernetes, mut server) = one();
+    let (_kubernetes, mut server) = single_server();
     fs::remove_dir(&server.data).unwrap();
-    assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
 }
 
 #[test]
@@ -322,14 +343,14 @@ fn server_without_its_role_starts_without_the_api() {
     // convene either has no permissions at all, or can only read Pods, which is all that the Role
     // for Consul's own `provider=k8s` grants.
     for refused in [&[""][..], &["configmaps", "services", "statefulsets"]] {
-        let (kubernetes, mut server) = one();
+        let (kubernetes, mut server) = single_server();
         refused
             .iter()
             .for_each(|resource| kubernetes.fail("GET", resource, 403));
         ["POST", "PATCH"]
             .into_iter()
             .for_each(|method| kubernetes.fail(method, "", 403));
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
         server.until_logged("KubernetesForbidden");
     }
 }
@@ -345,44 +366,44 @@ fn set_load_balancer(kubernetes: &Kubernetes, ingress: &Value, annotations: Valu
 
 #[test]
 fn load_balancer_address_is_advertised_once_assigned() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     set_load_balancer(&kubernetes, &json!(null), json!({}));
     server.run(&[], &agent(&server));
     server.until_logged("LoadBalancerPending");
     set_load_balancer(&kubernetes, &json!([{"ip": server.ip}]), json!({}));
-    assert_eq!(server.end(), 7);
+    assert_eq!(server.wait_for_exit(), 7);
     assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
     // Remove the load balancer's address. The server must keep advertising that address.
     set_load_balancer(&kubernetes, &json!(null), json!({}));
-    assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+    assert_eq!(server.run_to_exit(&[], &agent(&server)), 7);
     assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
 }
 
 #[test]
 fn load_balancer_with_only_a_hostname_exits_with_78() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     set_load_balancer(
         &kubernetes,
         &json!([{"hostname": "balancer.example"}]),
         json!({}),
     );
-    assert_eq!(server.run_to_end(&[], &agent(&server)), 78);
+    assert_eq!(server.run_to_exit(&[], &agent(&server)), 78);
     server.until_logged("LoadBalancerNamed");
     // With this annotation, the server advertises the ClusterIP of its Service instead.
     kubernetes.apply("services/consul-server-0", json!({"metadata": {"annotations": {"convene.dev/advertise": "cluster-ip"}}, "spec": {"clusterIPs": [server.ip]}}));
-    assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+    assert_eq!(server.run_to_exit(&[], &agent(&server)), 7);
     assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
 }
 
 #[test]
 fn start_now_overrides_the_wait_for_one_start() {
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
     let start_now = server.data.join("convene/start-now");
     server.run(&[], &agent(&server));
     server.until_logged("ClusterMarkerExists");
     fs::write(&start_now, "").unwrap();
-    assert_eq!(server.end(), 7);
+    assert_eq!(server.wait_for_exit(), 7);
     assert!(!start_now.exists());
     // The server may join a cluster, but must not bootstrap one.
     assert_eq!(server.rendered()["bootstrap_expect"], 0);

@@ -1,6 +1,6 @@
 //! Tests `convene run` with command lines and environment variables from users' manifests.
 
-use crate::common::fake_agent::{ALONE, agent, agent_with, fake, run_unshared, write_file};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, agent_with, fake, run_unshared, write_file};
 use crate::common::mock_agent::healthy;
 use crate::common::setup::api;
 use nix::unistd::{Gid, Uid, chown};
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use support::http::{accept, serve};
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 #[test]
 #[ignore = "needs root"]
@@ -31,11 +31,11 @@ fn agent_that_drops_root_can_read_convenes_files() {
         agent(&server),
     ]
     .concat();
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     // Change the volume's owner to `consul`, as the image's entrypoint does. convene must change
     // the owner of its own files too, since a later convene may run as `consul`.
     chown(&server.data, Some(Uid::from_raw(100)), None).unwrap();
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     assert_eq!(
         fs::metadata(server.data.join("convene")).unwrap().uid(),
         100
@@ -46,7 +46,7 @@ fn agent_that_drops_root_can_read_convenes_files() {
 fn command_may_start_with_the_agent_subcommand() {
     let mut server = fake("test \"$1\" = agent && exit 7");
     let command = agent(&server);
-    assert_eq!(server.run_to_end(&ALONE, &command[1..]), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command[1..]), 7);
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn server_in_a_deployment_keeps_its_node_name() {
     server.in_kubernetes(&kubernetes);
     for pod in ["consul-5d8f9c7b6d-x2k9p", "consul-5d8f9c7b6d-q7w4z"] {
         server.set("POD_NAME", pod);
-        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
         assert_eq!(server.rendered()["node_name"], "consul-5d8f9c7b6d-x2k9p");
         // If this server lost its volume, it would return under another name. Autopilot must then
         // remove the old one, so convene leaves dead server cleanup enabled.
@@ -103,7 +103,7 @@ fn ipv6_addresses_may_be_bracketed() {
             "--nameserver=[::1]:53",
         ];
         assert_eq!(
-            server.run_to_end(&options, &command),
+            server.run_to_exit(&options, &command),
             7,
             "{more:?}: {}",
             server.output()
@@ -116,7 +116,7 @@ fn ipv6_addresses_may_be_bracketed() {
 fn server_advertises_the_interface_it_binds() {
     let mut server = fake("exit 7");
     let command = agent_with(&server, &[r#"-bind={{ GetInterfaceIP "lo" }}"#]);
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
 
     let mut server = fake("exit 7");
@@ -125,13 +125,13 @@ fn server_advertises_the_interface_it_binds() {
         .set("CONSUL_BIND_INTERFACE", "lo")
         .set("CONSUL_DATA_DIR", &data)
         .set("CONSUL_CONFIG_DIR", &data);
-    assert_eq!(server.run_to_end(&ALONE, &["agent", "-server"]), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &["agent", "-server"]), 7);
     assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
 
     let mut server = fake("exit 7");
     let bind = r#"-bind={{ GetAllInterfaces | include "flags" "loopback" | attr "address" }}"#;
     let command = agent_with(&server, &[bind]);
-    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
     assert!(
         server.until_logged("ConfigurationUnclear")["message"]
             .as_str()
@@ -142,7 +142,7 @@ fn server_advertises_the_interface_it_binds() {
 
 #[test]
 fn entrypoint_environment_variables_are_taken_into_account() {
-    let peer = Server::new("consul-server-1");
+    let peer = LocalServer::new("consul-server-1");
     let mut responses = healthy(&peer);
     responses["/v1/catalog/datacenters"] = json!(["eu1"]);
     serve_peer(peer.ip, responses);
@@ -166,14 +166,14 @@ fn entrypoint_environment_variables_are_taken_into_account() {
         // If convene used the wrong datacenter, it would wait for the other server and never start
         // the agent.
         let options = ["--expect=2", &format!("--discover=static:{}", peer.ip)];
-        assert_eq!(server.run_to_end(&options, &command), 7);
+        assert_eq!(server.run_to_exit(&options, &command), 7);
         assert_eq!(server.rendered()["bootstrap_expect"], 0);
     }
 }
 
 #[test]
 fn peer_is_queried_at_its_advertised_address() {
-    let peer = Server::new("consul-server-1");
+    let peer = LocalServer::new("consul-server-1");
     let advertised = SocketAddr::new(new_ip(), 8300);
     let mut responses = healthy(&peer);
     responses["/v1/status/leader"] = json!(advertised);
@@ -182,7 +182,7 @@ fn peer_is_queried_at_its_advertised_address() {
     serve_peer(advertised.ip(), responses);
     let mut server = fake("exit 7");
     assert_eq!(
-        server.run_to_end(
+        server.run_to_exit(
             &["--expect=2", &format!("--discover=static:{}", peer.ip)],
             &agent(&server)
         ),
@@ -207,10 +207,10 @@ fn read_only_volume_does_not_block_a_server_with_data() {
         run_unshared(
             &mut server,
             &["-m", "sh", "-c", mount, &data],
-            &ALONE,
+            &SINGLE_SERVER,
             &command,
         );
-        assert_eq!(server.end(), code, "{}", server.output());
+        assert_eq!(server.wait_for_exit(), code, "{}", server.output());
         server.until_logged("VolumeNotWritable");
     }
 }

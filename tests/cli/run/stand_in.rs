@@ -1,6 +1,6 @@
 //! Tests that a server keeps the entries which it applies before its HTTP API is up.
 
-use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 
 #[test]
 fn user_programs_do_not_inherit_the_stand_in_address() {
@@ -24,7 +24,7 @@ fn user_programs_do_not_inherit_the_stand_in_address() {
         let mut command = agent(&server);
         command.splice(..0, wrapper.map(str::to_owned));
         command.extend(flag.map(str::to_owned));
-        assert_eq!(server.run_to_end(&ALONE, &command), 0);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 0);
         let output = server.output();
         let api = output.lines().find_map(|line| line.strip_prefix("API "));
         assert_eq!(

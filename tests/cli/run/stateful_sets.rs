@@ -1,19 +1,19 @@
 //! Tests clusters that do not consist of exactly one StatefulSet with all of its Pods.
 
-use crate::common::fake_agent::{RUNS, fake, run_fake, write_file};
+use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, fake, run_fake, write_file};
 use crate::common::mock_agent::{healthy, serve_agent};
 use crate::common::setup::{LOCK, api, delete};
 use serde_json::json;
 use std::net::SocketAddr;
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Returns a server with a fake agent that is one of three voters, while another server holds the
 /// restart lock. Its peers respond at their Pod IPs, but not at their per-Pod Service addresses.
-fn with_lock_held(leader: bool) -> (Kubernetes, Server) {
+fn with_lock_held(leader: bool) -> (Kubernetes, LocalServer) {
     let kubernetes = api();
-    let mut server = fake(RUNS);
+    let mut server = fake(RUN_UNTIL_SIGTERM);
     // A server with data starts immediately.
     write_file(&server, "raft/raft.db", "");
     let pods = [server.ip, new_ip(), new_ip()];

@@ -1,6 +1,6 @@
 //! Tests signing certificates with a user-provided CA.
 
-use convene_controllers::secrets::authority::{Authority, is_accepted};
+use convene_controllers::secrets::authority::{Authority, is_valid_for};
 use std::fs;
 use std::process::Command;
 use std::time::SystemTime;
@@ -39,7 +39,7 @@ fn common_ca_key_types_can_sign() {
         let Ok(read) = read else { continue };
         let signed = read.sign(&names, now).unwrap();
         assert!(
-            is_accepted(&signed.certificate, &authority, &names, now),
+            is_valid_for(&signed.certificate, &authority, &names, now),
             "{key}"
         );
         fs::write(path("signed"), signed.certificate).unwrap();

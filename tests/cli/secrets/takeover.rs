@@ -1,15 +1,15 @@
 //! Tests how `convene secrets` adopts existing state: Secrets created by the earlier `secure.sh`
 //! script or by the user, and Consul's configuration.
 
-use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
-use convene_controllers::secrets::authority::is_accepted;
+use crate::common::secrets::{CA_SECRET, CERTIFICATE, Cluster, SERVER, TRUSTED};
+use convene_controllers::secrets::authority::is_valid_for;
 use serde_json::{Map, Value};
 use std::fs;
 use std::time::{Duration, SystemTime};
 use support::wait::until;
 
 /// The Secrets of a cluster that was set up by `secure.sh`.
-pub const OF_SCRIPT: &str = include_str!("../../fixtures/secrets-of-script.json");
+pub const SCRIPT_SECRETS: &str = include_str!("../../fixtures/secrets-of-script.json");
 
 /// The SANs of a server certificate with Consul's default datacenter and domain.
 pub const NAMES: [&str; 5] = [
@@ -26,7 +26,7 @@ pub fn is_valid(cluster: &Cluster, names: &[&str], days: u64) -> bool {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let time = SystemTime::now() + Duration::from_secs(days * 86400);
     let certificate = cluster.value(CERTIFICATE, "tls.crt");
-    is_accepted(
+    is_valid_for(
         &certificate,
         &cluster.value(TRUSTED, "ca.pem"),
         &names,
@@ -42,17 +42,17 @@ fn unreadable_ca_key_is_never_replaced() {
         "-----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY-----\n",
     ] {
         let mut cluster = Cluster::new();
-        let objects: Map<String, Value> = serde_json::from_str(OF_SCRIPT).unwrap();
-        for name in [AUTHORITY, TRUSTED] {
+        let objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
+        for name in [CA_SECRET, TRUSTED] {
             cluster.kubernetes.apply(name, objects[name].clone());
         }
-        cluster.write(AUTHORITY, "tls.key", key);
-        let before = [AUTHORITY, TRUSTED].map(|name| cluster.kubernetes.get(name));
-        cluster.secure();
-        assert_eq!(cluster.secrets.end(), 78, "{key}");
+        cluster.write(CA_SECRET, "tls.key", key);
+        let before = [CA_SECRET, TRUSTED].map(|name| cluster.kubernetes.get(name));
+        cluster.start_secrets();
+        assert_eq!(cluster.secrets.wait_for_exit(), 78, "{key}");
         assert!(cluster.secrets.logged("SecretUnusable").is_some());
         assert_eq!(
-            [AUTHORITY, TRUSTED].map(|name| cluster.kubernetes.get(name)),
+            [CA_SECRET, TRUSTED].map(|name| cluster.kubernetes.get(name)),
             before
         );
         assert_eq!(cluster.kubernetes.get(CERTIFICATE), Value::Null);
@@ -100,7 +100,7 @@ fn certificate_sans_follow_consuls_config() {
     ] {
         let mut cluster = Cluster::new();
         fs::write(cluster.path("config").join(file), text).unwrap();
-        cluster.secure();
+        cluster.start_secrets();
         cluster.until_value(CERTIFICATE, "tls.crt");
         assert!(is_valid(&cluster, &[name, "localhost"], 0), "{text}");
         assert!(!is_valid(&cluster, &["server.c.consul"], 0));
@@ -108,27 +108,27 @@ fn certificate_sans_follow_consuls_config() {
         cluster
             .secrets
             .set("EXTRA_CONFIG", "{\"datacenter\":\"helm\",\"domain\":\"x\"}");
-        cluster.secure();
+        cluster.start_secrets();
         until("the chart's names", || {
             is_valid(&cluster, &["server.helm.x"], 0).then_some(())
         });
     }
     let mut cluster = Cluster::new();
     fs::write(cluster.path("config/server.hcl"), "datacenter = {").unwrap();
-    cluster.secure();
-    assert_eq!(cluster.secrets.end(), 64);
+    cluster.start_secrets();
+    assert_eq!(cluster.secrets.wait_for_exit(), 64);
 }
 
 #[test]
 fn gossip_secret_without_a_key_blocks_only_a_new_cluster() {
     let mut cluster = Cluster::new();
     cluster.write("secrets/consul-gossip", "key", "a2V5");
-    cluster.secure();
-    assert_eq!(cluster.secrets.end(), 78);
+    cluster.start_secrets();
+    assert_eq!(cluster.secrets.wait_for_exit(), 78);
     assert_eq!(cluster.kubernetes.get(SERVER), Value::Null);
 
     cluster.write(SERVER, "token.hcl", "");
-    cluster.secure();
+    cluster.start_secrets();
     cluster.until_value(CERTIFICATE, "tls.crt");
     assert!(cluster.secrets.logged("SecretUnusable").is_some());
 }
@@ -136,7 +136,7 @@ fn gossip_secret_without_a_key_blocks_only_a_new_cluster() {
 #[test]
 fn certificate_covers_all_service_and_pod_names() {
     let mut cluster = Cluster::new();
-    cluster.secure();
+    cluster.start_secrets();
     cluster.until_value(CERTIFICATE, "tls.crt");
     let names = [
         "consul-server.demo.svc",
@@ -159,12 +159,12 @@ fn ca_with_name_constraints_still_signs() {
     support::command::run(shell.args(["-c", script]).current_dir(cluster.path(""))).unwrap();
     for file in ["tls.crt", "tls.key"] {
         cluster.write(
-            AUTHORITY,
+            CA_SECRET,
             file,
             &fs::read_to_string(cluster.path(file)).unwrap(),
         );
     }
-    cluster.secure();
+    cluster.start_secrets();
     cluster.until_value(CERTIFICATE, "tls.crt");
     assert!(is_valid(&cluster, &NAMES, 0));
 }

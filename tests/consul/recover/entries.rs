@@ -1,9 +1,9 @@
 //! Tests that a recovery keeps every kind of data, however the server is started.
 
 use super::write_peers_json;
-use crate::common::cluster::{three, until_ready, until_voters};
+use crate::common::cluster::{three_servers, until_ready, until_voters};
 use crate::common::commands::{init, recover, start_agent};
-use crate::common::fake_agent::ALONE;
+use crate::common::fake_agent::SINGLE_SERVER;
 use convene_consul::raft_files::Replay;
 use reqwest::Method;
 use serde_json::json;
@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::command::consul_binary;
-use support::server::{Server, descendants};
+use support::server::{LocalServer, descendants};
 use support::whole_state::WholeState;
 
 /// How convene starts an agent.
@@ -23,7 +23,7 @@ enum StartMode {
 }
 
 struct Cluster {
-    servers: [Server; 3],
+    servers: [LocalServer; 3],
     options: [String; 2],
     consul: PathBuf,
     start_mode: StartMode,
@@ -33,7 +33,7 @@ struct Cluster {
 impl Cluster {
     /// Writes every kind of data to three servers, then kills two of them.
     fn without_quorum(consul: &Path, start_mode: StartMode) -> Self {
-        let (servers, options) = three();
+        let (servers, options) = three_servers();
         let consul = consul.to_owned();
         let mut this = Self {
             servers,
@@ -48,7 +48,7 @@ impl Cluster {
         let state = first.store_without_large_value();
         first.assert_has(&state);
         this.state = Some(state);
-        others.iter_mut().for_each(Server::kill);
+        others.iter_mut().for_each(LocalServer::kill);
         first.until_no_leader();
         this
     }
@@ -276,15 +276,15 @@ fn recovery_keeps_all_entries_behind_a_wrapper() {
         ),
         (r#"[ "$2" = agent ] && exec "$@""#, 1),
     ] {
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         let wrapper = ["sh", "-c", script, "sh"].map(str::to_owned).to_vec();
         let command = [wrapper, server.consul(&consul, &["-server"])].concat();
-        server.run(&ALONE, &command);
+        server.run(&SINGLE_SERVER, &command);
         let state = server.store_without_large_value();
         assert_eq!(server.count("StartCanDropEntries"), 1);
         server.kill();
         write_peers_json(&server);
-        server.run(&ALONE, &command);
+        server.run(&SINGLE_SERVER, &command);
         server.assert_has(&state);
         assert_eq!(server.count("RecoveryDropsEntries"), warnings);
     }
@@ -295,7 +295,7 @@ fn recovery_keeps_all_entries_behind_a_wrapper() {
 #[ignore = "needs consul"]
 fn only_mesh_service_registrations_need_a_log_copy() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-0");
+    let mut server = LocalServer::new("consul-0");
     server.run_plain(&consul, &["-server", "-bootstrap"]);
     for (name, is_native) in [("plain", false), ("native", true)] {
         let service = json!({"Service": name, "Port": 80, "Connect": {"Native": is_native}});
@@ -303,7 +303,7 @@ fn only_mesh_service_registrations_need_a_log_copy() {
         let index = server.until("a registration", || {
             server
                 .agent()
-                .ask(Method::PUT, "/v1/catalog/register", &body.to_string())?;
+                .request_json(Method::PUT, "/v1/catalog/register", &body.to_string())?;
             server.get(&format!("/v1/catalog/service/{name}"))[0]["CreateIndex"].as_u64()
         });
         let last = Replay::read(&server.data).unwrap().last_droppable.unwrap();

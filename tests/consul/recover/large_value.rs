@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use support::command::{consul_binary, run};
 use support::markdown::Markdown;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const RECOVER: [&str; 2] = ["--yes", "--lost=consul-server-1,consul-server-2"];
 
@@ -20,7 +20,7 @@ fn restarted_survivor_is_elected_instead_of_recovered() {
     let (kubernetes, mut servers) = formed(&consul, "60s");
     let state = servers[0].store_whole_state();
     servers[0].assert_has(&state);
-    servers.iter_mut().for_each(Server::kill);
+    servers.iter_mut().for_each(LocalServer::kill);
     let [first, others @ ..] = &mut servers;
     let id = kubernetes.get(MARKER)["data"]["id"].clone();
     assert_eq!(recover(first, &RECOVER), (78, vec![]));
@@ -60,7 +60,7 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
     let [first, others @ ..] = &mut servers;
     let state = first.store_whole_state();
     first.assert_has(&state);
-    others.iter_mut().for_each(Server::kill);
+    others.iter_mut().for_each(LocalServer::kill);
     first.until_no_leader();
     assert_eq!(recover(first, &RECOVER), (0, vec![]));
     first.kill();
@@ -73,7 +73,7 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
     assert!(!first.agent().has("later"));
 }
 
-fn restore_archive_as_documented(server: &Server, consul: &Path) {
+fn restore_archive_as_documented(server: &LocalServer, consul: &Path) {
     let block = Markdown::parse(include_str!("../../../docs/recovery.md"))
         .blocks_in("sh example")
         .map(|block| &block.code)

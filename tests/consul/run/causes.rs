@@ -1,11 +1,11 @@
 //! Tests that a blocked start reports the setting or the rejection that blocks it.
 
 use crate::common::cluster::{start_with, until_voters};
-use crate::common::fake_agent::{ALONE, agent_with, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent_with, fake};
 use crate::common::setup::{MARKER, form, installed, start};
 use serde_json::json;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 const ID: &str = "-node-id=68af913c-e0bd-dbaf-b45e-1706f3382a69";
 
@@ -39,8 +39,11 @@ fn data_is_used_again_after_a_changed_node_id_is_reverted() {
 #[ignore = "needs consul"]
 fn running_server_with_the_same_id_or_name_is_not_a_predecessor() {
     let consul = consul_binary();
-    let mut first = Server::new("first");
-    first.run(&ALONE, &first.consul(&consul, &["-server", "-node=a", ID]));
+    let mut first = LocalServer::new("first");
+    first.run(
+        &SINGLE_SERVER,
+        &first.consul(&consul, &["-server", "-node=a", ID]),
+    );
     until_voters(&first, 1);
     let discover = format!("--discover=static:{}", first.ip);
     for (flag, reason) in [(ID, "SameNodeId"), ("-node=a", "SameNodeName")] {

@@ -1,11 +1,11 @@
 //! Tests that real clients leave and rejoin the cluster.
 
 use crate::common::cluster::start;
-use crate::common::fake_agent::{ALONE, until_printed};
+use crate::common::fake_agent::{SINGLE_SERVER, until_printed};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// Serf's status of a member that is alive.
 const ALIVE: u64 = 1;
@@ -17,7 +17,7 @@ const LEAVING: u64 = 2;
 const LEFT: u64 = 3;
 
 /// Returns the Serf status of the member `client`, as reported by `server`.
-fn status(server: &Server) -> Option<u64> {
+fn status(server: &LocalServer) -> Option<u64> {
     let members = server.get("/v1/agent/members");
     let mut members = members.as_array()?.iter();
     members.find(|member| member["Name"] == "client")?["Status"].as_u64()
@@ -28,8 +28,11 @@ fn status(server: &Server) -> Option<u64> {
 #[ignore = "needs consul"]
 fn client_leaves_despite_a_second_signal() {
     let consul = consul_binary();
-    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
-    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    let (mut server, mut client) = (
+        LocalServer::new("consul-server-0"),
+        LocalServer::new("client"),
+    );
+    start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
     client.in_namespace("demo");
     let command = client.consul(&consul, &[&format!("-retry-join={}", server.ip)]);
     client.run(&[], &command);
@@ -42,7 +45,7 @@ fn client_leaves_despite_a_second_signal() {
     client.signal(Signal::SIGTERM);
     until_printed(&client, "starting leave");
     client.signal_all(Signal::SIGPIPE);
-    assert_eq!(client.end(), 0);
+    assert_eq!(client.wait_for_exit(), 0);
     // The leave may reach the server after the client has exited.
     let last = server.until("the client's final status", || {
         status(&server).filter(|status| ![ALIVE, LEAVING].contains(status))
@@ -56,9 +59,9 @@ fn client_leaves_despite_a_second_signal() {
 #[ignore = "needs consul"]
 fn client_rejoins_after_its_predecessor_failed_to_leave() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
-    let (mut old, mut new) = (Server::new("client"), Server::new("client"));
-    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    let mut server = LocalServer::new("consul-server-0");
+    let (mut old, mut new) = (LocalServer::new("client"), LocalServer::new("client"));
+    start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
     server.until_logged("Ready");
     for client in [&mut old, &mut new] {
         client.in_namespace("demo");

@@ -1,12 +1,12 @@
 //! Tests `convene run` with real agents.
 
 use super::pods::KEEPS_VOTERS;
-use crate::cli::settings::until_certificate_missed;
+use crate::cli::settings::until_client_cert_warning;
 use crate::common::cluster::{
-    certificates, start, start_with, three, three_formed, until_all_ready, until_probe,
-    until_ready, until_returned, until_voters,
+    create_certificates, form_three_servers, start, start_with, three_servers, until_all_ready,
+    until_probe, until_ready, until_ready_again, until_voters,
 };
-use crate::common::fake_agent::ALONE;
+use crate::common::fake_agent::SINGLE_SERVER;
 use crate::common::setup::{api, stop_all};
 use serde_json::Value;
 use std::fs;
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use support::command::consul_binary;
 use support::http::request;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// The reasons that an empty server can log while it waits, if there is no cluster marker.
 const WAIT_REASONS: [&str; 5] = [
@@ -29,19 +29,19 @@ const WAIT_REASONS: [&str; 5] = [
 #[ignore = "needs consul"]
 fn two_empty_servers_vote_for_the_one_with_data() {
     let consul = consul_binary();
-    let (mut servers, options) = three_formed(&consul);
+    let (mut servers, options) = form_three_servers(&consul);
     let [last, lost @ ..] = &mut servers;
     let state = last.store_whole_state();
     last.assert_has(&state);
-    let id = |server: &Server| fs::read(server.data.join("node-id")).unwrap();
+    let id = |server: &LocalServer| fs::read(server.data.join("node-id")).unwrap();
     let before: Vec<_> = lost.iter().map(id).collect();
-    lost.iter_mut().for_each(Server::kill);
+    lost.iter_mut().for_each(LocalServer::kill);
     for server in lost.iter_mut() {
         server.wipe();
         start(server, &consul, &options);
     }
     for server in lost.iter() {
-        until_returned(server);
+        until_ready_again(server);
     }
     until_voters(last, 3);
     last.assert_has(&state);
@@ -74,7 +74,7 @@ fn two_empty_servers_vote_for_the_one_with_data() {
 #[ignore = "needs consul"]
 fn cluster_forms_and_keeps_its_voters_across_a_restart() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     for server in &mut servers {
         // A server that wrongly waited for other stopping servers would use the whole grace period,
         // and the test would time out.
@@ -87,7 +87,7 @@ fn cluster_forms_and_keeps_its_voters_across_a_restart() {
     assert_eq!(last.stop(), 0);
     assert_eq!(first.voters().len(), 3);
     start(last, &consul, &options);
-    until_returned(last);
+    until_ready_again(last);
     assert_eq!(
         (
             first.voters().len(),
@@ -105,9 +105,9 @@ fn cluster_forms_and_keeps_its_voters_across_a_restart() {
 #[ignore = "needs consul"]
 fn server_with_a_lost_volume_rejoins_the_running_cluster() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     // Otherwise autopilot could remove the old peer before convene does.
-    let start = |server: &mut Server| start_with(server, &consul, &options, &[KEEPS_VOTERS]);
+    let start = |server: &mut LocalServer| start_with(server, &consul, &options, &[KEEPS_VOTERS]);
     servers.iter_mut().for_each(start);
     until_all_ready(&servers);
     let [first, _, last] = &mut servers;
@@ -125,7 +125,7 @@ fn server_with_a_lost_volume_rejoins_the_running_cluster() {
 #[ignore = "needs consul"]
 fn server_that_left_rejoins_with_its_data() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     let exec = [&options[..], &["--exec".to_owned()]].concat();
     servers
         .iter_mut()
@@ -134,7 +134,11 @@ fn server_that_left_rejoins_with_its_data() {
     let [first, second, last] = &mut servers;
     // Run `convene leave` while the agent still runs, as Kubernetes runs a preStop hook.
     let hook = last.convene(["leave", "--leave=always"]).output().unwrap();
-    assert_eq!((hook.status.code(), last.end()), (Some(0), 0), "{hook:?}");
+    assert_eq!(
+        (hook.status.code(), last.wait_for_exit()),
+        (Some(0), 0),
+        "{hook:?}"
+    );
     until_voters(first, 2);
     start(last, &consul, &exec);
     until_voters(second, 3);
@@ -147,9 +151,12 @@ fn server_that_left_rejoins_with_its_data() {
 fn client_discovers_servers_at_new_addresses() {
     let consul = consul_binary();
     let kubernetes = api();
-    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    let (mut server, mut client) = (
+        LocalServer::new("consul-server-0"),
+        LocalServer::new("client"),
+    );
     kubernetes.pod("consul-server-0", server.ip);
-    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
     client.in_kubernetes(&kubernetes);
     let command = client.consul(&consul, &[]);
     client.run(&["--discover=k8s:app=consul"], &command);
@@ -157,7 +164,7 @@ fn client_discovers_servers_at_new_addresses() {
     server.kill();
     server.ip = new_ip();
     kubernetes.pod("consul-server-0", server.ip);
-    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
     client.until("the leader's new address", || {
         client.leader().filter(|leader| *leader == server.ip)
     });
@@ -169,11 +176,14 @@ fn client_discovers_servers_at_new_addresses() {
 #[ignore = "needs consul"]
 fn next_client_on_a_node_replaces_a_failed_one() {
     let consul = consul_binary();
-    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
-    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    let (mut server, mut client) = (
+        LocalServer::new("consul-server-0"),
+        LocalServer::new("client"),
+    );
+    start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
     client.in_namespace("demo");
     let command = client.consul(&consul, &[&format!("-retry-join={}", server.ip)]);
-    let register = |client: &Server, name: &str| {
+    let register = |client: &LocalServer, name: &str| {
         let (address, path) = (
             SocketAddr::new(client.ip, 8500),
             "/v1/agent/service/register",
@@ -200,7 +210,7 @@ fn next_client_on_a_node_replaces_a_failed_one() {
 fn peers_are_queried_regardless_of_their_http_api_config() {
     let consul = consul_binary();
     let directory = tempfile::tempdir().unwrap();
-    certificates(&consul, directory.path());
+    create_certificates(&consul, directory.path());
     let file = |name: &str| directory.path().join(name).display().to_string();
     let tls = format!(
         r#"ports {{ http = -1, https = 8501 }} tls {{ defaults {{ verify_incoming = true, verify_outgoing = true, ca_file = "{}",
@@ -214,7 +224,7 @@ fn peers_are_queried_regardless_of_their_http_api_config() {
         &tls,
         r#"acl { enabled = true, default_policy = "deny" }"#,
     ] {
-        let (mut servers, options) = three();
+        let (mut servers, options) = three_servers();
         for server in &mut servers {
             // The peers don't know the address of this server's HTTP API, so they can query it only
             // on the server RPC port.
@@ -241,8 +251,11 @@ fn peers_are_queried_regardless_of_their_http_api_config() {
 #[ignore = "needs consul"]
 fn client_with_auto_encrypt_reports_joined() {
     let consul = consul_binary();
-    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
-    certificates(&consul, &server.file(""));
+    let (mut server, mut client) = (
+        LocalServer::new("consul-server-0"),
+        LocalServer::new("client"),
+    );
+    create_certificates(&consul, &server.file(""));
     let file = |name: &str| server.file(name).display().to_string();
     let (ca, cert, key) = (
         file("consul-agent-ca.pem"),
@@ -257,7 +270,7 @@ fn client_with_auto_encrypt_reports_joined() {
         r#"-hcl=tls {{ defaults {{ verify_outgoing = true, ca_file = "{ca}" }} }} auto_encrypt {{ tls = true }}"#
     );
     let command = server.consul(&consul, &["-server", &servers]);
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     let join = format!("-retry-join={}", server.ip);
     let command = client.consul(
         &consul,
@@ -271,11 +284,14 @@ fn client_with_auto_encrypt_reports_joined() {
 #[ignore = "needs consul"]
 fn mismatched_gossip_key_is_reported() {
     let consul = consul_binary();
-    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    let (mut server, mut client) = (
+        LocalServer::new("consul-server-0"),
+        LocalServer::new("client"),
+    );
     let [old, new] = ["b2xkb2xkb2xkb2xkb2xkMQ==", "bmV3bmV3bmV3bmV3bmV3MQ=="]
         .map(|key| format!("-encrypt={key}"));
     let command = server.consul(&consul, &["-server", &old]);
-    server.run(&ALONE, &command);
+    server.run(&SINGLE_SERVER, &command);
     let command = client.consul(&consul, &[&format!("-retry-join={}", server.ip), &new]);
     client.run(&[], &command);
     client.until_logged("GossipKeyDiffers");
@@ -285,11 +301,11 @@ fn mismatched_gossip_key_is_reported() {
 #[ignore = "needs consul"]
 fn rotated_certificate_is_used_for_the_next_request() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let (ours, others) = (server.file("ours"), server.file("others"));
     [&ours, &others].into_iter().for_each(|directory| {
         fs::create_dir(directory).unwrap();
-        certificates(&consul, directory);
+        create_certificates(&consul, directory);
     });
     let tls = format!(
         r#"-hcl=tls {{ defaults {{ verify_incoming = true, ca_file = "{0}/consul-agent-ca.pem", cert_file = "{0}/dc1-server-consul-0.pem",
@@ -312,8 +328,8 @@ fn rotated_certificate_is_used_for_the_next_request() {
     server
         .set("CONSUL_CLIENT_CERT", &cert.display().to_string())
         .set("CONSUL_CLIENT_KEY", &key.display().to_string());
-    server.run(&ALONE, &command);
-    until_certificate_missed(&server);
+    server.run(&SINGLE_SERVER, &command);
+    until_client_cert_warning(&server);
     rotate(&ours);
     server.until_logged("Ready");
 }
@@ -326,7 +342,7 @@ fn token_that_does_not_exist_yet_causes_no_warning() {
         ("CONSUL_HTTP_TOKEN_FILE", "/not/yet"),
         ("CONSUL_HTTP_TOKEN", "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11"),
     ] {
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         let command = server.consul(
             &consul,
             &[
@@ -335,7 +351,7 @@ fn token_that_does_not_exist_yet_causes_no_warning() {
             ],
         );
         server.set(variable, value);
-        server.run(&ALONE, &command);
+        server.run(&SINGLE_SERVER, &command);
         server.until_logged("Ready");
         // The warning is legitimate if Consul takes more than 5 s to open its API.
         let is_about_start = |line: &Value| {

@@ -1,17 +1,17 @@
 //! Tests that convene keeps the user's config, and starts the agent unchanged if it cannot read it.
 
 use crate::common::cluster::until_voters;
-use crate::common::fake_agent::{ALONE, run_unshared};
+use crate::common::fake_agent::{SINGLE_SERVER, run_unshared};
 use std::fs;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 #[test]
 #[ignore = "needs consul, root, unshare"]
 fn retry_join_name_is_resolved_through_the_hosts_file() {
     let consul = consul_binary();
-    let (mut old, mut new) = (Server::new("old"), Server::new("new"));
-    old.run(&ALONE, &old.consul(&consul, &["-server"]));
+    let (mut old, mut new) = (LocalServer::new("old"), LocalServer::new("new"));
+    old.run(&SINGLE_SERVER, &old.consul(&consul, &["-server"]));
     until_voters(&old, 1);
     fs::write(
         new.file("hosts"),

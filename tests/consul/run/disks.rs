@@ -1,6 +1,6 @@
 //! Tests real servers whose disks hang or fill up.
 
-use super::harm::{CALM, PROBE_PORT, probe, with_probes};
+use super::harm::{PROBE_PORT, SLOW_ELECTIONS, probe, with_probes};
 use super::moved::STAYS_ALIVE;
 use super::pods::{KEEPS_VOTERS, Pods, TOKEN, make_leader};
 use nix::sys::signal::Signal;
@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::thread::{scope, sleep};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use support::command::consul_binary;
-use support::disk::Disk;
+use support::disk::LoopDisk;
 use support::http::request;
-use support::server::{Server, has_ended};
+use support::server::{LocalServer, has_exited};
 use support::wait::within;
 
 /// WAL segments so small that a few writes fill one.
@@ -25,7 +25,7 @@ const TOO_FEW_BYTES: u64 = 600_000;
 
 /// Servers with a disk each. Server 0 is the leader. ACLs are enabled, and convene has no token.
 struct Cluster {
-    disks: Vec<Disk>,
+    disks: Vec<LoopDisk>,
     pods: Pods,
 }
 
@@ -44,7 +44,7 @@ impl Cluster {
             }}"#
         );
         let flags = [
-            CALM,
+            SLOW_ELECTIONS,
             SMALL_SEGMENTS,
             KEEPS_VOTERS,
             STAYS_ALIVE,
@@ -53,7 +53,7 @@ impl Cluster {
         ];
         let mut disks = Vec::new();
         let pods = Pods::formed_with(consul, size, &flags, |server| {
-            disks.push(Disk::mount(&server.data, 200 << 20).unwrap());
+            disks.push(LoopDisk::mount(&server.data, 200 << 20).unwrap());
             with_probes(server);
             server
                 .set(name, value)
@@ -137,18 +137,18 @@ impl Cluster {
     }
 }
 
-fn put(server: &Server, key: &str, value: &str) {
+fn put(server: &LocalServer, key: &str, value: &str) {
     server.put(&format!("{key}?token={TOKEN}"), value);
 }
 
 /// Attempts one large write. Three of them fill a WAL segment.
-fn try_large_write(server: &Server) -> bool {
+fn try_large_write(server: &LocalServer) -> bool {
     let path = format!("/v1/kv/large?token={TOKEN}");
     let api = SocketAddr::new(server.ip, 8500);
     request(api, "PUT", &path, &"x".repeat(400_000)).is_some_and(|(status, _)| status == 200)
 }
 
-fn until_key(server: &Server, key: &str) {
+fn until_key(server: &LocalServer, key: &str) {
     server.until(key, || {
         // An agent that has had no leader contact yet forwards even a stale read.
         server.leader()?;
@@ -156,17 +156,17 @@ fn until_key(server: &Server, key: &str) {
     });
 }
 
-fn has_key(server: &Server, key: &str) -> bool {
+fn has_key(server: &LocalServer, key: &str) -> bool {
     server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"))[0]["Key"] == key
 }
 
-fn until_probe_fails(server: &Server, path: &str, reason: &str) {
+fn until_probe_fails(server: &LocalServer, path: &str, reason: &str) {
     server.until(&format!("{path}: {reason}"), || {
         (probe(server, path)? == (503, reason.to_owned())).then_some(())
     });
 }
 
-fn until_metric(server: &Server, name: &str, minimum: u64) {
+fn until_metric(server: &LocalServer, name: &str, minimum: u64) {
     server.until(name, || {
         let (_, text) = request(
             SocketAddr::new(server.ip, PROBE_PORT),
@@ -180,7 +180,7 @@ fn until_metric(server: &Server, name: &str, minimum: u64) {
 }
 
 /// Waits until a server has failed to create its next WAL segment.
-fn until_sealed(server: &Server, leader: &Server) {
+fn until_sealed(server: &LocalServer, leader: &LocalServer) {
     server.until("a sealed log", || {
         try_large_write(leader);
         server.output().contains("segment is sealed").then_some(())
@@ -216,7 +216,7 @@ fn leader_with_a_hung_disk_is_replaced_and_rejoins() {
 }
 
 /// Creates the files of a snapshot restore that Raft started at `started` and is still fsyncing.
-fn simulate_restore(server: &Server, megabytes: u64, started: SystemTime) {
+fn simulate_restore(server: &LocalServer, megabytes: u64, started: SystemTime) {
     let term = server.until("its term", || {
         let agent = server.get(&format!("/v1/agent/self?token={TOKEN}"));
         agent["Stats"]["raft"]["term"].as_str().map(str::to_owned)
@@ -282,7 +282,10 @@ fn follower_delays_its_restart_while_the_leaders_disk_hangs() {
     sleep(Duration::from_secs(8));
     assert_eq!(stopping.count("Restarting"), 0);
     drop(frozen);
-    assert_eq!((stopping.end(), stopping.count("Restarting")), (0, 1));
+    assert_eq!(
+        (stopping.wait_for_exit(), stopping.count("Restarting")),
+        (0, 1)
+    );
 }
 
 #[test]
@@ -302,11 +305,14 @@ fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
         let output = hung.convene(["check", "ready"]).output().unwrap();
         output.stdout.starts_with(b"NotStoring").then_some(())
     });
-    assert!(!has_ended(stopping.pid()));
+    assert!(!has_exited(stopping.pid()));
     put(leader, "later", "value");
 
     drop(frozen);
-    assert_eq!((stopping.end(), stopping.count("Restarting")), (0, 1));
+    assert_eq!(
+        (stopping.wait_for_exit(), stopping.count("Restarting")),
+        (0, 1)
+    );
     cluster.pods.start(1);
     cluster.until_healthy("later");
     assert_eq!(cluster.restarts(), [0, 0, 0]);
@@ -351,7 +357,10 @@ fn single_server_with_a_hung_disk_runs_until_sigterm() {
         server.leader().is_none().then_some(())
     });
     drop(frozen);
-    assert_eq!((server.end(), server.count("AgentRestarted")), (0, 0));
+    assert_eq!(
+        (server.wait_for_exit(), server.count("AgentRestarted")),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -431,7 +440,7 @@ fn almost_full_volume_without_failed_writes_causes_no_restart() {
         put(survivor, "after", "value");
         sleep(Duration::from_secs(1));
     }
-    lost.iter_mut().for_each(Server::kill);
+    lost.iter_mut().for_each(LocalServer::kill);
     until_probe_fails(survivor, "/ready", "NoLeader");
     // With a sealed log, the agent would be restarted after 15 s.
     sleep(Duration::from_secs(20));

@@ -2,8 +2,8 @@
 
 use super::pods::{KEEPS_VOTERS, Pods, make_leader};
 use crate::cli::run::kubernetes::event_type;
-use crate::common::cluster::certificates;
-use crate::common::fake_agent::ALONE;
+use crate::common::cluster::create_certificates;
+use crate::common::fake_agent::SINGLE_SERVER;
 use crate::common::setup::{LOCK, delete, form, installed, stop_all};
 use nix::sys::signal::{Signal, kill};
 use serde_json::json;
@@ -15,37 +15,37 @@ use std::thread::sleep;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::http::request;
-use support::server::{Server, descendants};
+use support::server::{LocalServer, descendants};
 use support::wait::{in_parallel, repeat_during, runtime};
 
 pub const PROBE_PORT: u16 = 8510;
 
 /// Long election timeouts, which keep leadership stable even on a busy machine.
-pub const CALM: &str = "-hcl=performance { raft_multiplier = 5 }";
+pub const SLOW_ELECTIONS: &str = "-hcl=performance { raft_multiplier = 5 }";
 
 const FEW_CONNECTIONS: &str = "-hcl=limits { http_max_conns_per_client = 10 }";
 
 /// convene connects from the first source address, and falls back to the second.
 const SOURCE_IPS: [[u8; 4]; 2] = [[127, 0, 0, 1], [127, 0, 0, 85]];
 
-pub fn with_probes(server: &mut Server) {
+pub fn with_probes(server: &mut LocalServer) {
     let probes = SocketAddr::new(server.ip, PROBE_PORT);
     server.set("CONVENE_PROBE_PORT", &probes.to_string());
 }
 
 /// Returns the HTTP status of a probe and the reason at the start of its body.
-pub fn probe(server: &Server, path: &str) -> Option<(u16, String)> {
+pub fn probe(server: &LocalServer, path: &str) -> Option<(u16, String)> {
     let (status, body) = request(SocketAddr::new(server.ip, PROBE_PORT), "GET", path, "")?;
     Some((status, body.split(':').next()?.to_owned()))
 }
 
-fn until_passes(server: &Server, path: &str) {
+fn until_passes(server: &LocalServer, path: &str) {
     server.until(path, || {
         probe(server, path).filter(|(status, _)| *status == 200)
     });
 }
 
-fn until_check_passes(server: &Server, what: &str) {
+fn until_check_passes(server: &LocalServer, what: &str) {
     server.until(what, || {
         let output = server.convene(["check", what]).output().unwrap();
         output.status.success().then_some(())
@@ -53,10 +53,10 @@ fn until_check_passes(server: &Server, what: &str) {
 }
 
 /// Waits for a new `AgentUnavailable` warning that mentions `cause`.
-fn until_agent_unavailable(server: &Server, cause: &str) {
-    let before = server.count_naming("AgentUnavailable", cause);
+fn until_agent_unavailable(server: &LocalServer, cause: &str) {
+    let before = server.count_mentioning("AgentUnavailable", cause);
     server.until(cause, || {
-        (server.count_naming("AgentUnavailable", cause) > before).then_some(())
+        (server.count_mentioning("AgentUnavailable", cause) > before).then_some(())
     });
 }
 
@@ -79,8 +79,8 @@ fn without_connections<T>(ip: IpAddr, sources: &[[u8; 4]], work: impl FnOnce() -
     repeat_during(Duration::from_millis(200), fill, work)
 }
 
-fn client_of(server: &Server, consul: &Path, flags: &[&str]) -> Server {
-    let mut client = Server::new("client");
+fn client_of(server: &LocalServer, consul: &Path, flags: &[&str]) -> LocalServer {
+    let mut client = LocalServer::new("client");
     with_probes(&mut client);
     let join = format!("-retry-join={}", server.ip);
     let command = client.consul(consul, &[&[&*join], flags].concat());
@@ -102,10 +102,10 @@ fn server_stays_ready_if_its_certificate_files_become_unusable() {
     // API requires a client certificate.
     let cases = [(2, 0, false), (0, 1, true), (0, 3, true)];
     in_parallel(cases, |(deleted, replaced, requires_client_cert)| {
-        let mut server = Server::new("consul-server-0");
+        let mut server = LocalServer::new("consul-server-0");
         let others = tempfile::tempdir().unwrap();
-        certificates(&consul, &server.file(""));
-        certificates(&consul, others.path());
+        create_certificates(&consul, &server.file(""));
+        create_certificates(&consul, others.path());
         let [key, cert, ca] = FILES.map(|name| server.file(name));
         let tls = format!(
             "-hcl=tls {{ defaults {{ ca_file = {ca:?}, cert_file = {cert:?}, key_file = {key:?}
@@ -116,7 +116,7 @@ fn server_stays_ready_if_its_certificate_files_become_unusable() {
             &consul,
             &["-server", "-http-port=-1", "-https-port=8501", &tls],
         );
-        server.run(&ALONE, &command);
+        server.run(&SINGLE_SERVER, &command);
         server.until_logged("Ready");
         // This endpoint queries the server RPC port.
         until_passes(&server, "/disk");
@@ -141,7 +141,7 @@ fn server_stays_ready_if_its_certificate_files_become_unusable() {
 #[ignore = "needs consul"]
 fn leader_at_its_connection_limit_still_transfers_leadership_and_leaves() {
     let consul = consul_binary();
-    let mut pods = Pods::formed(consul, 2, &[FEW_CONNECTIONS, CALM]);
+    let mut pods = Pods::formed(consul, 2, &[FEW_CONNECTIONS, SLOW_ELECTIONS]);
     let [stays, leaves] = &mut pods.servers[..] else {
         unreachable!()
     };
@@ -157,7 +157,7 @@ fn server_with_unreachable_api_stays_ready_and_waits_for_peers_on_shutdown() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<3>("1h");
     servers.iter_mut().for_each(with_probes);
-    form(&mut servers, &consul, &[FEW_CONNECTIONS, CALM]);
+    form(&mut servers, &consul, &[FEW_CONNECTIONS, SLOW_ELECTIONS]);
     let [leader, away, limited] = &mut servers;
     make_leader(leader);
     without_connections(limited.ip, &SOURCE_IPS, || {
@@ -170,15 +170,15 @@ fn server_with_unreachable_api_stays_ready_and_waits_for_peers_on_shutdown() {
         kubernetes.terminate(&limited.name);
         limited.signal(Signal::SIGTERM);
         limited.until("the lock", || {
-            assert!(limited.runs());
+            assert!(limited.is_running());
             (kubernetes.get(LOCK)["spec"]["holderIdentity"] == limited.name).then_some(())
         });
         // A server that could not query its agent at all would stop waiting after 10 s.
         sleep(Duration::from_secs(12));
-        assert!(limited.runs());
+        assert!(limited.is_running());
         leader.put("accepted", "value");
         away.signal_all(Signal::SIGCONT);
-        assert_eq!(limited.end(), 0);
+        assert_eq!(limited.wait_for_exit(), 0);
     });
     assert_eq!(limited.logged("Restarting").unwrap()["level"], "INFO");
 }
@@ -229,7 +229,12 @@ fn frozen_agent_is_removed_from_the_service_in_under_30_s() {
     let consul = consul_binary();
     // A single server has no replacement, so it gets the full 30 s.
     let pods = in_parallel([1, 3], |size| {
-        Pods::formed_with(consul.clone(), size, &[KEEPS_VOTERS, CALM], with_probes)
+        Pods::formed_with(
+            consul.clone(),
+            size,
+            &[KEEPS_VOTERS, SLOW_ELECTIONS],
+            with_probes,
+        )
     });
     make_leader(&pods[1].servers[1]);
     for pods in &pods {
@@ -249,7 +254,11 @@ fn frozen_agent_is_removed_from_the_service_in_under_30_s() {
 #[ignore = "needs consul"]
 fn ten_second_grace_period_suffices_for_full_stop_and_scale_down() {
     let consul = consul_binary();
-    let flags = ["-hcl=ports { serf_wan = 8302 }", KEEPS_VOTERS, CALM];
+    let flags = [
+        "-hcl=ports { serf_wan = 8302 }",
+        KEEPS_VOTERS,
+        SLOW_ELECTIONS,
+    ];
     let mut pods = Pods::formed_with(consul, 3, &flags, |server| {
         server.set("CONVENE_GRACE_PERIOD", "10s");
     });
@@ -260,7 +269,7 @@ fn ten_second_grace_period_suffices_for_full_stop_and_scale_down() {
         assert_eq!((server.count("Left"), server.count("NotLeft")), (0, 0));
     }
     (0..3).for_each(|number| pods.start(number));
-    pods.until_whole(&["kept"]);
+    pods.until_healthy(&["kept"]);
 
     let [first, others @ ..] = &mut pods.servers[..] else {
         unreachable!()
@@ -304,10 +313,10 @@ fn shutdown_of_a_frozen_agent_does_not_wait_out_the_grace_period() {
 #[ignore = "needs consul"]
 fn unwritable_stderr_is_not_fatal() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let mut convene = server.convene(["run"]);
     convene
-        .args(ALONE)
+        .args(SINGLE_SERVER)
         .arg("--")
         .args(server.consul(&consul, &["-server"]));
     let mut shell = Command::new("sh");
@@ -323,7 +332,7 @@ fn unwritable_stderr_is_not_fatal() {
         );
     server.spawn(shell);
     server.until("in_cluster in the state file", || {
-        assert!(server.runs());
+        assert!(server.is_running());
         (server.json("convene/state.json")["in_cluster"] == true).then_some(())
     });
     server.put("accepted", "value");

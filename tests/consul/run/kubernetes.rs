@@ -2,8 +2,10 @@
 //! determines its shutdown mode.
 
 use crate::cli::run::kubernetes::event_type;
-use crate::common::cluster::{until_returned, until_voters};
-use crate::common::setup::{LOCK, MARKER, delete, form, formed, installed, one, scale, start};
+use crate::common::cluster::{until_ready_again, until_voters};
+use crate::common::setup::{
+    LOCK, MARKER, delete, form, formed, installed, scale, single_server, start,
+};
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::fs;
@@ -42,7 +44,7 @@ fn server_with_a_corrupt_or_missing_state_file_restarts_normally() {
         assert_eq!(first.voters().len(), 3);
         kubernetes.pod(&server.name, server.ip);
         start(server, &consul);
-        until_returned(server);
+        until_ready_again(server);
     }
 }
 
@@ -106,7 +108,7 @@ fn server_with_a_slow_agent_waits_for_the_lock() {
     std::thread::sleep(Duration::from_secs(15));
     kill(agent, Signal::SIGCONT).unwrap();
     kubernetes.apply(LOCK, holder(Value::Null));
-    assert_eq!(slow.end(), 0);
+    assert_eq!(slow.wait_for_exit(), 0);
     assert_eq!(kubernetes.get(LOCK)["spec"]["holderIdentity"], slow.name);
 }
 
@@ -122,7 +124,7 @@ fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
     });
     assert_eq!(server.rendered()["bootstrap_expect"], 3);
     scale(&kubernetes, 1);
-    assert_eq!(server.end(), 75);
+    assert_eq!(server.wait_for_exit(), 75);
     server.until_logged("ExpectChanged");
     start(&mut server, &consul);
     server.until_logged("Ready");
@@ -135,13 +137,13 @@ fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
 #[ignore = "needs consul"]
 fn marker_gets_its_owner_when_permissions_arrive_late() {
     let consul = consul_binary();
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     kubernetes.fail("GET", "persistentvolumeclaims", 403);
     start(&mut server, &consul);
     server.until("its agent", || {
         (!server.get("/v1/status/peers").is_null()).then_some(())
     });
-    kubernetes.recover();
+    kubernetes.clear_failures();
     server.until("the marker's owner", || {
         let owners = &kubernetes.get(MARKER)["metadata"]["ownerReferences"];
         (owners[0]["name"] == "data-consul-server-0").then_some(())
@@ -152,7 +154,7 @@ fn marker_gets_its_owner_when_permissions_arrive_late() {
 #[ignore = "needs consul"]
 fn server_restarts_when_its_service_address_changes() {
     let consul = consul_binary();
-    let (kubernetes, mut server) = one();
+    let (kubernetes, mut server) = single_server();
     start(&mut server, &consul);
     server.until_logged("Ready");
     let (old, new) = (server.ip, new_ip());
@@ -162,7 +164,7 @@ fn server_restarts_when_its_service_address_changes() {
     );
     server.until_logged("AddressChanged");
     // The new address is unreachable in this test, so the server keeps advertising its Pod IP.
-    until_returned(&server);
+    until_ready_again(&server);
     assert_eq!(
         server.json("convene/state.json")["advertise"],
         old.to_string()

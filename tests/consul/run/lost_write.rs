@@ -10,17 +10,17 @@
 //! leader.
 
 use crate::common::cluster::{
-    retry_joins, sort_leader_first, start, start_plain, three, until_voters,
+    retry_joins, sort_leader_first, start, start_plain, three_servers, until_voters,
 };
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// A function that starts a server, with convene or without it.
-type Start<'a> = &'a dyn Fn(&mut Server);
+type Start<'a> = &'a dyn Fn(&mut LocalServer);
 
 /// Injects the failures up to the point just before B returns: A is down, C is running, and B has
 /// an empty disk.
-fn until_b_returns(mut servers: [Server; 3], start: Start<'_>) -> [Server; 3] {
+fn until_b_returns(mut servers: [LocalServer; 3], start: Start<'_>) -> [LocalServer; 3] {
     servers.iter_mut().for_each(start);
     servers.iter().for_each(|server| until_voters(server, 3));
     sort_leader_first(&mut servers);
@@ -38,8 +38,8 @@ fn until_b_returns(mut servers: [Server; 3], start: Start<'_>) -> [Server; 3] {
 }
 
 /// Waits until A and C agree on whether X exists, and returns the result.
-fn keeps_x(a: &Server, c: &Server) -> bool {
-    let has_x = |server: &Server| {
+fn keeps_x(a: &LocalServer, c: &LocalServer) -> bool {
+    let has_x = |server: &LocalServer| {
         let address = std::net::SocketAddr::new(server.ip, 8500);
         match support::http::request(address, "GET", "/v1/kv/x?consistent", "")?.0 {
             200 => Some(true),
@@ -56,9 +56,9 @@ fn keeps_x(a: &Server, c: &Server) -> bool {
 #[ignore = "needs consul"]
 fn plain_consul_loses_an_acknowledged_write() {
     let consul = consul_binary();
-    let (servers, _) = three();
+    let (servers, _) = three_servers();
     let joins = retry_joins(&servers);
-    let plain = |server: &mut Server| {
+    let plain = |server: &mut LocalServer| {
         let mut flags = joins.clone();
         flags.retain(|flag| *flag != format!("-retry-join={}", server.ip));
         // This keeps autopilot from removing a failed server.
@@ -78,8 +78,8 @@ fn plain_consul_loses_an_acknowledged_write() {
 #[ignore = "needs consul"]
 fn with_convene_no_acknowledged_write_is_lost() {
     let consul = consul_binary();
-    let (servers, options) = three();
-    let convene = |server: &mut Server| start(server, &consul, &options);
+    let (servers, options) = three_servers();
+    let convene = |server: &mut LocalServer| start(server, &consul, &options);
     let [mut a, mut b, c] = until_b_returns(servers, &convene);
     convene(&mut b);
     b.until_logged("NoLeader");

@@ -3,7 +3,7 @@
 
 use super::old_data;
 use super::pods::{KEEPS_VOTERS, status};
-use crate::common::cluster::{three, until_all_ready};
+use crate::common::cluster::{three_servers, until_all_ready};
 use crate::common::commands::init;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::http::request;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 
@@ -44,8 +44,8 @@ struct Setup {
 
 impl Setup {
     /// Also returns three servers that are not started yet.
-    fn new(consul: PathBuf, flags: &[&str]) -> (Self, [Server; 3]) {
-        let (servers, options) = three();
+    fn new(consul: PathBuf, flags: &[&str]) -> (Self, [LocalServer; 3]) {
+        let (servers, options) = three_servers();
         let flags = ["-server", KEEPS_VOTERS].iter().chain(flags);
         let setup = Self {
             consul,
@@ -55,7 +55,7 @@ impl Setup {
         (setup, servers)
     }
 
-    fn command(&self, server: &Server) -> Vec<String> {
+    fn command(&self, server: &LocalServer) -> Vec<String> {
         [server.consul(&self.consul, &[]), self.flags.clone()].concat()
     }
 
@@ -63,12 +63,12 @@ impl Setup {
         self.options.iter().map(String::as_str).collect()
     }
 
-    fn run(&self, server: &mut Server) {
+    fn run(&self, server: &mut LocalServer) {
         server.run(&self.options(), &self.command(server));
     }
 
     /// Starts a server whose gossip address passes UDP packets but refuses TCP connections.
-    fn run_hidden(&self, server: &mut Server) {
+    fn run_hidden(&self, server: &mut LocalServer) {
         let hidden = new_ip();
         forward_packets(server.ip, hidden);
         let mut command = self.command(server);
@@ -76,19 +76,19 @@ impl Setup {
         server.run(&self.options(), &command);
     }
 
-    fn form(&self, servers: &mut [Server; 3]) {
+    fn form(&self, servers: &mut [LocalServer; 3]) {
         servers.iter_mut().for_each(|server| self.run(server));
         until_all_ready(servers);
     }
 
     /// Runs `convene init`, and returns the reasons it logged about the old address.
-    fn init(&self, server: &mut Server) -> Vec<Value> {
+    fn init(&self, server: &mut LocalServer) -> Vec<Value> {
         assert_eq!(init(server, &self.options(), &self.command(server)), 0);
         old_address_reasons(server)
     }
 }
 
-fn old_address_reasons(server: &Server) -> Vec<Value> {
+fn old_address_reasons(server: &LocalServer) -> Vec<Value> {
     let reasons = server.log().into_iter().map(|line| line["reason"].clone());
     reasons
         .filter(|reason| reason == "OldAddressLeft" || reason == "OldAddressKept")
@@ -96,8 +96,8 @@ fn old_address_reasons(server: &Server) -> Vec<Value> {
 }
 
 /// Returns a server at another address, with the name of `original` and a copy of its volume.
-fn copy_of(original: &Server) -> Server {
-    let copy = Server::new(&original.name);
+fn copy_of(original: &LocalServer) -> LocalServer {
+    let copy = LocalServer::new(&original.name);
     fs::create_dir(copy.data.join("convene")).unwrap();
     for name in ["node-id", "raft", "convene/state.json"] {
         old_data::copy(&original.data.join(name), &copy.data.join(name));
@@ -105,7 +105,7 @@ fn copy_of(original: &Server) -> Server {
     copy
 }
 
-fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
+fn call(server: &LocalServer, method: &str, path: &str, body: &Value) -> String {
     let api = SocketAddr::new(server.ip, 8500);
     server.until(path, || {
         let (status, response) = request(api, method, path, &body.to_string())?;
@@ -115,7 +115,11 @@ fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
 
 /// Makes a server unresponsive with `silence`, and waits until a peer suspects it. Suspicion is
 /// visible only in Consul's log.
-fn until_suspect(peers: [&Server; 2], server: &mut Server, silence: fn(&mut Server)) {
+fn until_suspect(
+    peers: [&LocalServer; 2],
+    server: &mut LocalServer,
+    silence: fn(&mut LocalServer),
+) {
     let line = format!("Suspect {} has failed", server.name);
     let count = || peers.map(|peer| peer.output().matches(&line).count());
     let before = count();
@@ -125,7 +129,7 @@ fn until_suspect(peers: [&Server; 2], server: &mut Server, silence: fn(&mut Serv
 
 /// Waits until `server` is a voter at its current address, and asserts that `peer` never rejected
 /// that address.
-fn until_accepted(peer: &Server, server: &Server) {
+fn until_accepted(peer: &LocalServer, server: &LocalServer) {
     let address = format!("{}:8300", server.ip);
     server.until("promotion to voter", || {
         let configuration = peer.get("/v1/operator/raft/configuration");
@@ -147,7 +151,7 @@ fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
     let keyring = moving.data.join(KEYRING);
 
     // Without a keyring file, the key comes from the flag.
-    until_suspect([first, second], moving, Server::kill);
+    until_suspect([first, second], moving, LocalServer::kill);
     fs::remove_file(&keyring).unwrap();
     moving.ip = new_ip();
     setup.run(moving);
@@ -157,7 +161,7 @@ fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
     let key = json!({"Key": NEW_KEY});
     call(first, "POST", "/v1/operator/keyring", &key);
     call(first, "PUT", "/v1/operator/keyring", &key);
-    until_suspect([first, second], moving, Server::kill);
+    until_suspect([first, second], moving, LocalServer::kill);
     fs::write(&keyring, json!([OLD_KEY, NEW_KEY]).to_string()).unwrap();
     moving.ip = new_ip();
     setup.run(moving);

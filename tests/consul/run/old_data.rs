@@ -2,11 +2,12 @@
 
 use super::pods::TOKEN;
 use crate::common::cluster::{
-    certificates, sort_leader_first, start_plain, start_with, three, until_returned, until_voters,
+    create_certificates, sort_leader_first, start_plain, start_with, three_servers,
+    until_ready_again, until_voters,
 };
-use crate::common::fake_agent::ALONE;
+use crate::common::fake_agent::SINGLE_SERVER;
 use crate::common::setup::{
-    LOCK, MARKER, SET, delete, delete_all, form, formed, installed, owners, scale,
+    LOCK, MARKER, STATEFUL_SET, delete, delete_all, form, formed, installed, marker_owners, scale,
     set_probe_timeout, start,
 };
 use nix::sys::signal::Signal;
@@ -18,19 +19,19 @@ use std::process::Command;
 use support::command::consul_binary;
 use support::http::request;
 use support::kubernetes::Kubernetes;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 const GRACE_PERIOD: &str = "60s";
 
 /// Deletes a server's Pod, waits until the server has stopped, and creates a new Pod.
-fn replace_pod(kubernetes: &Kubernetes, server: &mut Server) {
+fn replace_pod(kubernetes: &Kubernetes, server: &mut LocalServer) {
     delete(kubernetes, server);
     kubernetes.pod(&server.name, server.ip);
 }
 
 /// Returns the KV keys in a server's local state, using a stale read. Omits the keys written by
 /// `store_whole_state`.
-fn keys(server: &Server) -> Vec<String> {
+fn keys(server: &LocalServer) -> Vec<String> {
     let keys = server.get("/v1/kv/?keys&stale");
     keys.as_array()
         .into_iter()
@@ -41,12 +42,12 @@ fn keys(server: &Server) -> Vec<String> {
 }
 
 /// Waits until this is the only key in a server's local state.
-fn until_only_key(server: &Server, key: &str) {
+fn until_only_key(server: &LocalServer, key: &str) {
     server.until(key, || (keys(server) == [key]).then_some(()));
 }
 
 /// Kills a server and replaces its PVC with an empty one.
-fn lose_volume(kubernetes: &Kubernetes, server: &mut Server) {
+fn lose_volume(kubernetes: &Kubernetes, server: &mut LocalServer) {
     server.kill();
     server.wipe();
     kubernetes.claim(&server.name, &server.data);
@@ -60,7 +61,7 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     let state = first.store_whole_state();
     first.put("kept", "x");
     until_only_key(&first, "kept");
-    let all_vote = |servers: [&Server; 3]| {
+    let all_vote = |servers: [&LocalServer; 3]| {
         for server in servers {
             until_voters(server, 3);
             until_only_key(server, "kept");
@@ -85,12 +86,14 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     second.run(&[], &command);
     start(&mut last, &consul);
     start(&mut first, &consul);
-    assert_eq!(second.end(), 7);
+    assert_eq!(second.wait_for_exit(), 7);
     start(&mut second, &consul);
     all_vote([&first, &second, &last]);
 
     // The last server is scaled down, and never comes back.
-    [&mut first, &mut last].into_iter().for_each(Server::kill);
+    [&mut first, &mut last]
+        .into_iter()
+        .for_each(LocalServer::kill);
     lose_volume(&kubernetes, &mut second);
     scale(&kubernetes, 2);
     kubernetes.delete("pods/consul-server-2");
@@ -120,10 +123,10 @@ fn start_now_restores_the_node_id_of_an_empty_server() {
     first.until_no_leader();
     start(&mut second, &consul);
     second.until("the start-now hint", || {
-        (second.count_naming("NoLeader", "start-now") > 0).then_some(())
+        (second.count_mentioning("NoLeader", "start-now") > 0).then_some(())
     });
     fs::write(second.data.join("convene/start-now"), "").unwrap();
-    until_returned(&second);
+    until_ready_again(&second);
     assert_eq!(fs::read(second.data.join("node-id")).unwrap(), id);
     second.assert_has(&state);
 }
@@ -137,7 +140,7 @@ fn recovery_is_recorded_as_soon_as_the_api_responds() {
     let (kubernetes, [mut first, mut others @ ..]) = formed(&consul, GRACE_PERIOD);
     let id = || kubernetes.get(MARKER)["data"]["id"].clone();
     let before = id();
-    others.iter_mut().for_each(Server::kill);
+    others.iter_mut().for_each(LocalServer::kill);
     first.until("the loss of the leader", || {
         first.leader().is_none().then_some(())
     });
@@ -149,7 +152,7 @@ fn recovery_is_recorded_as_soon_as_the_api_responds() {
     start(&mut first, &consul);
     until_voters(&first, 1);
     assert_eq!(id(), before);
-    kubernetes.recover();
+    kubernetes.clear_failures();
     first.until("the new ID", || (id() != before).then_some(()));
 }
 
@@ -164,7 +167,7 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
     servers[0].put("kept", "x");
     until_only_key(&servers[0], "kept");
     for lost in [1, 2] {
-        servers.iter_mut().for_each(Server::kill);
+        servers.iter_mut().for_each(LocalServer::kill);
         for server in &mut servers[3 - lost..] {
             lose_volume(&kubernetes, server);
         }
@@ -199,7 +202,7 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
             (claims.as_object()?.len() == 3).then_some(())
         });
     }
-    servers.iter_mut().for_each(Server::kill);
+    servers.iter_mut().for_each(LocalServer::kill);
     // Two volumes move to new PVCs. They could also be stale copies, so the operator must decide.
     for server in &servers[1..] {
         kubernetes.claim(&server.name, &server.data);
@@ -211,7 +214,7 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
     servers[0].until("its agent", || {
         (!servers[0].get("/v1/agent/self").is_null()).then_some(())
     });
-    let recover = |server: &Server, arguments: &[&str]| {
+    let recover = |server: &LocalServer, arguments: &[&str]| {
         let output = server.convene([&["recover"], arguments].concat()).output();
         let output = output.unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -222,7 +225,7 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
         recover(server, &["--moved", "--yes"]);
     }
     servers.iter().for_each(|server| until_voters(server, 3));
-    servers.iter_mut().for_each(Server::kill);
+    servers.iter_mut().for_each(LocalServer::kill);
 
     // The volume claim template is renamed. The old PVCs remain, but are unused.
     let mounts: Vec<Value> = servers
@@ -232,7 +235,7 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
     let pods = json!({"spec": {"containers": [{"name": "consul", "volumeMounts": mounts}]}});
     let templates = json!([{"metadata": {"name": "storage"}}]);
     let spec = json!({"template": pods, "volumeClaimTemplates": templates});
-    kubernetes.apply(SET, json!({"spec": spec}));
+    kubernetes.apply(STATEFUL_SET, json!({"spec": spec}));
     for server in &servers {
         let claim = format!("persistentvolumeclaims/storage-{}", server.name);
         kubernetes.apply(&claim, json!({"metadata": {"uid": claim}}));
@@ -289,7 +292,7 @@ fn volume_of_an_earlier_cluster_is_archived() {
     replace_pod(&kubernetes, &mut last);
     for server in [&mut first, &mut second] {
         assert_eq!(
-            owners(&kubernetes),
+            marker_owners(&kubernetes),
             ["data-consul-server-0", "data-consul-server-1"]
         );
         lose_volume(&kubernetes, server);
@@ -299,7 +302,7 @@ fn volume_of_an_earlier_cluster_is_archived() {
         .into_iter()
         .for_each(|server| start(server, &consul));
     for server in [&first, &second] {
-        until_returned(server);
+        until_ready_again(server);
     }
     first.put("new", "x");
     scale(&kubernetes, 3);
@@ -317,14 +320,14 @@ fn empty_server_waits_while_the_api_server_starts() {
     let [a, b, c] = &mut servers;
     c.kill();
     a.put("acknowledged", "x");
-    [&mut *a, &mut *b].into_iter().for_each(Server::kill);
+    [&mut *a, &mut *b].into_iter().for_each(LocalServer::kill);
     b.wipe();
-    kubernetes.starts();
+    kubernetes.simulate_startup();
     start(b, &consul);
     b.until("the first API request", || {
         (kubernetes.failed() > 0).then_some(())
     });
-    kubernetes.recover();
+    kubernetes.clear_failures();
     start(c, &consul);
     b.until("the server to wait", || {
         b.logged("ClusterMarkerExists")
@@ -383,7 +386,7 @@ fn server_removed_while_down_does_not_vote() {
 #[ignore = "needs consul"]
 fn servers_that_never_joined_form_a_cluster_under_convene() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     for server in &mut servers {
         start_plain(server, &consul, &[]);
         server.until("its agent", || {
@@ -401,13 +404,13 @@ fn servers_that_never_joined_form_a_cluster_under_convene() {
 #[ignore = "needs consul"]
 fn stale_or_corrupt_server_metadata_does_not_block_the_start() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     for (start, note) in [
         (1, String::new()),
         (2, json!({"last_seen_unix": 1}).to_string()),
         (3, String::new()),
     ] {
-        crate::common::cluster::start(&mut server, &consul, &ALONE.map(str::to_owned));
+        crate::common::cluster::start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
         server.until("a leader", || {
             (server.count("Ready") == start).then_some(())
         });
@@ -440,7 +443,7 @@ fn ready_servers_disable_dead_server_cleanup_and_remove_scaled_down_voters() {
     );
 
     // One of three servers is permanently lost, and a fourth one joins.
-    let mut fourth = Server::new("consul-server-3");
+    let mut fourth = LocalServer::new("consul-server-3");
     kubernetes.pod(&fourth.name, fourth.ip);
     kubernetes.apply(
         "services/consul-server-3",
@@ -478,7 +481,7 @@ fn acls() -> String {
 }
 
 /// Whether autopilot removes dead servers.
-fn cleans_up_dead_servers(server: &Server, consul: &Path) -> bool {
+fn cleans_up_dead_servers(server: &LocalServer, consul: &Path) -> bool {
     let read = Command::new(consul)
         .args(["operator", "autopilot", "get-config"])
         .env("CONSUL_HTTP_ADDR", format!("{}:8500", server.ip))
@@ -512,7 +515,7 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
             server.set("CONSUL_HTTP_TOKEN", TOKEN);
         }
         if has_tls {
-            certificates(&consul, &server.file(""));
+            create_certificates(&consul, &server.file(""));
             command.push(format!(
                 r#"-hcl=tls {{ internal_rpc {{ verify_server_hostname = true, ca_file = "{0}/consul-agent-ca.pem", cert_file = "{0}/dc1-server-consul-0.pem", key_file = "{0}/dc1-server-consul-0-key.pem" }} }}"#,
                 server.file("").display()
@@ -546,7 +549,7 @@ fn server_with_a_lost_disk_votes_again_with_acls_and_no_token() {
     let [.., last] = &mut servers;
     lose_volume(&kubernetes, last);
     start_with(last, &consul, &[], &[&acls()]);
-    until_returned(last);
+    until_ready_again(last);
 }
 
 /// Copies a file or a directory tree.
@@ -565,14 +568,14 @@ fn restored_volumes_elect_a_leader() {
     servers
         .iter()
         .for_each(|server| until_only_key(server, "saved"));
-    servers.iter_mut().for_each(Server::kill);
+    servers.iter_mut().for_each(LocalServer::kill);
     for server in &servers {
         copy(&server.data, &server.file("backup"));
     }
     for has_new_claims in [false, true] {
         servers.iter_mut().for_each(|server| start(server, &consul));
         servers[0].put("later", "x");
-        servers.iter_mut().for_each(Server::kill);
+        servers.iter_mut().for_each(LocalServer::kill);
         for server in &servers {
             fs::remove_dir_all(&server.data).unwrap();
             copy(&server.file("backup"), &server.data);
@@ -586,7 +589,7 @@ fn restored_volumes_elect_a_leader() {
             until_only_key(server, "saved");
             server.assert_has(&state);
         }
-        servers.iter_mut().for_each(Server::kill);
+        servers.iter_mut().for_each(LocalServer::kill);
     }
 }
 

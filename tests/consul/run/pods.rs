@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use support::command::consul_binary;
 use support::http::request;
-use support::server::{Server, new_ip};
+use support::server::{LocalServer, new_ip};
 
 /// Disables dead server cleanup. On a busy machine, autopilot would eventually remove a server that
 /// is temporarily down.
@@ -23,7 +23,7 @@ pub const TOKEN: &str = "5d1f4c0a-93b7-4e26-8c11-0a6b7f2e9d34";
 pub struct Pods {
     pub consul: PathBuf,
     pub flags: Vec<String>,
-    pub servers: Vec<Server>,
+    pub servers: Vec<LocalServer>,
 }
 
 impl Pods {
@@ -37,10 +37,10 @@ impl Pods {
         consul: PathBuf,
         size: usize,
         flags: &[&str],
-        mut prepare: impl FnMut(&mut Server),
+        mut prepare: impl FnMut(&mut LocalServer),
     ) -> Self {
         let server = |number| {
-            let mut server = Server::new(&format!("consul-server-{number}"));
+            let mut server = LocalServer::new(&format!("consul-server-{number}"));
             // On a busy machine, a leave can outlast the default grace period.
             server
                 .in_namespace("demo")
@@ -62,7 +62,7 @@ impl Pods {
         pods
     }
 
-    pub fn command(&self, server: &Server) -> Vec<String> {
+    pub fn command(&self, server: &LocalServer) -> Vec<String> {
         [server.consul(&self.consul, &[]), self.flags.clone()].concat()
     }
 
@@ -84,7 +84,7 @@ impl Pods {
     }
 
     /// Waits until every server is a voter, accepts a write, and has these keys in its local state.
-    pub fn until_whole(&self, keys: &[&str]) {
+    pub fn until_healthy(&self, keys: &[&str]) {
         for server in &self.servers {
             until_ready(server);
             until_voters(server, self.servers.len());
@@ -94,11 +94,11 @@ impl Pods {
     }
 }
 
-pub fn node_id(server: &Server) -> String {
+pub fn node_id(server: &LocalServer) -> String {
     fs::read_to_string(server.data.join("node-id")).unwrap()
 }
 
-pub fn make_leader(server: &Server) {
+pub fn make_leader(server: &LocalServer) {
     let id = node_id(server);
     let path = format!("/v1/operator/raft/transfer-leader?id={id}&token={TOKEN}");
     server.until("leadership", || {
@@ -111,7 +111,7 @@ pub fn make_leader(server: &Server) {
 }
 
 /// Returns the Serf status of a member, as reported by `server`.
-pub fn status(server: &Server, name: &str) -> Value {
+pub fn status(server: &LocalServer, name: &str) -> Value {
     let members = server.until("its members", || {
         server.get("/v1/agent/members").as_array().cloned()
     });
@@ -120,7 +120,7 @@ pub fn status(server: &Server, name: &str) -> Value {
 }
 
 /// Returns the start rule that a server logged for each of its starts.
-fn rules(server: &Server) -> Vec<Value> {
+fn rules(server: &LocalServer) -> Vec<Value> {
     let rules = server.log().into_iter().map(|line| line["rule"].clone());
     rules.filter(|rule| !rule.is_null()).collect()
 }
@@ -154,7 +154,7 @@ fn empty_server_does_not_vote_after_a_timeout() {
         log.find(|line| line["reason"] == "NoLeader" && line["waited_s"].as_u64() > Some(60))
     });
     pods.servers[1].signal_all(Signal::SIGCONT);
-    pods.until_whole(&["kept-0", "kept-11"]);
+    pods.until_healthy(&["kept-0", "kept-11"]);
     assert_ne!(node_id(empty), lost_id);
     assert_eq!(empty.count("DataLost"), 0);
 }
@@ -168,13 +168,13 @@ fn lost_majority_at_new_addresses_votes_for_the_survivor_and_reports_it() {
     pods.servers[0].put("kept", "value");
     pods.servers[0].until_key("kept");
     pods.kill_and_move(&[1, 2, 3].map(|number| (number, new_ip())));
-    pods.servers[1..].iter().for_each(Server::wipe);
+    pods.servers[1..].iter().for_each(LocalServer::wipe);
     pods.start(1);
     pods.start(2);
     pods.servers[1].until_logged("NoLeader");
     assert_eq!(rules(&pods.servers[1]), ["Bootstrap"]);
     pods.start(3);
-    pods.until_whole(&["kept"]);
+    pods.until_healthy(&["kept"]);
     for server in &pods.servers {
         let has_voted = rules(server).contains(&json!("Vote"));
         assert_eq!(server.count("DataLost"), usize::from(has_voted));
@@ -198,14 +198,14 @@ fn all_servers_stay_voters_when_all_stop() {
         server.signal(Signal::SIGTERM);
     }
     for server in &mut pods.servers[1..] {
-        assert_eq!((server.end(), server.count("Stopping")), (0, 1));
+        assert_eq!((server.wait_for_exit(), server.count("Stopping")), (0, 1));
     }
     assert_eq!(pods.servers[0].count("Restarting"), 1);
 
     pods.kill_and_move(&[0, 1, 2].map(|number| (number, new_ip())));
     pods.servers[0].wipe();
     (0..3).for_each(|number| pods.start(number));
-    pods.until_whole(&["kept"]);
+    pods.until_healthy(&["kept"]);
 }
 
 /// The first ordinal restarts instead of leaving, even though its data is deleted with its Pod, as
@@ -222,7 +222,7 @@ fn rollout_keeps_the_data_of_servers_without_pvcs() {
         server.wipe();
         server.ip = new_ip();
         pods.start(number);
-        pods.until_whole(&["kept"]);
+        pods.until_healthy(&["kept"]);
     }
     assert_eq!(pods.servers[0].count("PredecessorRemoved"), 1);
 }
@@ -239,9 +239,9 @@ fn server_at_a_killed_servers_address_can_become_the_leader() {
         (rules(&pods.servers[1]).len() == 2).then_some(())
     });
     pods.start(2);
-    pods.until_whole(&["kept"]);
+    pods.until_healthy(&["kept"]);
     make_leader(&pods.servers[1]);
-    pods.until_whole(&[]);
+    pods.until_healthy(&[]);
     assert_eq!(pods.servers[0].count("AgentRestarted"), 0);
 }
 
@@ -259,7 +259,7 @@ fn returning_server_does_not_remove_the_voter_at_its_old_address() {
         (status(&pods.servers[0], &pods.servers[3].name) == FAILED).then_some(())
     });
     pods.start(4);
-    let votes_there = |leader: &Server| {
+    let votes_there = |leader: &LocalServer| {
         let configuration = leader.until("the Raft peers", || {
             let mut response = leader.get("/v1/operator/raft/configuration");
             response["Servers"].take().as_array().cloned()
@@ -277,7 +277,7 @@ fn returning_server_does_not_remove_the_voter_at_its_old_address() {
     until_ready(&pods.servers[3]);
     assert!(votes_there(&pods.servers[0]));
     pods.start(4);
-    pods.until_whole(&["kept"]);
+    pods.until_healthy(&["kept"]);
 }
 
 /// The address may since have been reassigned to a server of another cluster.
@@ -286,14 +286,14 @@ fn returning_server_does_not_remove_the_voter_at_its_old_address() {
 fn address_listed_only_by_raft_is_not_joined() {
     let consul = consul_binary();
     let pods = Pods::formed(consul, 3, &[]);
-    let mut new = Server::new("consul-server-3");
+    let mut new = LocalServer::new("consul-server-3");
     new.in_namespace("demo");
     let (known, command) = (pods.servers[0].ip, pods.command(&new));
     let discover = format!("--discover=static:{known}");
     assert_eq!(init(&mut new, &[&discover], &command), 0);
     assert_eq!(rules(&new), ["Join"]);
     let joins = new.rendered()["retry_join"].to_string();
-    let is_joined = |server: &Server| joins.contains(&format!("{}:8301", server.ip));
+    let is_joined = |server: &LocalServer| joins.contains(&format!("{}:8301", server.ip));
     let joined: Vec<bool> = pods.servers.iter().map(is_joined).collect();
     assert_eq!(joined, [true, false, false], "{joins}");
 }

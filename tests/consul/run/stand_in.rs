@@ -1,6 +1,6 @@
 //! Tests that a server keeps the entries which it applies before its HTTP API is up.
 
-use crate::common::cluster::{start_with, three_formed};
+use crate::common::cluster::{form_three_servers, start_with};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use std::fs;
@@ -11,7 +11,7 @@ use support::command::consul_binary;
 #[ignore = "needs consul"]
 fn server_keeps_entries_that_arrive_before_its_api_is_up() {
     let consul = consul_binary();
-    let ([first, mut second, mut last], options) = three_formed(&consul);
+    let ([first, mut second, mut last], options) = form_three_servers(&consul);
     let state = first.store_whole_state();
     last.assert_has(&state);
     last.kill();

@@ -4,7 +4,7 @@ use crate::common::cluster::{retry_joins, start_with, until_voters};
 use crate::common::setup::{api, delete, delete_all, form, installed, scale, stateful_set};
 use serde_json::json;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 const GRACE_PERIOD: &str = "80s";
 
@@ -22,7 +22,7 @@ fn cluster_forms_while_some_pods_are_pending() {
 fn servers_move(is_uninstalled: bool) {
     let consul = consul_binary();
     let kubernetes = api();
-    let mut old: [Server; 2] = stateful_set(&kubernetes, "consul", GRACE_PERIOD);
+    let mut old: [LocalServer; 2] = stateful_set(&kubernetes, "consul", GRACE_PERIOD);
     let [mut new] = stateful_set(&kubernetes, "consul-server", GRACE_PERIOD);
     form(&mut old, &consul, &["-bootstrap-expect=2"]);
     let state = old[0].store_whole_state();

@@ -2,9 +2,9 @@
 
 use super::moved::STAYS_ALIVE;
 use super::pods::{KEEPS_VOTERS, Pods, make_leader, node_id};
-use crate::common::fake_agent::{ALONE, run_unshared};
-use convene_consul::gossip::{Encryption, Member, State, exchange};
-use convene_consul::log::Logged;
+use crate::common::fake_agent::{SINGLE_SERVER, run_unshared};
+use convene_consul::gossip::{Encryption, GossipMember, MemberState, exchange};
+use convene_consul::log::LogPattern;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -13,14 +13,14 @@ use std::process::Command;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::http::request;
-use support::server::Server;
+use support::server::LocalServer;
 use tokio::net::TcpStream;
 
 /// Gossips to `server` that another member has failed at the address of `leader`. Consul then drops
 /// the leader from its server lookup.
 #[tokio::main(flavor = "current_thread")]
-async fn fail_another_member_at(leader: &Server, server: &Server) {
-    let push_pull = async |updates: &[Member]| {
+async fn fail_another_member_at(leader: &LocalServer, server: &LocalServer) {
+    let push_pull = async |updates: &[GossipMember]| {
         let stream = TcpStream::connect((server.ip, 8301)).await.unwrap();
         exchange(stream, &Encryption::default(), updates)
             .await
@@ -33,8 +33,8 @@ async fn fail_another_member_at(leader: &Server, server: &Server) {
     let at = ids.position(|bytes| bytes == id.as_bytes()).unwrap();
     other.meta[at..at + 8].copy_from_slice(b"00000000");
     other.name = "earlier".to_owned();
-    other.state = State::Dead;
-    push_pull(&other.leave()).await;
+    other.state = MemberState::Dead;
+    push_pull(&other.leave_updates()).await;
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn server_that_lost_track_of_the_leader_restarts_in_place() {
     leader.put("kept", "value");
     fail_another_member_at(leader, stuck);
     stuck.until_logged("AgentRestarted");
-    pods.until_whole(&["kept"]);
+    pods.until_healthy(&["kept"]);
     assert_eq!((stuck.count("AgentRestarted"), stuck.count("Left")), (1, 0));
     assert_eq!(
         [leader, healthy].map(|it| it.count("AgentRestarted")),
@@ -103,7 +103,7 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
     }
     cut.until("the leader lookup to fail", || {
         let (_, body) = request(SocketAddr::new(cut.ip, 8500), "GET", "/v1/kv/kept", "")?;
-        Logged::LeaderNotTracked.is_in(&body).then_some(())
+        LogPattern::LeaderNotTracked.matches(&body).then_some(())
     });
     // A server that has lost track of the leader would restart after 60 s.
     std::thread::sleep(Duration::from_secs(75));
@@ -115,14 +115,14 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
 #[ignore = "needs consul, root, unshare"]
 fn server_accepts_writes_again_once_its_full_volume_has_space() {
     let consul = consul_binary();
-    let mut server = Server::new("consul-server-0");
+    let mut server = LocalServer::new("consul-server-0");
     let small_files = "-hcl=raft_logstore { backend = \"wal\", wal { segment_size_mb = 1 } }";
     let script = r#"mount -t tmpfs -o size=80m tmpfs "$CONVENE_DATA_DIR" && exec "$@""#;
     let command = server.consul(&consul, &["-server", small_files]);
     run_unshared(
         &mut server,
         &["-m", "sh", "-c", script, "sh"],
-        &ALONE,
+        &SINGLE_SERVER,
         &command,
     );
     server.put("kept", "value");
@@ -140,7 +140,7 @@ fn server_accepts_writes_again_once_its_full_volume_has_space() {
     let (api, value) = (SocketAddr::new(server.ip, 8500), "x".repeat(400_000));
     server.until("a write that fails", || {
         request(api, "PUT", "/v1/kv/large", &value)
-            .filter(|(_, body)| Logged::LogSealed.is_in(body))
+            .filter(|(_, body)| LogPattern::WalSealed.matches(body))
     });
     assert_eq!(server.count("AgentRestarted"), 0);
 

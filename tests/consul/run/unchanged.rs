@@ -2,7 +2,7 @@
 //! for the settings listed in `docs/reference/agent.md`. The test compares both agents' responses
 //! to `/v1/agent/self`.
 
-use crate::common::cluster::certificates;
+use crate::common::cluster::create_certificates;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::scope;
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// An agent command with its files and environment variables. `IP` is a placeholder for the
 /// server's address, and `DIR` for its directory.
@@ -184,7 +184,7 @@ impl Case {
     /// Starts the command, and returns the agent's `/v1/agent/self` response, flattened by JSON
     /// path.
     fn run(&self, consul: &Path, with_convene: bool) -> BTreeMap<String, Value> {
-        let mut server = Server::new("unchanged");
+        let mut server = LocalServer::new("unchanged");
         let (ip, dir) = (server.ip.to_string(), server.file("").display().to_string());
         let dir = dir.trim_end_matches('/');
         let fill = |text: &[u8]| {
@@ -202,7 +202,7 @@ impl Case {
             fs::write(file, fill(content)).unwrap();
         }
         if self.name == "TLS" {
-            certificates(consul, Path::new(dir));
+            create_certificates(consul, Path::new(dir));
         }
         // Emulates the image's entrypoint, since the real one needs root and Alpine.
         let entrypoint = "shift; echo \"$CONSUL_LOCAL_CONFIG\" >\"$CONSUL_CONFIG_DIR/local.json\"; \

@@ -1,10 +1,10 @@
 //! Tests that convene makes no assumptions about whether a server has left or how many servers a
 //! cluster has.
 
-use crate::common::cluster::{retry_joins, start, start_plain, three, until_voters};
-use crate::common::setup::{delete, delete_all, form, formed, installed, owners, scale};
+use crate::common::cluster::{retry_joins, start, start_plain, three_servers, until_voters};
+use crate::common::setup::{delete, delete_all, form, formed, installed, marker_owners, scale};
 use support::command::consul_binary;
-use support::server::Server;
+use support::server::LocalServer;
 
 /// Server 0 is lost with its disk. The operator then scales to 1, which stops both servers that
 /// have data. Their PVCs must remain owners of the marker. Otherwise it is garbage-collected with
@@ -21,7 +21,7 @@ fn servers_that_failed_to_leave_remain_marker_owners() {
     for server in others {
         server.until_logged("NotLeft");
     }
-    let owners = owners(&kubernetes);
+    let owners = marker_owners(&kubernetes);
     for server in ["consul-server-1", "consul-server-2"] {
         assert!(owners.contains(&format!("data-{server}")), "{owners:?}");
     }
@@ -50,14 +50,14 @@ fn server_leaves_even_if_its_gossip_message_is_lost() {
 #[ignore = "needs consul"]
 fn server_that_was_never_ready_under_convene_recovers() {
     let consul = consul_binary();
-    let (mut servers, options) = three();
+    let (mut servers, options) = three_servers();
     let joins = retry_joins(&servers);
     for server in &mut servers {
         start_plain(server, &consul, &joins);
     }
     until_voters(&servers[0], 3);
     servers[0].put("kept", "x");
-    servers.iter_mut().for_each(Server::kill);
+    servers.iter_mut().for_each(LocalServer::kill);
 
     let [first, second, last] = &mut servers;
     start(first, &consul, &options);

@@ -1,8 +1,8 @@
 //! Tests how `convene secrets` adopts existing state: Secrets created by the earlier `secure.sh`
 //! script or by the user, and Consul's configuration.
 
-use crate::cli::secrets::takeover::{NAMES, OF_SCRIPT, is_valid};
-use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
+use crate::cli::secrets::takeover::{NAMES, SCRIPT_SECRETS, is_valid};
+use crate::common::secrets::{CA_SECRET, CERTIFICATE, Cluster, SERVER, TRUSTED};
 use serde_json::{Map, Value};
 use support::command::consul_binary;
 use support::wait::until;
@@ -12,7 +12,7 @@ use support::wait::until;
 fn secrets_created_by_the_script_are_kept() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
-    let objects: Map<String, Value> = serde_json::from_str(OF_SCRIPT).unwrap();
+    let objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
     for (name, object) in &objects {
         cluster.kubernetes.apply(name, object.clone());
     }
@@ -26,11 +26,11 @@ fn secrets_created_by_the_script_are_kept() {
     let is_fresh = is_valid(&cluster, &NAMES, 335);
     let mut before = all(&cluster);
     cluster.start(&consul);
-    cluster.round();
+    cluster.until_reconciled();
     if !is_fresh {
         before = all(&cluster);
     }
-    cluster.round();
+    cluster.until_reconciled();
     assert_eq!(all(&cluster), before);
 
     // The script's CA signs the next certificate.
@@ -58,7 +58,7 @@ fn user_provided_secret_causes_no_extra_tokens() {
         cluster.write(SERVER, "token.hcl", &user_config);
         cluster.start(&consul);
         for _ in 0..3 {
-            cluster.round();
+            cluster.until_reconciled();
             let path = format!("/v1/acl/tokens?token={management}");
             let all = cluster.server.get(&path);
             // Consul itself creates the anonymous token.
@@ -73,16 +73,16 @@ fn user_provided_secret_causes_no_extra_tokens() {
 fn client_certificate_is_presented_if_the_api_requires_one() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
-    cluster.verifies_callers = true;
+    cluster.requires_client_cert = true;
     cluster.start(&consul);
-    cluster.round();
+    cluster.until_reconciled();
     assert_eq!(cluster.secrets.logged("SecretUnusable"), None);
 
     // With Secrets from another CA, convene does not trust the running server.
     cluster.secrets.kill();
-    for name in [AUTHORITY, TRUSTED, CERTIFICATE] {
+    for name in [CA_SECRET, TRUSTED, CERTIFICATE] {
         cluster.kubernetes.delete(name);
     }
-    cluster.secure();
+    cluster.start_secrets();
     cluster.secrets.until_logged("SecretUnusable");
 }

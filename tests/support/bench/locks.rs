@@ -1,7 +1,7 @@
 //! Simulates applications that hold locks. A lock lasts as long as its session, so this tracks only
 //! sessions.
 
-use crate::namespace::{Servers, items};
+use crate::namespace::{TestNamespace, items};
 use crate::wait::repeat_during;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -15,32 +15,35 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 /// How many sessions were invalidated, out of how many.
 #[derive(Clone, Copy, Default)]
-pub struct Lost {
+pub struct LostSessions {
     pub lost: usize,
-    pub of: usize,
+    pub total: usize,
 }
 
 /// Creates sessions through every server and renews them until `disturb` returns. Reports the lost
 /// sessions of two kinds: default sessions, which are invalidated when their server is marked as
 /// failed, and sessions without a node check.
-pub fn hold_during<T>(servers: &Servers, disturb: impl FnOnce() -> T) -> (T, [Lost; 2]) {
+pub fn hold_during<T>(
+    servers: &TestNamespace,
+    disturb: impl FnOnce() -> T,
+) -> (T, [LostSessions; 2]) {
     let kinds = [json!({"TTL": TTL}), json!({"TTL": TTL, "NodeChecks": []})];
     let sessions = kinds.map(|kind| create(servers, &kind));
     let result = repeat_during(RENEW_EVERY, || renew(servers, &sessions.concat()), disturb);
-    let kept = servers.ask_any(Method::GET, "/v1/session/list?consistent", "");
+    let kept = servers.request_any(Method::GET, "/v1/session/list?consistent", "");
     let is_lost = |id: &&String| items(&kept).all(|session| session["ID"] != **id);
-    let lost = sessions.map(|ids| Lost {
+    let lost = sessions.map(|ids| LostSessions {
         lost: ids.iter().filter(is_lost).count(),
-        of: ids.len(),
+        total: ids.len(),
     });
     (result, lost)
 }
 
-fn create(servers: &Servers, session: &Value) -> Vec<String> {
+fn create(servers: &TestNamespace, session: &Value) -> Vec<String> {
     let mut ids = Vec::new();
     for agent in servers.agents() {
         let created = servers.until("a session", || {
-            agent.ask(Method::PUT, "/v1/session/create", &session.to_string())
+            agent.request_json(Method::PUT, "/v1/session/create", &session.to_string())
         });
         ids.push(created["ID"].as_str().unwrap().to_owned());
     }
@@ -49,29 +52,29 @@ fn create(servers: &Servers, session: &Value) -> Vec<String> {
 
 /// Renews each session through the first server that responds, like an application behind a
 /// Service.
-fn renew(servers: &Servers, ids: &[String]) {
+fn renew(servers: &TestNamespace, ids: &[String]) {
     for id in ids {
         let path = format!("/v1/session/renew/{id}");
         for agent in servers.agents() {
-            if agent.ask(Method::PUT, &path, "").is_some() {
+            if agent.request_json(Method::PUT, &path, "").is_some() {
                 break;
             }
         }
     }
 }
 
-impl std::iter::Sum for Lost {
+impl std::iter::Sum for LostSessions {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |sum, one| Self {
             lost: sum.lost + one.lost,
-            of: sum.of + one.of,
+            total: sum.total + one.total,
         })
     }
 }
 
-impl fmt::Display for Lost {
+impl fmt::Display for LostSessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.of {
+        match self.total {
             0 => write!(f, "–"),
             of => write!(f, "{} of {of}", self.lost),
         }

@@ -1,7 +1,7 @@
 //! The setups that the benches compare.
 
 use super::choose;
-use crate::namespace::Servers;
+use crate::namespace::TestNamespace;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -78,8 +78,8 @@ impl Side {
     }
 
     /// Creates an empty namespace for this setup.
-    pub fn servers(&self) -> Servers {
-        let mut servers = Servers::new(&[]);
+    pub fn servers(&self) -> TestNamespace {
+        let mut servers = TestNamespace::new(&[]);
         servers.allow_root();
         servers.poll = Duration::from_millis(200);
         if self.resource.starts_with("deploy/examples/") {
@@ -89,7 +89,7 @@ impl Side {
     }
 
     /// Renders the setup's manifests. `changes` is a JSON patch for the StatefulSet.
-    pub fn manifest(&self, servers: &Servers, changes: &[Value]) -> String {
+    pub fn manifest(&self, servers: &TestNamespace, changes: &[Value]) -> String {
         let patch = json!({"target": {"kind": "StatefulSet"}, "patch": json!(changes).to_string()});
         let patches = Vec::from_iter((!changes.is_empty()).then_some(patch));
         let manifest = servers.render(self.resource, self.components, json!(patches));

@@ -1,7 +1,7 @@
 //! Queries and assertions against the Consul agents in a namespace.
 
-use super::{Servers, TOKEN, addresses, items};
-use crate::agent::{Agent, Token, Voter};
+use super::{TOKEN, TestNamespace, addresses, items};
+use crate::agent::{AgentApi, ListedVoter, SharedToken};
 use crate::command::convene;
 use crate::wait::repeat_during;
 use crate::whole_state::{Acls, WholeState};
@@ -21,30 +21,30 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// finding can persist for a minute.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(8);
 
-impl Servers {
+impl TestNamespace {
     /// Returns a client for the agent at `ip` that uses the management token.
-    pub fn agent(&self, ip: IpAddr) -> Agent {
+    pub fn agent(&self, ip: IpAddr) -> AgentApi {
         let has_tls = self.components.contains(&"secure") || self.components.contains(&"tls");
-        Agent {
+        AgentApi {
             has_tls,
             token: self.token(),
-            ..Agent::new(ip, if has_tls { 8501 } else { 8500 }, REQUEST_TIMEOUT)
+            ..AgentApi::new(ip, if has_tls { 8501 } else { 8500 }, REQUEST_TIMEOUT)
         }
     }
 
     /// Returns a client for each server Pod, sorted by Pod name.
-    pub fn agents(&self) -> Vec<Agent> {
+    pub fn agents(&self) -> Vec<AgentApi> {
         let ips = self.addresses().into_iter();
         ips.map(|ip| self.agent(ip)).collect()
     }
 
     /// Uses this management token from now on.
     pub fn use_token(&self, token: &str) {
-        *self.token.lock().unwrap() = Token::new(token);
+        *self.token.lock().unwrap() = SharedToken::new(token);
     }
 
     /// Returns the cached management token, rereading its Secret after a server has rejected it.
-    fn token(&self) -> Arc<Token> {
+    fn token(&self) -> Arc<SharedToken> {
         if !self.token.lock().unwrap().is_usable() {
             if self.components.contains(&"secure") {
                 let secret = self.secret("consul-management-acl", "token");
@@ -59,8 +59,8 @@ impl Servers {
     /// Returns the status code of a GET request made with `token`.
     #[track_caller]
     pub fn status(&self, ip: IpAddr, path: &str, token: &str) -> u16 {
-        let agent = Agent {
-            token: Token::new(token),
+        let agent = AgentApi {
+            token: SharedToken::new(token),
             ..self.agent(ip)
         };
         // During an election, servers respond with 500 or time out.
@@ -69,16 +69,16 @@ impl Servers {
 
     /// Whether an agent serves plain HTTP.
     pub fn has_plain_http(&self, ip: IpAddr) -> bool {
-        let agent = Agent::new(ip, 8500, REQUEST_TIMEOUT);
+        let agent = AgentApi::new(ip, 8500, REQUEST_TIMEOUT);
         agent.status("/v1/status/leader").is_some()
     }
 
     /// Tries each server in turn until one returns 200.
     #[track_caller]
-    pub fn ask_any(&self, method: Method, path: &str, body: &str) -> Value {
+    pub fn request_any(&self, method: Method, path: &str, body: &str) -> Value {
         self.until(path, || {
             let mut agents = self.agents().into_iter();
-            agents.find_map(|agent| agent.ask(method.clone(), path, body))
+            agents.find_map(|agent| agent.request_json(method.clone(), path, body))
         })
     }
 
@@ -95,16 +95,20 @@ impl Servers {
     /// Waits until all `count` servers list exactly these servers as voters, at their Pod or
     /// Service IPs. Returns the voters, sorted by name.
     #[track_caller]
-    pub fn all_vote(&self, count: usize) -> Vec<Voter> {
+    pub fn wait_for_voters(&self, count: usize) -> Vec<ListedVoter> {
         self.until("voters", || {
-            let views: Vec<_> = self.agents().iter().filter_map(Agent::own_voters).collect();
+            let views: Vec<_> = self
+                .agents()
+                .iter()
+                .filter_map(AgentApi::own_voters)
+                .collect();
             let voters = views.first().cloned().unwrap_or_default();
             let agree = views.len() == count && views.iter().all(|view| *view == voters);
             (agree && voters.len() == count && self.are_at_own_addresses(&voters)).then_some(voters)
         })
     }
 
-    fn are_at_own_addresses(&self, voters: &[Voter]) -> bool {
+    fn are_at_own_addresses(&self, voters: &[ListedVoter]) -> bool {
         let objects = [self.pods(&self.selector), self.list::<Service>("")].concat();
         let has = |object: &Value, ip: IpAddr| {
             let mut load_balancers = items(&object["status"]["loadBalancer"]["ingress"]);
@@ -118,7 +122,7 @@ impl Servers {
     /// Returns the leader's ordinal.
     #[track_caller]
     pub fn leader(&self) -> usize {
-        let configuration = self.ask_any(Method::GET, "/v1/operator/raft/configuration", "");
+        let configuration = self.request_any(Method::GET, "/v1/operator/raft/configuration", "");
         let leader = items(&configuration["Servers"]).find(|server| server["Leader"] == true);
         let name = leader.unwrap()["Node"].as_str().unwrap();
         name.rsplit('-').next().unwrap().parse().unwrap()
@@ -135,7 +139,7 @@ impl Servers {
             if let Some(voters) = agent.voters() {
                 let id = &voters[ordinal].id;
                 let path = format!("/v1/operator/raft/transfer-leader?id={id}");
-                agent.ask(Method::POST, &path, "");
+                agent.request_json(Method::POST, &path, "");
             }
             // A new leader needs a moment until it serves requests.
             sleep(REQUEST_TIMEOUT);
@@ -160,7 +164,7 @@ impl Servers {
     /// Makes every server take a snapshot, as `limits.md` recommends before starting agents without
     /// `convene run`. Otherwise Consul can drop entries while it replays the log.
     #[track_caller]
-    pub fn snapshot_logs(&self) {
+    pub fn take_raft_snapshots(&self) {
         for agent in self.agents() {
             self.wait_for("a snapshot", || {
                 agent.catch_up();
@@ -191,7 +195,7 @@ impl Servers {
     /// Runs `disturb` and keeps writing until `count` servers have formed a cluster again. Also
     /// returns the voters.
     #[track_caller]
-    pub fn disturb(&self, count: usize, disturb: impl FnOnce()) -> (Writes, Vec<Voter>) {
+    pub fn disturb(&self, count: usize, disturb: impl FnOnce()) -> (Writes, Vec<ListedVoter>) {
         let mut voters = Vec::new();
         let writes = self.under_writes(|| {
             disturb();

@@ -3,7 +3,7 @@
 //! `cluster heal` and `cluster up` below are commands of the program that manages the test cluster:
 //! see [`cluster`].
 
-use super::Servers;
+use super::TestNamespace;
 use crate::command::cluster;
 use serde_json::{Value, json};
 use std::thread::sleep;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The numbers of the test cluster's nodes, which are named `node1` and so on.
 pub const NODES: [usize; 3] = [1, 2, 3];
 
-impl Servers {
+impl TestNamespace {
     /// Returns the name of a server's Pod.
     pub fn pod(&self, ordinal: usize) -> String {
         format!("{}-{ordinal}", self.name)
@@ -54,7 +54,7 @@ impl Servers {
     /// Deletes a running server's data. Retries, because the server may create files concurrently.
     #[track_caller]
     pub fn wipe(&self, pod: &str) {
-        self.repeat("an empty volume", || {
+        self.retry("an empty volume", || {
             self.exec(pod, "busybox rm -rf /consul/data/*")
         });
     }
@@ -86,16 +86,16 @@ impl Servers {
 }
 
 /// Drops all packets between the Pods of two nodes, until `cluster heal`.
-pub fn cut(node: usize, other: usize) {
+pub fn partition_nodes(node: usize, other: usize) {
     cluster(&["cut", &node.to_string(), &other.to_string()]);
 }
 
 /// Simulates a node that loses power, until `cluster heal` and `cluster up`. The node is
 /// partitioned first, so that connections to it time out. After `kill-node` alone, they would be
 /// refused immediately.
-pub fn let_die(node: usize) {
+pub fn power_off_node(node: usize) {
     for other in NODES.into_iter().filter(|other| *other != node) {
-        cut(node, other);
+        partition_nodes(node, other);
     }
     cluster(&["kill-node", &node.to_string()]);
 }

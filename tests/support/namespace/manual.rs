@@ -1,6 +1,6 @@
 //! Runs the shell commands in `docs/` verbatim against the test cluster.
 
-use super::Servers;
+use super::TestNamespace;
 use crate::command::{convene, repository, run};
 use crate::markdown::Markdown;
 use std::process::Command;
@@ -30,7 +30,7 @@ pub fn block(page: &str, heading: &str, text: &str) -> String {
     blocks.remove(0)
 }
 
-impl Servers {
+impl TestNamespace {
     /// Runs the `sh run` blocks under a heading of a page in `docs/`.
     ///
     /// # Errors

@@ -1,9 +1,9 @@
 //! PersistentVolumes that tests can freeze or fill up. Requires root, and nodes that run on this
 //! host.
 
-use super::Servers;
+use super::TestNamespace;
 use crate::command::run;
-use crate::disk::Disk;
+use crate::disk::LoopDisk;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -17,11 +17,11 @@ const SIZE: u64 = 1 << 30;
 /// their `of` label are named after the namespace.
 pub struct Volumes {
     selector: String,
-    disks: Mutex<BTreeMap<String, Arc<Disk>>>,
+    disks: Mutex<BTreeMap<String, Arc<LoopDisk>>>,
     directory: TempDir,
 }
 
-impl Servers {
+impl TestNamespace {
     /// Returns a JSON patch operation that makes a StatefulSet use these volumes.
     pub fn use_own_disks(&mut self) -> Value {
         self.volumes = Some(Volumes {
@@ -56,13 +56,13 @@ impl Servers {
                     "hostPath": {"path": path},
                 },
             });
-            disks.insert(name, Arc::new(Disk::mount(&path, SIZE).unwrap()));
+            disks.insert(name, Arc::new(LoopDisk::mount(&path, SIZE).unwrap()));
             self.apply_manifest(&volume.to_string());
         }
     }
 
     /// Returns the disk of a server.
-    pub fn disk(&self, ordinal: usize) -> Arc<Disk> {
+    pub fn disk(&self, ordinal: usize) -> Arc<LoopDisk> {
         let volume = self.kubectl(&format!(
             "get pvc data-{} --output=jsonpath={{.spec.volumeName}}",
             self.pod(ordinal)

@@ -1,13 +1,13 @@
 //! Models Raft and autopilot as far as they depend on node IDs and addresses. Elections are atomic.
 
-use super::world::{Phase, Pod, World};
-use crate::raft::{ALL_ENTRIES, Change, Cluster, Entry, Node, Peer, Raft};
+use super::world::{Phase, Pod, PodWorld};
+use crate::raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 
 /// Seconds of downtime after which autopilot may remove a server.
 const FAILED_AFTER: u64 = 6;
 
 /// Raft treats a paused agent as stopped.
-impl Cluster for World {
+impl RaftCluster for PodWorld {
     fn size(&self) -> usize {
         self.pods.len()
     }
@@ -20,11 +20,11 @@ impl Cluster for World {
         &mut self.pods[at].raft
     }
 
-    fn node(&self, at: usize) -> Option<&Node> {
+    fn node(&self, at: usize) -> Option<&RaftNode> {
         self.pods[at].agent().filter(|_| !self.pods[at].is_paused)
     }
 
-    fn node_mut(&mut self, at: usize) -> Option<&mut Node> {
+    fn node_mut(&mut self, at: usize) -> Option<&mut RaftNode> {
         match &mut self.pods[at].phase {
             Phase::Running(node) => Some(node),
             Phase::Away(_) | Phase::Preparing(_) => None,
@@ -33,7 +33,7 @@ impl Cluster for World {
 
     /// Routes to the agent that gossip lists under the peer's node ID, and falls back to the agent
     /// at the peer's address. No agent counts as two voters.
-    fn route(&self, from: usize, peer: &Peer) -> Option<usize> {
+    fn route(&self, from: usize, peer: &ConfigPeer) -> Option<usize> {
         let has_id = |pod: &Pod| pod.agent().is_some_and(|agent| agent.id == peer.id);
         let has_address = |pod: &Pod| {
             pod.address == peer.address
@@ -41,11 +41,11 @@ impl Cluster for World {
         };
         (self.pods.iter().position(has_id))
             .or_else(|| self.pods.iter().position(has_address))
-            .filter(|at| self.pods[*at].answers())
+            .filter(|at| self.pods[*at].is_responsive())
     }
 }
 
-impl World {
+impl PodWorld {
     /// Holds an election. As with Raft's pre-vote, one that would fail has no effect.
     pub fn hold_election(&mut self, candidate: usize, reached: &[usize]) {
         let Some(supporters) = self.pre_vote(candidate, reached) else {
@@ -91,10 +91,10 @@ impl World {
         }
     }
 
-    pub fn change_peers(&mut self, leader: usize, change: Change, reached: &[usize]) {
+    pub fn change_peers(&mut self, leader: usize, change: ConfigChange, reached: &[usize]) {
         let loses_vote = match change {
-            Change::Remove(id) if self.raft(leader).has_voter(id) => Some(id),
-            Change::Remove(_) | Change::Set(_) => None,
+            ConfigChange::Remove(id) if self.raft(leader).has_voter(id) => Some(id),
+            ConfigChange::Remove(_) | ConfigChange::Set(_) => None,
         };
         if !self.change(leader, change) {
             return;
@@ -117,32 +117,32 @@ impl World {
 
     /// Returns autopilot's next change. It removes servers that have left or failed before it
     /// admits running ones.
-    fn next_change(&self, leader: usize) -> Option<Change> {
+    fn next_change(&self, leader: usize) -> Option<ConfigChange> {
         let (own_id, raft) = (self.node(leader)?.id, self.raft(leader));
-        let owner = |peer: &Peer| &self.pods[self.owners[peer.id]];
-        let has_left = |peer: &&Peer| {
+        let owner = |peer: &ConfigPeer| &self.pods[self.owners[peer.id]];
+        let has_left = |peer: &&ConfigPeer| {
             peer.id != own_id && owner(peer).has_left && owner(peer).id == Some(peer.id)
         };
-        let has_failed = |peer: &Peer| match owner(peer).phase {
+        let has_failed = |peer: &ConfigPeer| match owner(peer).phase {
             _ if owner(peer).id != Some(peer.id) => true,
             Phase::Away(since) | Phase::Preparing(since) => self.now >= since + FAILED_AFTER,
             Phase::Running(_) => false,
         };
         let may_remove = |id| id != own_id && (!raft.has_voter(id) || raft.voters().count() > 2);
-        let is_dead = |peer: &&Peer| has_failed(peer) && may_remove(peer.id);
+        let is_dead = |peer: &&ConfigPeer| has_failed(peer) && may_remove(peer.id);
         let peers = || raft.peers().iter();
         if let Some(peer) = peers().find(has_left).or_else(|| peers().find(is_dead)) {
-            return Some(Change::Remove(peer.id));
+            return Some(ConfigChange::Remove(peer.id));
         }
         (self.pods.iter())
-            .filter(|pod| pod.answers() && !pod.has_left)
+            .filter(|pod| pod.is_responsive() && !pod.has_left)
             .filter_map(|pod| {
-                raft.reconcile(Peer {
+                raft.reconcile(ConfigPeer {
                     id: pod.id?,
                     address: pod.address,
                     votes: pod.raft.log == raft.log,
                 })
             })
-            .find(|change| !matches!(change, Change::Remove(id) if !may_remove(*id)))
+            .find(|change| !matches!(change, ConfigChange::Remove(id) if !may_remove(*id)))
     }
 }

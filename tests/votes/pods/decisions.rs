@@ -1,12 +1,12 @@
 //! Starts and stops servers by calling convene's production code. The model only supplies the
 //! observations and executes the resulting steps.
 
-use super::world::{GRACE_PERIOD, Phase, Rules, Stage, Stop, World};
+use super::world::{GRACE_PERIOD, Phase, PodRules, PodWorld, Stage, Stop};
 use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
-use crate::raft::{Change, Cluster, Node, Peer as RaftPeer, ip, socket};
-use convene::server::cluster::ledger::{Ledger, Volume};
+use crate::raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
+use convene::server::cluster::ledger::{Ledger, VolumeRecord};
 use convene::server::cluster::marker::MarkerStatus;
-use convene::server::peers::{Discovery, Peer, Status, View};
+use convene::server::peers::{Discovery, Peer, PeerStatus, PeerView};
 use convene::server::start::decide::{
     Decision, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
 };
@@ -14,7 +14,7 @@ use convene::server::stop::cause::ShutdownMode;
 use convene::server::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
 use convene::server::stop::progress::{ShutdownParams, ShutdownProgress};
 use convene::server::stop::rules::{NextLeader, ShutdownStep, StayReason, Verdict, next_step};
-use convene::server::view::Report;
+use convene::server::view::ServerStatus;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
 use std::time::Duration;
@@ -23,14 +23,14 @@ use std::time::Duration;
 const WAN_LEAVE: u64 = 5;
 
 /// Startup.
-impl World {
+impl PodWorld {
     /// Starts the agent of a server that is preparing, if the rules allow it.
     pub fn prepare(&mut self, server: usize) {
         let pod = &self.pods[server];
         let (Phase::Preparing(since), false) = (&pod.phase, pod.is_paused) else {
             return;
         };
-        if self.rules == Rules::Plain {
+        if self.rules == PodRules::Plain {
             return self.start_agent(server, None);
         }
         let (name, waited) = (name(server), self.now - since);
@@ -41,10 +41,10 @@ impl World {
             .any(|(_, view)| view.raft_peers.contains(&socket(pod.address)));
         let is_led = discovery.leader().is_some();
         match (self.decide(server, &discovery, waited), self.rules) {
-            (_, Rules::WaitsForAll) if discovery.peers.len() + 1 < self.pods.len() => {}
+            (_, PodRules::WaitsForAll) if discovery.peers.len() + 1 < self.pods.len() => {}
             (Decision::Start(start), _) => self.start(server, start, &discovery),
-            (_, Rules::VotesAfterAMinute) if waited >= 60 => self.start_agent(server, listed),
-            (_, Rules::InheritsBesideALeader) if is_led && !is_listed_here => {
+            (_, PodRules::VotesAfterAMinute) if waited >= 60 => self.start_agent(server, listed),
+            (_, PodRules::InheritsBesideALeader) if is_led && !is_listed_here => {
                 self.start_agent(server, listed);
             }
             (Decision::RemovePredecessor { .. }, _) => {
@@ -54,12 +54,12 @@ impl World {
         }
     }
 
-    fn volume(&self, server: usize) -> Volume {
+    fn volume(&self, server: usize) -> VolumeRecord {
         let id = self.pods[server].id;
-        Volume {
+        VolumeRecord {
             has_data: id.is_some(),
             node_id: id.map(|id| id.to_string()),
-            ..Volume::default()
+            ..VolumeRecord::default()
         }
     }
 
@@ -96,7 +96,7 @@ impl World {
             .iter()
             .any(|pod| pod.raft.peer_at(address).is_some());
         self.has_started_blindly |= start.rule == Rule::Bootstrap && is_listed;
-        self.has_said_data_lost |= start.rule == Rule::Vote;
+        self.has_reported_data_lost |= start.rule == Rule::Vote;
         self.start_agent(server, ledger.volume.node_id);
     }
 
@@ -108,7 +108,7 @@ impl World {
             self.owners.push(server);
             self.owners.len() - 1
         });
-        (pod.phase, pod.has_left) = (Phase::Running(Node::new(id)), false);
+        (pod.phase, pod.has_left) = (Phase::Running(RaftNode::new(id)), false);
     }
 
     fn remove_predecessor(&mut self, server: usize) {
@@ -117,7 +117,7 @@ impl World {
         };
         let mut peers = self.raft(leader).peers().iter();
         if let Some(old) = peers.find(|peer| self.owners[peer.id] == server) {
-            self.change_peers(leader, Change::Remove(old.id), &self.all());
+            self.change_peers(leader, ConfigChange::Remove(old.id), &self.all());
         }
     }
 
@@ -136,11 +136,11 @@ impl World {
     fn query(&self, server: usize) -> Peer {
         let pod = &self.pods[server];
         let status = match pod.agent() {
-            _ if pod.is_paused => Status::Unknown("is silent".to_owned()),
-            None if pod.id.is_none() => Status::Empty,
-            None => Status::Starting,
-            Some(_) if pod.raft.is_empty() => Status::Uninitialized,
-            Some(agent) => Status::InCluster(self.view(server, agent)),
+            _ if pod.is_paused => PeerStatus::Unknown("is silent".to_owned()),
+            None if pod.id.is_none() => PeerStatus::Empty,
+            None => PeerStatus::Starting,
+            Some(_) if pod.raft.is_empty() => PeerStatus::Uninitialized,
+            Some(agent) => PeerStatus::InCluster(self.view(server, agent)),
         };
         Peer {
             node_name: Some(name(server)).filter(|_| !pod.is_paused),
@@ -148,28 +148,28 @@ impl World {
         }
     }
 
-    fn view(&self, server: usize, agent: &Node) -> View {
+    fn view(&self, server: usize, agent: &RaftNode) -> PeerView {
         let raft = self.raft(server);
         let listed = |peer: &RaftPeer| peer.listed_as(&name(self.owners[peer.id]));
         // Until its first Raft contact, an agent reports only addresses.
         let tells = agent.has_contact && !self.has_acls;
-        View {
+        PeerView {
             leader: agent.leader.map(|at| socket(self.pods[at].address)),
             raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
             servers: tells.then(|| raft.peers().iter().map(listed).collect()),
-            log_end: Some(raft.end()),
+            log_end: Some(raft.last_log_position()),
         }
     }
 }
 
 /// Shutdown.
-impl World {
+impl PodWorld {
     pub fn begin_stop(&mut self, server: usize) {
         let pod = &self.pods[server];
         if pod.stop.is_some() {
             return;
         }
-        if self.rules == Rules::Plain || !pod.answers() || pod.raft.peers().len() < 2 {
+        if self.rules == PodRules::Plain || !pod.is_responsive() || pod.raft.peers().len() < 2 {
             return self.kill(server);
         }
         let request = ShutdownParams {
@@ -245,8 +245,8 @@ impl World {
                     return self.leave(server, self.now);
                 }
                 ShutdownStep::Finish(Verdict::Restart | Verdict::RestartWithoutQuorum) => {
-                    let has_turn = facts.lock.is_taken() && facts.observed.cluster.allow_restart();
-                    self.has_stop_cost_quorum |= has_turn && !self.has_quorum_without(server);
+                    let has_turn = facts.lock.is_taken() && facts.observed.cluster.allows_restart();
+                    self.has_restart_broken_quorum |= has_turn && !self.has_quorum_without(server);
                     self.transfer_with_token(server, (0..self.pods.len()).rev());
                     return has_turn.then_some(Stage::Ending);
                 }
@@ -268,8 +268,8 @@ impl World {
         // A server releases the lock once it is ready again.
         let holder = self
             .lock
-            .filter(|at| self.pods[*at].stop.is_some() || !self.keeps_up(*at));
-        if let Some(holder) = holder.filter(|_| self.rules != Rules::ChartWithoutLock)
+            .filter(|at| self.pods[*at].stop.is_some() || !self.is_caught_up(*at));
+        if let Some(holder) = holder.filter(|_| self.rules != PodRules::ChartWithoutLock)
             && (self.is_ending(holder) || !may_take(Some(&name(holder)), &name(server), overdue))
         {
             return LockResult::HeldBy(name(holder));
@@ -289,14 +289,14 @@ impl World {
     }
 
     /// Whether a server is responsive and has every acknowledged write.
-    fn keeps_up(&self, server: usize) -> bool {
+    fn is_caught_up(&self, server: usize) -> bool {
         let pod = &self.pods[server];
-        pod.answers() && self.acknowledged.iter().all(|write| pod.raft.has(*write))
+        pod.is_responsive() && self.acknowledged.iter().all(|write| pod.raft.has(*write))
     }
 
     fn has_quorum_without(&self, server: usize) -> bool {
         let rest = (0..self.size())
-            .filter(|at| *at != server && self.keeps_up(*at) && !self.is_ending(*at));
+            .filter(|at| *at != server && self.is_caught_up(*at) && !self.is_ending(*at));
         is_majority(rest.count(), self.size())
     }
 
@@ -324,17 +324,18 @@ impl World {
         }
     }
 
-    fn report(&self, address: usize) -> Option<Report> {
+    fn report(&self, address: usize) -> Option<ServerStatus> {
         let at = self
             .pods
             .iter()
-            .position(|pod| pod.address == address && pod.answers())?;
-        Some(Report {
+            .position(|pod| pod.address == address && pod.is_responsive())?;
+        Some(ServerStatus {
             leader: self
                 .leader_of(at)
                 .map(|leader| socket(self.pods[leader].address)),
-            log_end: Some(self.raft(at).end()).filter(|_| self.rules != Rules::ChartWithoutLogs),
-            ..Report::default()
+            last_log: Some(self.raft(at).last_log_position())
+                .filter(|_| self.rules != PodRules::ChartWithoutLogs),
+            ..ServerStatus::default()
         })
     }
 
@@ -369,7 +370,7 @@ impl World {
         let first = peers.min_by_key(|peer| self.owners[peer.id]).unwrap();
         let mut pods = self.pods.iter();
         match pods.position(|pod| pod.address == first.address && pod.agent().is_some()) {
-            _ if self.rules == Rules::AlwaysLeaves => Siblings::MayKeepRunning,
+            _ if self.rules == PodRules::AlwaysLeaves => Siblings::MayKeepRunning,
             Some(at) if at == server => Siblings::ThisIsFirst,
             Some(_) => Siblings::FirstRunning,
             None => Siblings::FirstDown,

@@ -1,6 +1,6 @@
-//! The Pods and their events. An [`Event`] whose preconditions do not hold is a no-op.
+//! The Pods and their events. An [`PodEvent`] whose preconditions do not hold is a no-op.
 
-use crate::raft::{Cluster, Node, Peer, Raft};
+use crate::raft::{ConfigPeer, Raft, RaftCluster, RaftNode};
 use convene::server::stop::progress::ShutdownProgress;
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ pub const GRACE_PERIOD: u64 = 30;
 /// The logic that starts and stops servers. All variants after the first three are deliberately
 /// weakened versions of convene.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Rules {
+pub enum PodRules {
     Convene,
     /// convene with its Role and Services.
     Chart,
@@ -31,7 +31,7 @@ pub enum Rules {
     ChartWithoutLogs,
 }
 
-impl Rules {
+impl PodRules {
     pub fn is_chart(self) -> bool {
         matches!(
             self,
@@ -42,7 +42,7 @@ impl Rules {
 
 /// A step in a schedule. Numbers are server ordinals unless noted otherwise.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Event {
+pub enum PodEvent {
     /// A server stands for election, and its requests reach these servers.
     Elect(usize, Vec<usize>),
     /// The leader appends a write and replicates to these servers.
@@ -72,7 +72,7 @@ pub enum Phase {
     Away(u64),
     /// convene has been preparing the start since this time.
     Preparing(u64),
-    Running(Node),
+    Running(RaftNode),
 }
 
 /// The shutdown state of a server whose Pod was deleted.
@@ -109,8 +109,8 @@ pub struct Pod {
 }
 
 #[derive(Debug, Clone)]
-pub struct World {
-    pub rules: Rules,
+pub struct PodWorld {
+    pub rules: PodRules,
     pub has_acls: bool,
     pub pods: Vec<Pod>,
     pub now: u64,
@@ -123,17 +123,17 @@ pub struct World {
     pub acknowledged: BTreeSet<usize>,
     /// The acknowledged writes that a later leader was missing.
     pub lost: BTreeSet<usize>,
-    pub has_said_data_lost: bool,
+    pub has_reported_data_lost: bool,
     /// Whether an empty server found no cluster and started at an address that Raft lists.
     pub has_started_blindly: bool,
     /// The server that last took the restart lock.
     pub lock: Option<usize>,
     /// Whether a restart that the rules allowed broke quorum.
-    pub has_stop_cost_quorum: bool,
+    pub has_restart_broken_quorum: bool,
 }
 
 impl Pod {
-    pub fn agent(&self) -> Option<&Node> {
+    pub fn agent(&self) -> Option<&RaftNode> {
         match &self.phase {
             Phase::Running(agent) => Some(agent),
             Phase::Away(_) | Phase::Preparing(_) => None,
@@ -145,22 +145,22 @@ impl Pod {
     }
 
     /// Whether the agent is running and responsive.
-    pub fn answers(&self) -> bool {
+    pub fn is_responsive(&self) -> bool {
         self.agent().is_some() && !self.is_paused
     }
 }
 
-impl World {
+impl PodWorld {
     /// Returns a cluster with server 0 as its leader. A server's ordinal is also its address and
     /// node ID.
-    pub fn formed(size: usize, rules: Rules, has_acls: bool) -> Self {
+    pub fn formed(size: usize, rules: PodRules, has_acls: bool) -> Self {
         let mut raft = Raft::default();
-        raft.bootstrap((0..size).map(Peer::voter));
+        raft.bootstrap((0..size).map(ConfigPeer::voter));
         let pod = |id: usize| Pod {
             address: id,
             id: Some(id),
             raft: raft.clone(),
-            phase: Phase::Running(Node::new(id)),
+            phase: Phase::Running(RaftNode::new(id)),
             stop: None,
             is_paused: false,
             is_stalled: false,
@@ -177,10 +177,10 @@ impl World {
             writes: 0,
             acknowledged: BTreeSet::new(),
             lost: BTreeSet::new(),
-            has_said_data_lost: false,
+            has_reported_data_lost: false,
             has_started_blindly: false,
             lock: None,
-            has_stop_cost_quorum: false,
+            has_restart_broken_quorum: false,
         };
         world.hold_election(0, &world.all());
         world
@@ -191,34 +191,34 @@ impl World {
     }
 
     /// Whether an event is possible: each server and each address has at most one Pod.
-    pub fn allows(&self, event: &Event) -> bool {
-        let Event::Return(server, address) = event else {
+    pub fn allows(&self, event: &PodEvent) -> bool {
+        let PodEvent::Return(server, address) = event else {
             return true;
         };
         let is_taken = |pod: &Pod| pod.exists() && pod.address == *address;
         !self.pods[*server].exists() && !self.pods.iter().any(is_taken)
     }
 
-    pub fn apply(&mut self, event: &Event) {
+    pub fn apply(&mut self, event: &PodEvent) {
         match event {
-            Event::Elect(server, reached) => self.hold_election(*server, reached),
-            Event::Write(reached) => self.write(reached),
-            Event::Autopilot(reached) => self.autopilot(reached),
-            Event::Pass(seconds) => self.pass(*seconds),
-            Event::Kill(server) => self.kill(*server),
-            Event::Wipe(server) => {
+            PodEvent::Elect(server, reached) => self.hold_election(*server, reached),
+            PodEvent::Write(reached) => self.write(reached),
+            PodEvent::Autopilot(reached) => self.autopilot(reached),
+            PodEvent::Pass(seconds) => self.pass(*seconds),
+            PodEvent::Kill(server) => self.kill(*server),
+            PodEvent::Wipe(server) => {
                 self.kill(*server);
                 let pod = &mut self.pods[*server];
                 (pod.id, pod.raft, pod.is_lost) = (None, Raft::default(), true);
             }
-            Event::Pause(server) => self.pods[*server].is_paused = self.pods[*server].exists(),
-            Event::Stall(server) => self.pods[*server].is_stalled = true,
-            Event::Resume(server) => {
+            PodEvent::Pause(server) => self.pods[*server].is_paused = self.pods[*server].exists(),
+            PodEvent::Stall(server) => self.pods[*server].is_stalled = true,
+            PodEvent::Resume(server) => {
                 let pod = &mut self.pods[*server];
                 (pod.is_paused, pod.is_stalled) = (false, false);
             }
-            Event::Delete(servers) => servers.iter().for_each(|server| self.begin_stop(*server)),
-            Event::Return(server, address) => {
+            PodEvent::Delete(servers) => servers.iter().for_each(|server| self.begin_stop(*server)),
+            PodEvent::Return(server, address) => {
                 self.addresses = self.addresses.max(address + 1);
                 self.pods[*server].address = *address;
                 self.pods[*server].phase = Phase::Preparing(self.now);
@@ -271,7 +271,7 @@ impl World {
         for server in self.all().into_iter().filter(|at| Some(*at) != absent) {
             self.pods[server].is_paused = false;
             if !self.pods[server].exists() {
-                self.apply(&Event::Return(server, self.new_address()));
+                self.apply(&PodEvent::Return(server, self.new_address()));
             }
         }
         let all = self.all();
@@ -284,7 +284,7 @@ impl World {
                 }
                 self.autopilot(&all);
             }
-            if self.is_whole() || absent.is_some() && round > 0 && self.leader().is_some() {
+            if self.is_healthy() || absent.is_some() && round > 0 && self.leader().is_some() {
                 return;
             }
         }
@@ -292,8 +292,8 @@ impl World {
     }
 
     /// Whether all servers are voters and have every acknowledged write.
-    pub fn is_whole(&self) -> bool {
-        let is_back = |pod: &Pod| !pod.is_lost && pod.answers();
+    pub fn is_healthy(&self) -> bool {
+        let is_back = |pod: &Pod| !pod.is_lost && pod.is_responsive();
         let has_all = |pod: &Pod| self.acknowledged.iter().all(|write| pod.raft.has(*write));
         self.leader()
             .is_some_and(|leader| self.raft(leader).voters().count() == self.pods.len())

@@ -1,18 +1,18 @@
 //! Raft interactions between servers. A step whose preconditions do not hold is a no-op.
 
-use super::{Change, Entry, LeaderState, Node, NodeRole, Peer, Raft};
+use super::{ConfigChange, ConfigPeer, Entry, LeaderState, NodeRole, Raft, RaftNode};
 use std::collections::BTreeSet;
 
 /// A set of servers running Raft. Numbers are server ordinals, except those named `id`.
-pub trait Cluster {
+pub trait RaftCluster {
     fn size(&self) -> usize;
     fn raft(&self, at: usize) -> &Raft;
     fn raft_mut(&mut self, at: usize) -> &mut Raft;
     /// Returns the server's volatile state, or `None` if its agent is not running.
-    fn node(&self, at: usize) -> Option<&Node>;
-    fn node_mut(&mut self, at: usize) -> Option<&mut Node>;
+    fn node(&self, at: usize) -> Option<&RaftNode>;
+    fn node_mut(&mut self, at: usize) -> Option<&mut RaftNode>;
     /// Returns the running server that receives a request addressed to `peer`.
-    fn route(&self, from: usize, peer: &Peer) -> Option<usize>;
+    fn route(&self, from: usize, peer: &ConfigPeer) -> Option<usize>;
 
     fn all(&self) -> Vec<usize> {
         (0..self.size()).collect()
@@ -61,7 +61,7 @@ pub trait Cluster {
         let Some(NodeRole::Candidate(_)) = self.node(candidate).map(|node| &node.role) else {
             return;
         };
-        let is_target = |peer: &&Peer| self.route(candidate, peer) == Some(server);
+        let is_target = |peer: &&ConfigPeer| self.route(candidate, peer) == Some(server);
         let Some(peer) = self.raft(candidate).voters().find(is_target).copied() else {
             return;
         };
@@ -96,7 +96,7 @@ pub trait Cluster {
         if self.leads(candidate) || !raft.has_voter(id) {
             return None;
         }
-        let supporter = |peer: &Peer| {
+        let supporter = |peer: &ConfigPeer| {
             self.route(candidate, peer).filter(|at| {
                 *at == candidate || reached.contains(at) && self.raft(*at).would_vote_for(id, raft)
             })
@@ -119,7 +119,7 @@ pub trait Cluster {
 
     /// Demotes a leader that cannot reach a majority of the voters.
     fn step_down(&mut self, at: usize) {
-        let is_reachable = |peer: &Peer| self.route(at, peer).is_some();
+        let is_reachable = |peer: &ConfigPeer| self.route(at, peer).is_some();
         if self.leads(at) && !self.raft(at).has_majority(is_reachable) {
             running_node(self, at).follow(None);
         }
@@ -147,7 +147,7 @@ pub trait Cluster {
     }
 
     /// Sends up to `most` entries to `peer`. Returns whether the peer accepted them.
-    fn send(&mut self, leader: usize, peer: &Peer, most: usize) -> bool {
+    fn send(&mut self, leader: usize, peer: &ConfigPeer, most: usize) -> bool {
         let Some(to) = self.route(leader, peer) else {
             return false;
         };
@@ -195,7 +195,7 @@ pub trait Cluster {
 
     /// Appends a configuration change, and returns whether it did. The leader must first have
     /// committed the previous change and an entry of its own term, and it never removes itself.
-    fn change(&mut self, leader: usize, change: Change) -> bool {
+    fn change(&mut self, leader: usize, change: ConfigChange) -> bool {
         let (since, peers) = self.raft(leader).configuration();
         let may_change = |lead: &LeaderState| lead.committed >= since.max(lead.term_start);
         if !self.leader_state(leader).is_some_and(may_change) {
@@ -203,12 +203,12 @@ pub trait Cluster {
         }
         let mut peers = peers.to_vec();
         match change {
-            Change::Set(new) => match peers.iter_mut().find(|peer| peer.id == new.id) {
+            ConfigChange::Set(new) => match peers.iter_mut().find(|peer| peer.id == new.id) {
                 Some(peer) => *peer = new,
                 None => peers.push(new),
             },
-            Change::Remove(id) if id == running_node(self, leader).id => return false,
-            Change::Remove(id) => {
+            ConfigChange::Remove(id) if id == running_node(self, leader).id => return false,
+            ConfigChange::Remove(id) => {
                 peers.retain(|peer| peer.id != id);
                 leader_state_mut(self, leader).matched.remove(&id);
             }
@@ -218,11 +218,11 @@ pub trait Cluster {
     }
 }
 
-fn running_node(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut Node {
+fn running_node(cluster: &mut (impl RaftCluster + ?Sized), at: usize) -> &mut RaftNode {
     cluster.node_mut(at).expect("the agent must be running")
 }
 
-fn leader_state_mut(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut LeaderState {
+fn leader_state_mut(cluster: &mut (impl RaftCluster + ?Sized), at: usize) -> &mut LeaderState {
     match &mut running_node(cluster, at).role {
         NodeRole::Leader(lead) => lead,
         role => panic!("server {at} is a {role:?}"),
@@ -230,7 +230,7 @@ fn leader_state_mut(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut Le
 }
 
 /// Makes a running server a follower in `term`, if that is newer than its own.
-fn observe_term(cluster: &mut (impl Cluster + ?Sized), at: usize, term: u64) {
+fn observe_term(cluster: &mut (impl RaftCluster + ?Sized), at: usize, term: u64) {
     if cluster.node(at).is_some() && term > cluster.raft(at).term {
         let raft = cluster.raft_mut(at);
         (raft.term, raft.vote) = (term, None);
@@ -239,7 +239,7 @@ fn observe_term(cluster: &mut (impl Cluster + ?Sized), at: usize, term: u64) {
 }
 
 /// Returns whether server `at` grants its vote, following `requestVote` in hashicorp/raft.
-fn request_vote(cluster: &mut (impl Cluster + ?Sized), candidate: usize, at: usize) -> bool {
+fn request_vote(cluster: &mut (impl RaftCluster + ?Sized), candidate: usize, at: usize) -> bool {
     let (id, term) = (
         running_node(cluster, candidate).id,
         cluster.raft(candidate).term,

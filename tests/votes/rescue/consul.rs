@@ -2,9 +2,9 @@
 
 use super::disk::SimDisk;
 use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, SimAgent, Write};
-use crate::raft::{ALL_ENTRIES, Change, Cluster, Entry, Node, Peer, Raft};
+use crate::raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 
-impl Cluster for RescueWorld {
+impl RaftCluster for RescueWorld {
     fn size(&self) -> usize {
         SERVERS
     }
@@ -17,16 +17,16 @@ impl Cluster for RescueWorld {
         &mut self.servers[at].disk.raft
     }
 
-    fn node(&self, at: usize) -> Option<&Node> {
+    fn node(&self, at: usize) -> Option<&RaftNode> {
         Some(&self.servers[at].agent.as_ref()?.node)
     }
 
-    fn node_mut(&mut self, at: usize) -> Option<&mut Node> {
+    fn node_mut(&mut self, at: usize) -> Option<&mut RaftNode> {
         Some(&mut self.servers[at].agent.as_mut()?.node)
     }
 
     /// The address from gossip takes precedence over the one in the Raft configuration.
-    fn route(&self, from: usize, peer: &Peer) -> Option<usize> {
+    fn route(&self, from: usize, peer: &ConfigPeer) -> Option<usize> {
         if self.servers[from].disk.id == peer.id {
             return Some(from);
         }
@@ -132,8 +132,8 @@ impl RescueWorld {
         }
     }
 
-    pub fn peer(&self, at: usize, votes: bool) -> Peer {
-        Peer {
+    pub fn peer(&self, at: usize, votes: bool) -> ConfigPeer {
+        ConfigPeer {
             id: self.servers[at].disk.id,
             address: self.servers[at].address(),
             votes,
@@ -232,18 +232,18 @@ impl RescueWorld {
     }
 
     /// Autopilot first adds the servers that are alive in gossip, and then removes the dead ones.
-    fn next_change(&self, leader: usize) -> Option<Change> {
+    fn next_change(&self, leader: usize) -> Option<ConfigChange> {
         let (raft, pool) = (self.raft(leader), self.pool(leader));
         let member = |at: &usize| self.peer(*at, self.leader_of(*at) == Some(leader));
-        let is_dead = |peer: &&Peer| pool.iter().all(|at| self.disk(*at).id != peer.id);
+        let is_dead = |peer: &&ConfigPeer| pool.iter().all(|at| self.disk(*at).id != peer.id);
         let dead = raft.peers().iter().find(is_dead);
         let clean_up = dead.filter(|_| self.setup.cleans_up);
         (pool.iter().find_map(|at| raft.reconcile(member(at))))
-            .or(clean_up.map(|peer| Change::Remove(peer.id)))
+            .or(clean_up.map(|peer| ConfigChange::Remove(peer.id)))
     }
 
     /// Returns whether the change is committed.
-    pub fn change_peers(&mut self, leader: usize, change: Change) -> bool {
+    pub fn change_peers(&mut self, leader: usize, change: ConfigChange) -> bool {
         self.replicate(leader, ALL) && self.change(leader, change) && self.publish(leader, ALL)
     }
 }

@@ -1,6 +1,6 @@
 //! A server's data directory.
 
-use crate::raft::{Peer, Raft};
+use crate::raft::{ConfigPeer, Raft};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Default)]
@@ -16,7 +16,7 @@ pub struct SimDisk {
     pub cluster: usize,
     /// The cluster marker's recovery count when this data was last updated.
     pub recoveries: u32,
-    pub peers_json: Option<Peer>,
+    pub peers_json: Option<ConfigPeer>,
     pub is_damaged: bool,
     /// Whether `--lost` listed this data, and no leader has replicated to it since.
     pub is_given_up: bool,

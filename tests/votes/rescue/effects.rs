@@ -3,7 +3,7 @@
 use super::disk::SimDisk;
 use super::view::ordinal;
 use super::world::{ALL, RescueWorld, SERVERS};
-use crate::raft::{Change, Cluster, ip};
+use crate::raft::{ConfigChange, RaftCluster, ip};
 use convene_tools::rescue::Action;
 
 /// The archives saved by one rescue.
@@ -66,7 +66,7 @@ impl RescueWorld {
             }
             Action::RemovePeer(id) => {
                 let leader = self.leaders()[0];
-                return self.change_peers(leader, Change::Remove(id.parse().unwrap()));
+                return self.change_peers(leader, ConfigChange::Remove(id.parse().unwrap()));
             }
             Action::NewToken => self.setup.acls_deny = false,
             other => panic!("unexpected action in this model: {other:?}"),

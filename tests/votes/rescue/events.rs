@@ -2,7 +2,7 @@
 
 use super::disk::SimDisk;
 use super::world::{RescueWorld, SERVERS, ServerFault, VolumeKind};
-use crate::raft::{Change, Cluster};
+use crate::raft::{ConfigChange, RaftCluster};
 
 /// The duration of an event, in seconds.
 const EVENT: i64 = 10;
@@ -97,7 +97,7 @@ impl RescueWorld {
 
     fn leave(&mut self, at: usize) {
         if let Some(leader) = self.leader_of(at) {
-            self.change_peers(leader, Change::Remove(self.disk(at).id));
+            self.change_peers(leader, ConfigChange::Remove(self.disk(at).id));
         }
         self.delete_pod(at);
     }
@@ -157,7 +157,8 @@ impl RescueWorld {
 
     /// Models a manual scale. It never starts old PVCs or terminates a Pod on an unresponsive node.
     fn scale_manually(&mut self, replicas: usize) {
-        let starts_old = (self.replicas..replicas).any(|at| self.servers[at].claim.is_some());
+        let starts_old =
+            (self.replicas..replicas).any(|at| self.servers[at].pvc_created_at.is_some());
         let hangs = self.servers[replicas..]
             .iter()
             .any(|it| it.is_out_of_reach());

@@ -3,7 +3,7 @@
 
 use super::disk::SimDisk;
 use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, VolumeKind};
-use crate::raft::{Cluster, Peer};
+use crate::raft::{ConfigPeer, RaftCluster};
 use std::collections::BTreeSet;
 
 /// A violated property. The numbers refer to the list in the parent module.
@@ -25,7 +25,7 @@ pub enum Violation {
     /// 4: Only disks and addresses were lost, but the rescue gives up.
     NotRescued,
     /// 4: The rescue reports an unhealthy cluster as healthy.
-    NotHealthy,
+    FalselyHealthy,
     /// 4: The rescue never terminates.
     NeverTerminates,
     /// 5: An action ran before a running server's data was saved.
@@ -107,11 +107,11 @@ impl RescueWorld {
     /// Whether server `at` lacks acknowledged writes, but only ones that a rescue cannot know
     /// about. Those exist only on PVCs that are beyond the replica count, were created no later
     /// than this server's first start, and are not voters in its Raft configuration.
-    pub fn lacks_only_unlisted(&self, at: usize) -> bool {
+    pub fn lacks_only_unknowable_writes(&self, at: usize) -> bool {
         let disk = &self.servers[at].disk;
         let unlisted = Vec::from_iter((self.replicas..SERVERS).filter(|it| {
             let server = &self.servers[*it];
-            server.claim <= Some(disk.first_start) && !disk.raft.has_voter(server.disk.id)
+            server.pvc_created_at <= Some(disk.first_start) && !disk.raft.has_voter(server.disk.id)
         }));
         let mut without = self.clone();
         without.give_up(&unlisted);
@@ -133,7 +133,7 @@ impl RescueWorld {
 
     /// Whether server `at` would vote for `candidate` in the place of the Raft peer `peer`, whose
     /// node ID or address it has.
-    fn votes_as(&self, at: usize, peer: &Peer, candidate: &SimDisk) -> bool {
+    fn votes_as(&self, at: usize, peer: &ConfigPeer, candidate: &SimDisk) -> bool {
         let server = &self.servers[at];
         let address = if self.setup.keeps_addresses {
             at + 1
@@ -185,7 +185,7 @@ impl RescueWorld {
 
     /// Whether data from several clusters exists, and one of those clusters has no running agent. A
     /// predecessor cluster's PVCs are ignored, because no server lists them.
-    pub fn hides_a_cluster(&self) -> bool {
+    pub fn has_unobserved_cluster(&self) -> bool {
         let seen = Vec::from_iter((0..SERVERS).filter_map(|at| {
             let has_data = self.servers[at].agent.is_some() && !self.raft(at).is_empty();
             has_data.then(|| self.disk(at).cluster)
@@ -203,7 +203,9 @@ impl RescueWorld {
     /// Returns the servers with data that do not list the newest server as a voter.
     pub fn unaware_of_newest(&self) -> Vec<usize> {
         let usable = (0..SERVERS).filter(|at| self.disk(*at).is_usable());
-        let newest = usable.clone().max_by_key(|at| self.raft(*at).end());
+        let newest = usable
+            .clone()
+            .max_by_key(|at| self.raft(*at).last_log_position());
         let id = newest.map_or(0, |at| self.servers[at].disk.id);
         usable.filter(|at| !self.raft(*at).has_voter(id)).collect()
     }

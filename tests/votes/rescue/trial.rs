@@ -8,7 +8,7 @@ use super::schedule::{LostServers, Move};
 use super::view::{NAMES, ordinal, time};
 use super::weaker::RuleSet;
 use super::world::{ALL, Harm, Installation, RescueWorld, SERVERS, ServerFault};
-use crate::raft::Cluster;
+use crate::raft::RaftCluster;
 use convene_tools::rescue::{
     Action, ActionError, ActionErrorKind, Consent, Loss, RescueDecision, RescueHistory,
     RescueRequest, RescueStep, begin,
@@ -186,7 +186,7 @@ impl Trial {
                 LostServers::Empty => *at < self.world.replicas && server.disk.raft.is_empty(),
             };
             is_named
-                && (*at < self.world.replicas || server.claim.is_some())
+                && (*at < self.world.replicas || server.pvc_created_at.is_some())
                 && (server.unmounted.is_none() || matches!(names, LostServers::Empty))
                 && server.fault != Some(ServerFault::KubeletOff)
         }));
@@ -258,14 +258,14 @@ impl Trial {
                 self.world.now += blocker.timeout.as_secs().clamp(30, 90);
             }
             RescueDecision::Healthy if !self.world.is_healthy() => {
-                return Err(TrialEnd::Violation(Violation::NotHealthy));
+                return Err(TrialEnd::Violation(Violation::FalselyHealthy));
             }
             RescueDecision::Healthy if !self.world.leads_with_all_writes() => {
                 return Err(
-                    if self.world.hides_a_cluster() && !self.world.lacks_nodes() {
+                    if self.world.has_unobserved_cluster() && !self.world.lacks_nodes() {
                         TrialEnd::Limitation(Limitation::HiddenCluster)
                     } else {
-                        TrialEnd::Violation(Violation::NotHealthy)
+                        TrialEnd::Violation(Violation::FalselyHealthy)
                     },
                 );
             }
@@ -370,7 +370,7 @@ impl Trial {
             gone.push(ordinal(server));
         }
         let before = self.world.forecast(&gone);
-        let hides_a_cluster = self.world.hides_a_cluster();
+        let hides_a_cluster = self.world.has_unobserved_cluster();
         if matches!(step.loss, Loss::Writes(_) | Loss::Cluster(_)) {
             self.world.give_up(&rescue.given_up);
         }
@@ -379,7 +379,7 @@ impl Trial {
             rescue.given_up.retain(|at| *at != ordinal(server));
         }
         if let Action::ForceLeader { server, .. } = &step.action
-            && self.world.lacks_only_unlisted(ordinal(server))
+            && self.world.lacks_only_unknowable_writes(ordinal(server))
         {
             return Err(TrialEnd::Limitation(Limitation::UnlistedClaim));
         }

@@ -1,10 +1,11 @@
 //! Builds a view containing exactly what `tools::collect` could observe of the model.
 
 use super::world::{self, RescueWorld, SERVERS, ServerFault};
-use crate::raft::{Cluster, Peer, ip, socket};
+use crate::raft::{ConfigPeer, RaftCluster, ip, socket};
 use convene_kubernetes::LogLine;
 use convene_tools::cluster::{
-    Agent, Claim, ClusterView, Disk, Known, Member, PodState, Rollout, Server, Storage, Stored,
+    AgentState, Claim, ClusterView, DataCounts, DiskState, Known, Member, PodState, Rollout,
+    Server, Storage,
 };
 use k8s_openapi::jiff::Timestamp;
 
@@ -29,7 +30,7 @@ impl RescueWorld {
             now: time(self.now),
             servers: (0..self.replicas).map(|at| self.server_view(at)).collect(),
             extra: (self.replicas..SERVERS)
-                .filter(|at| has_claims && self.servers[*at].claim.is_some())
+                .filter(|at| has_claims && self.servers[*at].pvc_created_at.is_some())
                 .map(|at| self.server_view(at))
                 .collect(),
             has_claim_templates: has_claims,
@@ -59,11 +60,11 @@ impl RescueWorld {
             return server;
         };
         server.state = match real.fault {
-            Some(ServerFault::NodeOff | ServerFault::KubeletOff) => PodState::OutOfReach,
+            Some(ServerFault::NodeOff | ServerFault::KubeletOff) => PodState::NodeUnreachable,
             Some(ServerFault::AntiAffinity) => PodState::Unscheduled("anti-affinity".to_owned()),
             Some(ServerFault::Pending) => PodState::Unscheduled("Insufficient cpu".to_owned()),
             _ if pod.started.is_some() => PodState::Running,
-            _ if pod.starts <= 1 => PodState::Changing("starts".to_owned()),
+            _ if pod.starts <= 1 => PodState::Transitioning("starts".to_owned()),
             _ => PodState::Down("crashes".to_owned()),
         };
         (server.created, server.started) = (Some(time(pod.created)), pod.started.map(time));
@@ -88,17 +89,17 @@ impl RescueWorld {
         }
         server.settings.bootstraps_alone = self.bootstraps_alone;
         if self.leads(at) && server.has_data() && !self.setup.acls_deny {
-            server.stored = Some(Stored {
+            server.stored = Some(DataCounts {
                 keys: real.disk.keys(),
                 services: real.disk.raft.writes().count() - real.disk.keys(),
-                ..Stored::default()
+                ..DataCounts::default()
             });
         }
         server
     }
 
     fn storage(&self, at: usize) -> Storage {
-        match (self.setup.storage, self.servers[at].claim) {
+        match (self.setup.storage, self.servers[at].pvc_created_at) {
             (world::VolumeKind::EmptyDir, _) => Storage::Pod,
             (world::VolumeKind::HostPath, _) => Storage::Volume,
             (world::VolumeKind::Claim, None) => Storage::ClaimGone,
@@ -113,16 +114,16 @@ impl RescueWorld {
         }
     }
 
-    fn files(&self, at: usize) -> Disk {
+    fn files(&self, at: usize) -> DiskState {
         let real = &self.servers[at].disk;
-        let mut disk = Disk {
+        let mut disk = DiskState {
             // An agent creates the directory on startup.
             has_raft: self.servers[at].agent.is_some() || !real.raft.is_empty(),
             has_set_aside: real.has_set_aside,
             has_peers_json: real.peers_json.is_some(),
             has_convene: self.setup.has_convene,
             first_start: (real.id != 0).then(|| time(real.first_start)),
-            ..Disk::default()
+            ..DiskState::default()
         };
         for (member, address) in &real.members {
             let addresses = disk.members.entry(NAMES[*member].to_owned()).or_default();
@@ -131,18 +132,18 @@ impl RescueWorld {
         disk
     }
 
-    pub fn agent_view(&self, at: usize) -> Agent {
+    pub fn agent_view(&self, at: usize) -> AgentState {
         let (raft, pool) = (self.raft(at), self.pool(at));
         let leader = self.leader_of(at);
         // A server that has had no leader since it started may not report the cluster ID.
         let has_id = self.setup.has_connect && leader.is_some();
-        let mut agent = Agent {
+        let mut agent = AgentState {
             leader: leader.map(|it| socket(self.servers[it].address())),
-            peers: raft.peers().iter().map(Peer::socket).collect(),
+            peers: raft.peers().iter().map(ConfigPeer::socket).collect(),
             commits: Some(leader.is_some()),
-            log_end: (raft.log.len() > raft.snapshot_length()).then(|| raft.end()),
+            last_log: (raft.log.len() > raft.snapshot_length()).then(|| raft.last_log_position()),
             cluster_id: has_id.then(|| self.disk(at).cluster.to_string()),
-            ..Agent::default()
+            ..AgentState::default()
         };
         if self.setup.acls_deny {
             agent.is_denied = leader.is_some();

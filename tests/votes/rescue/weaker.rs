@@ -4,8 +4,10 @@
 use super::events::WorldEvent;
 use super::schedule::Move;
 use super::world::{RescueWorld, ServerFault};
-use crate::raft::Cluster;
-use convene_tools::cluster::{ClusterView, Known, PodState, Storage, Stored, Writes};
+use crate::raft::RaftCluster;
+use convene_tools::cluster::{
+    ClusterView, DataCounts, Known, PodState, Storage, WriteAvailability,
+};
 use convene_tools::rescue::{
     Action, Loss, RescueDecision, RescueHistory, RescueRequest, RescueStep, next, plan,
 };
@@ -53,7 +55,7 @@ impl RuleSet {
 
     pub fn view(self, world: &RescueWorld) -> ClusterView {
         let mut view = world.view();
-        let best = view.best().map(|(server, _)| server.ordinal);
+        let best = view.most_current().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
         let fewest = view.all().filter_map(|it| Some(it.stored?.keys)).min();
         for server in &mut view.servers {
@@ -68,7 +70,7 @@ impl RuleSet {
                 }
                 Self::SkipsUnknownLog if server.agent.get().is_none() && !server.is_down() => {
                     let mut agent = world.agent_view(at);
-                    agent.log_end = Some((0, 0));
+                    agent.last_log = Some((0, 0));
                     server.agent = Known::Is(agent);
                 }
                 Self::EmptyIsLost if server.is_empty() => {
@@ -79,12 +81,14 @@ impl RuleSet {
                 }
                 Self::JoinsAll => {
                     if let Known::Is(agent) = &mut server.agent {
-                        agent.log_end = Some((1, 1));
+                        agent.last_log = Some((1, 1));
                     }
                 }
                 Self::CountsKeys => {
                     let smallest = server.stored.as_mut().filter(|it| Some(it.keys) == fewest);
-                    smallest.into_iter().for_each(|it| *it = Stored::default());
+                    smallest
+                        .into_iter()
+                        .for_each(|it| *it = DataCounts::default());
                 }
                 Self::IgnoresExpect => server.settings.bootstraps_alone = false,
                 Self::KeepsClaims => {
@@ -107,7 +111,7 @@ impl RuleSet {
         let step = match self {
             Self::NoFence => (plan(view, request, history).into_iter().flatten())
                 .find(|step| matches!(step.action, Action::ForceLeader { .. })),
-            Self::StartsEveryClaim if view.writes() != Writes::Accepted => {
+            Self::StartsEveryClaim if view.writes() != WriteAvailability::Accepted => {
                 view.extra.last().map(|last| RescueStep {
                     action: Action::Scale(last.ordinal + 1),
                     reason: String::new(),

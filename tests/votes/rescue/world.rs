@@ -1,7 +1,7 @@
 //! Models a StatefulSet with its Pods and PVCs, and how Kubernetes manages them.
 
 use super::disk::SimDisk;
-use crate::raft::{Change, Cluster, Node};
+use crate::raft::{ConfigChange, RaftCluster, RaftNode};
 use std::collections::BTreeMap;
 
 /// The maximum number of servers.
@@ -77,7 +77,7 @@ pub struct SimPod {
 
 #[derive(Debug, Clone)]
 pub struct SimAgent {
-    pub node: Node,
+    pub node: RaftNode,
     /// Agents with the same number are in the same gossip pool.
     pub pool: usize,
     /// Cleared once the agent has seen a server with data.
@@ -103,7 +103,7 @@ pub enum Harm {
 #[derive(Debug, Clone, Default)]
 pub struct SimServer {
     /// When the PVC was created.
-    pub claim: Option<i64>,
+    pub pvc_created_at: Option<i64>,
     pub pod: Option<SimPod>,
     pub agent: Option<SimAgent>,
     pub fault: Option<ServerFault>,
@@ -319,7 +319,7 @@ impl RescueWorld {
             self.number()
         };
         let server = &mut self.servers[at];
-        server.claim.get_or_insert(self.now);
+        server.pvc_created_at.get_or_insert(self.now);
         server.pod.get_or_insert(SimPod {
             created: self.now,
             address,
@@ -376,7 +376,7 @@ impl RescueWorld {
         }
         disk.members.insert((at, address));
         server.agent = Some(SimAgent {
-            node: Node::new(disk.id),
+            node: RaftNode::new(disk.id),
             pool: number,
             may_bootstrap: true,
         });
@@ -400,7 +400,7 @@ impl RescueWorld {
         };
         let address = self.servers[at].address();
         let old = self.raft(leader).peer_at(address);
-        old.is_none_or(|old| self.change_peers(leader, Change::Remove(old.id)))
+        old.is_none_or(|old| self.change_peers(leader, ConfigChange::Remove(old.id)))
     }
 
     /// Runs the cluster until it is stable. `first` is the first candidate in each election.

@@ -3,9 +3,9 @@
 
 use super::records::is_stale;
 use super::{DiskWorld, ModelServer, name};
-use crate::raft::{ALL_ENTRIES, Change, Cluster, Node, Peer, Raft};
+use crate::raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Raft, RaftCluster, RaftNode};
 
-impl Cluster for DiskWorld {
+impl RaftCluster for DiskWorld {
     fn size(&self) -> usize {
         self.servers.len()
     }
@@ -18,15 +18,15 @@ impl Cluster for DiskWorld {
         &mut self.servers[at].disk.raft
     }
 
-    fn node(&self, at: usize) -> Option<&Node> {
+    fn node(&self, at: usize) -> Option<&RaftNode> {
         self.servers[at].node.as_ref()
     }
 
-    fn node_mut(&mut self, at: usize) -> Option<&mut Node> {
+    fn node_mut(&mut self, at: usize) -> Option<&mut RaftNode> {
         self.servers[at].node.as_mut()
     }
 
-    fn route(&self, from: usize, peer: &Peer) -> Option<usize> {
+    fn route(&self, from: usize, peer: &ConfigPeer) -> Option<usize> {
         self.reaches(from, peer.id).then_some(peer.id)
     }
 }
@@ -42,7 +42,8 @@ impl DiskWorld {
         let running = Vec::from_iter(self.servers.iter_mut().filter(|it| it.node.is_some()));
         if running.len() == self.replicas && running.iter().all(waits) {
             for ModelServer { disk, .. } in running {
-                disk.raft.bootstrap((0..self.replicas).map(Peer::voter));
+                disk.raft
+                    .bootstrap((0..self.replicas).map(ConfigPeer::voter));
             }
         }
     }
@@ -108,7 +109,9 @@ impl DiskWorld {
     }
 
     pub(super) fn remove(&mut self, leader: usize, server: usize) {
-        if self.raft(leader).peer(server).is_some() && self.change(leader, Change::Remove(server)) {
+        if self.raft(leader).peer(server).is_some()
+            && self.change(leader, ConfigChange::Remove(server))
+        {
             self.lost.insert(server);
         }
     }
@@ -118,15 +121,15 @@ impl DiskWorld {
         let Some(lead) = self.leader_state(leader) else {
             return;
         };
-        let member = Peer {
+        let member = ConfigPeer {
             votes: lead.matched(server) >= lead.committed,
-            ..Peer::voter(server)
+            ..ConfigPeer::voter(server)
         };
-        if let Some(Change::Set(peer)) = self.raft(leader).reconcile(member)
+        if let Some(ConfigChange::Set(peer)) = self.raft(leader).reconcile(member)
             && peer.votes == votes
             && self.runs(server)
         {
-            self.change(leader, Change::Set(peer));
+            self.change(leader, ConfigChange::Set(peer));
         }
     }
 }

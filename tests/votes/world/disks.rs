@@ -2,8 +2,8 @@
 
 use super::records::{is_stale, owner};
 use super::{Backup, DiskWorld, ModelDisk, ModelServer};
-use crate::raft::Cluster;
-use convene::server::cluster::ledger::Volume;
+use crate::raft::RaftCluster;
+use convene::server::cluster::ledger::VolumeRecord;
 use std::collections::BTreeSet;
 
 impl DiskWorld {
@@ -143,10 +143,10 @@ impl DiskWorld {
         self.node_ids[server] = self.new_name("id");
         let node_id = Some(self.node_ids[server].clone());
         self.servers[server].disk = ModelDisk {
-            volume: Volume {
+            volume: VolumeRecord {
                 has_data: true,
                 node_id,
-                ..Volume::default()
+                ..VolumeRecord::default()
             },
             raft,
         };

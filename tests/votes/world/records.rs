@@ -3,14 +3,14 @@
 
 use super::{DiskWorld, ModelDisk};
 use crate::facts::{agent_start, cluster_view, name};
-use crate::raft::{Cluster, Peer, socket};
+use crate::raft::{ConfigPeer, RaftCluster, socket};
 use crate::rules::{StartRules, peers};
-use convene::server::cluster::ledger::{Ledger, ReadyView, Volume, WriteFirst};
+use convene::server::cluster::ledger::{Ledger, ReadyView, VolumeRecord, WriteFirst};
 use convene::server::cluster::marker::{Marker, MarkerStatus};
-use convene::server::cluster::pending_recovery::why_void;
-use convene::server::peers::{Discovery, Status};
+use convene::server::cluster::pending_recovery::cancellation_reason;
+use convene::server::peers::{Discovery, PeerStatus};
 use convene::server::start::decide::Start;
-use convene::server::view::{ClusterView, Report};
+use convene::server::view::{ClusterView, ServerStatus};
 use convene::volume::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::BTreeSet;
@@ -26,10 +26,8 @@ pub(super) fn owner(server: usize, claim: usize) -> OwnerReference {
 
 /// Whether a server's data is stale according to the marker.
 pub(super) fn is_stale(marker: Option<&Marker>, server: usize, disk: &ModelDisk) -> bool {
-    let Volume { node_id, state, .. } = &disk.volume;
-    marker.is_some_and(|marker| {
-        marker.went_on_without(&name(server), node_id.as_deref(), state.as_ref())
-    })
+    let VolumeRecord { node_id, state, .. } = &disk.volume;
+    marker.is_some_and(|marker| marker.is_stale(&name(server), node_id.as_deref(), state.as_ref()))
 }
 
 impl DiskWorld {
@@ -126,7 +124,7 @@ impl DiskWorld {
         }
         let marker = self.marker.as_ref().filter(|_| !self.api_fails);
         let deleted = marker.and_then(|marker| self.deleted(marker, number));
-        self.record(number, |ledger| ledger.find_empty(deleted.as_deref()));
+        self.record(number, |ledger| ledger.found_empty(deleted.as_deref()));
     }
 
     /// Returns the UID of the PVC that held a server's latest data, if that PVC was deleted.
@@ -148,7 +146,7 @@ impl DiskWorld {
         self.servers[number]
             .discovered
             .iter()
-            .filter(|(_, status)| **status == Status::Empty)
+            .filter(|(_, status)| **status == PeerStatus::Empty)
             .filter_map(|(other, _)| self.deleted(marker, *other))
             .collect()
     }
@@ -183,7 +181,7 @@ impl DiskWorld {
         let ready = ReadyView {
             raft_peers: Some(self.raft_peers(server)),
             is_committed: self.has_committed_peers(server),
-            leads: self.leads(server),
+            is_leader: self.leads(server),
             cluster_id: self.new_name("cluster"),
         };
         self.record(server, |ledger| ledger.ready(&ready)) && !self.api_fails
@@ -198,7 +196,7 @@ impl DiskWorld {
 
     /// Returns the Raft peers that a server's agent reports.
     pub(super) fn raft_peers(&self, server: usize) -> Vec<RaftPeer> {
-        let peer = |peer: &Peer| RaftPeer {
+        let peer = |peer: &ConfigPeer| RaftPeer {
             id: self.node_ids[peer.id].clone(),
             address: peer.socket(),
             voter: peer.votes,
@@ -228,16 +226,16 @@ impl DiskWorld {
     /// Returns a server's view of the other voters during shutdown.
     pub fn others(&self, server: usize) -> ClusterView {
         cluster_view(self.raft(server), server, false, |other| {
-            self.reaches(server, other).then(|| Report {
+            self.reaches(server, other).then(|| ServerStatus {
                 leader: self.leader_of(other).map(socket),
-                ..Report::default()
+                ..ServerStatus::default()
             })
         })
     }
 
     /// Records that a server is about to request a leave, if the others keep quorum without it.
     pub(super) fn request_leave(&mut self, server: usize) {
-        let may_leave = self.others(server).keep_quorum_after_leave();
+        let may_leave = self.others(server).keeps_quorum_after_leave();
         if !self.runs(server) || !may_leave {
             return;
         }
@@ -277,7 +275,12 @@ impl DiskWorld {
     pub(super) fn may_recover(&self, server: usize) -> bool {
         let raft = self.raft(server);
         let mut remain = (0..self.size()).filter(|other| *other != server && self.runs(*other));
-        let rank = |server: usize| (self.raft(server).end(), std::cmp::Reverse(server));
+        let rank = |server: usize| {
+            (
+                self.raft(server).last_log_position(),
+                std::cmp::Reverse(server),
+            )
+        };
         // Data without a state file was written by plain Consul and is assumed not to be a copy.
         let has_own_claim =
             self.servers[server].disk.volume.state.is_none() || self.knows_claim(server);
@@ -315,7 +318,7 @@ impl DiskWorld {
             ..Discovery::default()
         };
         let volume = &mut server.disk.volume;
-        if why_void(volume, marker.content(), &discovery).is_some() {
+        if cancellation_reason(volume, marker.marker(), &discovery).is_some() {
             volume.has_peers_json = false;
         }
     }

@@ -57,7 +57,7 @@ impl AgentCommand {
             let init_dir = loaded.parent()?.parent()?;
             return is_foreign.then(|| different_data_dirs(init_dir, data_dir));
         }
-        if !by_init || !self.unclear.is_empty() {
+        if !by_init || !self.read_errors.is_empty() {
             return None;
         }
         let content = fs::read(own).ok()?;

@@ -62,10 +62,10 @@ impl RunningAgent {
         }
         let directory = fs::read_link(process.join("cwd")).ok();
         let (data_dir, mut command) = AgentCommand::of_running(words.clone(), directory)?;
-        command.is_in_force = started_at(process).is_some_and(|started| {
+        command.is_config_current = started_at(process).is_some_and(|started| {
             are_unmodified_since(&command.files, started + CONFIG_READ_DELAY)
         });
-        command.keeps_data.then_some(Self {
+        command.persists_data.then_some(Self {
             pid,
             data_dir,
             command,

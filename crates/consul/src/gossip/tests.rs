@@ -10,7 +10,7 @@ fn find_member(
     response: impl AsyncRead + Unpin,
     encryption: &Encryption,
     name: &str,
-) -> Result<Option<Member>, Error> {
+) -> Result<Option<GossipMember>, Error> {
     let stream = tokio::io::join(response, tokio::io::sink());
     let members = exchange(stream, encryption, &[]).now_or_never().unwrap()?;
     Ok(members.into_iter().find(|member| member.name == name))
@@ -30,8 +30,8 @@ fn with_keys(keys: &[&[u8]]) -> Encryption {
     }
 }
 
-fn member(name: String, bytes: Vec<u8>, incarnation: u32, state: u8) -> Member {
-    Member {
+fn member(name: String, bytes: Vec<u8>, incarnation: u32, state: u8) -> GossipMember {
+    GossipMember {
         name,
         addr: bytes.iter().take(16).copied().collect::<Vec<_>>().into(),
         port: 8301,
@@ -42,7 +42,7 @@ fn member(name: String, bytes: Vec<u8>, incarnation: u32, state: u8) -> Member {
     }
 }
 
-fn members() -> impl Strategy<Value = Vec<Member>> {
+fn members() -> impl Strategy<Value = Vec<GossipMember>> {
     let parts = ("[a-c]{1,2}", vec(any::<u8>(), 0..80), any::<u32>(), 0..4u8);
     let one = parts.prop_map(|(name, bytes, number, state)| member(name, bytes, number, state));
     vec(one, 0..12)
@@ -50,7 +50,7 @@ fn members() -> impl Strategy<Value = Vec<Member>> {
 
 /// Returns a response that lists `members`, and the encryption config that decrypts it.
 fn encode_response(
-    members: &[Member],
+    members: &[GossipMember],
     is_compressed: bool,
     has_key: bool,
 ) -> (Vec<u8>, Encryption) {
@@ -100,7 +100,7 @@ proptest! {
         let found = find_member(&response[..], &encryption, "a");
         prop_assert!(!has_key || response == intact || found.is_err());
         if let Ok(Some(member)) = found {
-            let _ = (member.address(), member.node_id(), member.leave());
+            let _ = (member.address(), member.node_id(), member.leave_updates());
         }
     }
 }
@@ -186,7 +186,7 @@ fn applies_agent_encryption_policy_to_responses() {
         };
         match find_member(&response[..], &local, "a") {
             Ok(None) => assert!(is_accepted, "{case}"),
-            Err(Error::KeyDiffers) => assert!(!is_accepted, "{case}"),
+            Err(Error::KeyMismatch) => assert!(!is_accepted, "{case}"),
             other => unreachable!("{case}: {other:?}"),
         }
     }

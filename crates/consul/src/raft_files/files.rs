@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 /// The Raft files, keyed by their path relative to the data directory, such as `raft/raft.db`.
 #[derive(Debug, Default)]
-pub struct Files(pub BTreeMap<PathBuf, Extent>);
+pub struct Files(pub BTreeMap<PathBuf, ByteRange>);
 
 /// A byte range on disk: either a whole file, or one entry of an archive.
 #[derive(Debug)]
-pub struct Extent {
+pub struct ByteRange {
     pub file: PathBuf,
     pub start: u64,
     pub length: u64,
@@ -21,7 +21,7 @@ pub struct Extent {
 
 impl Files {
     /// Lists the Raft files in `data_dir`.
-    pub fn below(data_dir: &Path) -> io::Result<Self> {
+    pub fn in_data_dir(data_dir: &Path) -> io::Result<Self> {
         let mut files = BTreeMap::new();
         let mut directories = vec![PathBuf::from("raft")];
         while let Some(directory) = directories.pop() {
@@ -34,7 +34,7 @@ impl Files {
                     continue;
                 };
                 if metadata.is_file() {
-                    let extent = Extent {
+                    let extent = ByteRange {
                         file,
                         start: 0,
                         length: metadata.len(),
@@ -83,7 +83,7 @@ impl Files {
     }
 }
 
-impl Extent {
+impl ByteRange {
     pub(super) fn open(&self) -> io::Result<Take<File>> {
         let mut file = File::open(&self.file)?;
         file.seek(SeekFrom::Start(self.start))?;

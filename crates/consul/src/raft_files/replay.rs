@@ -9,10 +9,10 @@ use std::io;
 use std::path::Path;
 
 /// Explains why a chunked log entry prevents recovery. Follows a server's name in a message.
-pub const SPLIT_CRASHES: &str = "has a value of about 512 KiB or more in its log. Consul stored \
+pub const CHUNKED_ENTRY_PROBLEM: &str = "has a value of about 512 KiB or more in its log. Consul stored \
     it as a chunked log entry, and would crash on every start with peers.json";
 /// The advice to print when `peers.json` recovery is not possible.
-pub const ELECT_INSTEAD: &str = "An election needs no peers.json, and keeps all data: \
+pub const ELECTION_ADVICE: &str = "An election needs no peers.json, and keeps all data: \
     docs/recovery.md#an-election-instead";
 
 /// The type byte of a command that registers a node, check or service.
@@ -34,7 +34,7 @@ pub struct Replay {
     /// The last index included in the latest snapshot, or 0.
     pub snapshot: u64,
     /// The index of the last chunk of a chunked log entry, or 0.
-    pub last_split: u64,
+    pub last_chunk: u64,
     /// The index of the last entry that recovery [may
     /// drop](crate::survivors::recovery_drops_entries), or 0. `None` if no entry could be read.
     pub last_droppable: Option<u64>,
@@ -73,10 +73,10 @@ impl Registration {
 impl Replay {
     /// Analyzes the Raft files in `data_dir`.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
-        Self::of(&Files::below(data_dir)?)
+        Self::from_files(&Files::in_data_dir(data_dir)?)
     }
 
-    pub fn of(files: &Files) -> io::Result<Self> {
+    pub fn from_files(files: &Files) -> io::Result<Self> {
         let (snapshot, mut size) = files
             .newest_snapshot()
             .map_or((0, 0), |(_, meta)| (meta.index, meta.size));
@@ -99,15 +99,15 @@ impl Replay {
         })?;
         Ok(Self {
             snapshot,
-            last_split: chunks.pop().unwrap_or(0),
+            last_chunk: chunks.pop().unwrap_or(0),
             last_droppable: has_entries.then_some(droppable.pop().unwrap_or(0)),
             size,
         })
     }
 
     /// Whether Consul would panic, because recovery does not reassemble chunked log entries.
-    pub fn crashes(&self) -> bool {
-        self.last_split > self.snapshot
+    pub fn would_crash(&self) -> bool {
+        self.last_chunk > self.snapshot
     }
 
     /// Whether there are entries after the snapshot that recovery may drop. `None` if unknown.

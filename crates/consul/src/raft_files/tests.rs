@@ -232,7 +232,7 @@ fn replay_only_considers_live_entries_after_snapshot() {
         ]);
         let replay = Replay::read(directory.path()).unwrap();
         assert_eq!(
-            (replay.crashes(), replay.has_droppable()),
+            (replay.would_crash(), replay.has_droppable()),
             expected,
             "{log:?}"
         );

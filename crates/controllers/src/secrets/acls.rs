@@ -2,7 +2,7 @@
 //! that convene manages when their files change.
 
 use super::tokens::{Tokens, secret_name};
-use convene_consul::acl::{Acl, Policy, Right};
+use convene_consul::acl::{Acl, AclPolicy, Grant};
 use convene_consul::{Error, is_uuid};
 use convene_report::Reason;
 use ring::digest::{SHA256, digest};
@@ -44,7 +44,7 @@ async fn ensure_policy(acl: &Acl, tokens: &Tokens, file: &str, rules: &str) -> R
     let Some(id) = id_to_write(file, existing, rules) else {
         return Ok(());
     };
-    let policy = Policy {
+    let policy = AclPolicy {
         id,
         description: description(file, rules),
         rules: rules.to_owned(),
@@ -58,7 +58,7 @@ async fn ensure_policy(acl: &Acl, tokens: &Tokens, file: &str, rules: &str) -> R
 
 /// Returns the ID under which to write the policy, which is empty for a new one. Returns `None` if
 /// the policy is up to date, or was edited in Consul and must not be overwritten.
-fn id_to_write(file: &str, existing: Option<Policy>, rules: &str) -> Option<String> {
+fn id_to_write(file: &str, existing: Option<AclPolicy>, rules: &str) -> Option<String> {
     let Some(existing) = existing else {
         return Some(String::new());
     };
@@ -95,7 +95,7 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Erro
         );
         return Ok(());
     }
-    let right = Right::Policy(&format!("consul-{file}"));
+    let right = Grant::Policy(&format!("consul-{file}"));
     acl.create_token(
         &tokens.management,
         token,
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn updates_only_policies_not_edited_in_consul() {
         let policy = |rules: &str, described: &str| {
-            Some(Policy {
+            Some(AclPolicy {
                 id: "id".to_owned(),
                 name: "consul-a".to_owned(),
                 description: description("a", described),

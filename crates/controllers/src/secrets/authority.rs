@@ -53,7 +53,7 @@ impl From<ASN1Error> for Error {
 }
 
 /// A certificate with its private key.
-pub struct Pair {
+pub struct CertificateWithKey {
     pub certificate: String,
     pub key: String,
 }
@@ -67,7 +67,7 @@ pub struct Authority {
 }
 
 /// Generates a self-signed CA certificate and its key.
-pub fn create(now: SystemTime) -> Result<Pair, Error> {
+pub fn create(now: SystemTime) -> Result<CertificateWithKey, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let name = format!("Consul Agent CA {}", Uuid::new_v4());
     let mut params = params(&name, now, CA_VALIDITY);
@@ -77,14 +77,19 @@ pub fn create(now: SystemTime) -> Result<Pair, Error> {
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::CrlSign,
     ];
-    Ok(Pair {
+    Ok(CertificateWithKey {
         certificate: to_pem("CERTIFICATE", params.self_signed(&key)?.der()),
         key: to_pem("PRIVATE KEY", key.serialized_der()),
     })
 }
 
 /// Whether `certificate` chains to a CA in `ca_bundle`, and is valid for all `names` at `time`.
-pub fn is_accepted(certificate: &str, ca_bundle: &str, names: &[String], time: SystemTime) -> bool {
+pub fn is_valid_for(
+    certificate: &str,
+    ca_bundle: &str,
+    names: &[String],
+    time: SystemTime,
+) -> bool {
     let read = |text: &str| -> Vec<CertificateDer> {
         CertificateDer::pem_slice_iter(text.as_bytes())
             .flatten()
@@ -130,7 +135,7 @@ impl Authority {
 
     /// Issues a server certificate for `names`. The first becomes the common name, and is the
     /// hostname that servers verify on each other.
-    pub fn sign(&self, names: &[String], now: SystemTime) -> Result<Pair, Error> {
+    pub fn sign(&self, names: &[String], now: SystemTime) -> Result<CertificateWithKey, Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let common_name = names.first().map_or("", String::as_str);
         let mut params = params(common_name, now, CERTIFICATE_VALIDITY);
@@ -154,7 +159,7 @@ impl Authority {
         issuer.key_identifier_method =
             KeyIdMethod::PreSpecified(self.key_id.clone().unwrap_or_default());
         let signed = params.signed_by(&key, &Issuer::from_params(&issuer, &self.key))?;
-        Ok(Pair {
+        Ok(CertificateWithKey {
             certificate: to_pem("CERTIFICATE", &self.replace_issuer(signed.der())?),
             key: to_pem("PRIVATE KEY", key.serialized_der()),
         })

@@ -2,7 +2,7 @@
 //! certificate that convene issued.
 
 use super::Error;
-use super::authority::{self, Authority, Pair, is_accepted};
+use super::authority::{self, Authority, CertificateWithKey, is_valid_for};
 use super::names::Hostnames;
 use super::objects::{ObjectData, ObjectStore, StoredObject};
 use std::time::{Duration, SystemTime};
@@ -60,18 +60,18 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
     };
     let is_fresh = certificate.as_ref().is_some_and(|secret| {
         let certificate = secret.text(CERTIFICATE_KEY).unwrap_or_default();
-        is_accepted(certificate, &trusted, &names.required, now + RENEW_BEFORE)
+        is_valid_for(certificate, &trusted, &names.required, now + RENEW_BEFORE)
     });
     if is_fresh {
         return Ok(trusted);
     }
     let mut new = authority.sign(&names.all, now)?;
-    if !is_accepted(&new.certificate, &trusted, &names.required, now) {
+    if !is_valid_for(&new.certificate, &trusted, &names.required, now) {
         // A user-provided CA may have name constraints that exclude the optional names, so retry
         // with only the required ones.
         new = authority.sign(&names.required, now)?;
     }
-    if !is_accepted(&new.certificate, &trusted, &names.required, now) {
+    if !is_valid_for(&new.certificate, &trusted, &names.required, now) {
         return Err(Error::Unusable(format!(
             "the CA in the Secret {CA_SECRET} is not the one in the ConfigMap {CA_CONFIG_MAP}, \
              which all agents trust, or its key does not match its certificate"
@@ -90,7 +90,7 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
 }
 
 /// Returns the server certificate and key. Missing values are empty.
-pub async fn read(objects: &ObjectStore) -> Result<Pair, Error> {
+pub async fn read(objects: &ObjectStore) -> Result<CertificateWithKey, Error> {
     Ok(pair(
         &objects.secret(SERVER_SECRET).await?.unwrap_or_default(),
     ))
@@ -98,7 +98,11 @@ pub async fn read(objects: &ObjectStore) -> Result<Pair, Error> {
 
 /// Describes what is wrong with the server certificate, which may be user-provided, or returns
 /// `None` if it is usable. `servers_name` is the hostname that servers verify on each other.
-pub fn problem(servers: &Pair, ca_bundle: &str, servers_name: &str) -> Option<String> {
+pub fn validation_error(
+    servers: &CertificateWithKey,
+    ca_bundle: &str,
+    servers_name: &str,
+) -> Option<String> {
     if servers.certificate.is_empty() || servers.key.is_empty() {
         return Some(format!(
             "the Secret {SERVER_SECRET} needs the entries {CERTIFICATE_KEY} and {PRIVATE_KEY}"
@@ -108,7 +112,7 @@ pub fn problem(servers: &Pair, ca_bundle: &str, servers_name: &str) -> Option<St
     // container connects to the `consul` Service.
     let mut names = vec![servers_name, "localhost", "consul"];
     let now = SystemTime::now();
-    names.retain(|name| !is_accepted(&servers.certificate, ca_bundle, &[(*name).into()], now));
+    names.retain(|name| !is_valid_for(&servers.certificate, ca_bundle, &[(*name).into()], now));
     // Only the names that failed verification remain. If there are none, there is no problem.
     names.first()?;
     Some(format!(
@@ -124,7 +128,7 @@ async fn create_ca(
     objects: &ObjectStore,
     trusted: Option<&mut StoredObject>,
     now: SystemTime,
-) -> Result<Pair, Error> {
+) -> Result<CertificateWithKey, Error> {
     let new = authority::create(now)?;
     if let Some(map) = trusted {
         if !map.is_managed {
@@ -154,15 +158,15 @@ async fn create_ca(
     Ok(new)
 }
 
-fn pair(secret: &StoredObject) -> Pair {
+fn pair(secret: &StoredObject) -> CertificateWithKey {
     let text = |key: &str| secret.text(key).unwrap_or_default().to_owned();
-    Pair {
+    CertificateWithKey {
         certificate: text(CERTIFICATE_KEY),
         key: text(PRIVATE_KEY),
     }
 }
 
-fn data(pair: &Pair) -> ObjectData {
+fn data(pair: &CertificateWithKey) -> ObjectData {
     ObjectData::from([
         (CERTIFICATE_KEY.to_owned(), pair.certificate.clone()),
         (PRIVATE_KEY.to_owned(), pair.key.clone()),
@@ -186,7 +190,7 @@ mod tests {
         ] {
             let names: Vec<_> = names.iter().map(ToString::to_string).collect();
             let servers = authority.sign(&names, now).unwrap();
-            let found = problem(&servers, &trusted.certificate, "server.dc1.consul");
+            let found = validation_error(&servers, &trusted.certificate, "server.dc1.consul");
             assert_eq!(found.is_none(), is_valid, "{names:?}");
         }
     }

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 /// The Secret with the management token, which has all permissions.
-pub const MANAGEMENT: &str = "consul-management-acl";
+pub const MANAGEMENT_ACL_SECRET: &str = "consul-management-acl";
 /// The Secret with the servers' agent token. It also holds the management token as
 /// `initial_management`, from which the first leader creates it in Consul.
-pub const SERVERS: &str = "consul-server-acl";
+pub const SERVER_ACL_SECRET: &str = "consul-server-acl";
 /// The data key of the bare token.
 const TOKEN_KEY: &str = "token";
 /// The data key of an agent config file that sets the same token.
@@ -21,11 +21,11 @@ const CONFIG_KEY: &str = "token.hcl";
 
 pub struct Tokens {
     pub management: Secret,
-    /// Whether the Secret [`SERVERS`] sets `initial_management`.
-    pub has_initial: bool,
-    /// The previous management token, if the user has rotated the one in [`MANAGEMENT`] and
-    /// [`SERVERS`] has not been updated yet.
-    pub replaced: Option<Secret>,
+    /// Whether the Secret [`SERVER_ACL_SECRET`] sets `initial_management`.
+    pub has_initial_management: bool,
+    /// The previous management token, if the user has rotated the one in [`MANAGEMENT_ACL_SECRET`] and
+    /// [`SERVER_ACL_SECRET`] has not been updated yet.
+    pub previous_management: Option<Secret>,
     /// The token for each policy, keyed by the policy's file name. `None` if a user-provided Secret
     /// has no token.
     pub agents: BTreeMap<String, Option<Secret>>,
@@ -41,13 +41,13 @@ pub async fn ensure(
     objects: &ObjectStore,
     policies: impl Iterator<Item = &String>,
 ) -> Result<Tokens, Error> {
-    let servers = objects.secret(SERVERS).await?;
+    let servers = objects.secret(SERVER_ACL_SECRET).await?;
     let old = servers.as_ref().map(initial_management).transpose()?;
     let old = old.flatten();
-    let management = match objects.secret(MANAGEMENT).await? {
+    let management = match objects.secret(MANAGEMENT_ACL_SECRET).await? {
         Some(secret) => secret.text(TOKEN_KEY).map(str::to_owned).ok_or_else(|| {
             Error::Unusable(format!(
-                "the Secret {MANAGEMENT} has no token under the key `{TOKEN_KEY}`"
+                "the Secret {MANAGEMENT_ACL_SECRET} has no token under the key `{TOKEN_KEY}`"
             ))
         })?,
         None => {
@@ -59,7 +59,7 @@ pub async fn ensure(
                 None => Uuid::new_v4().to_string(),
             };
             let data = ObjectData::from([(TOKEN_KEY.to_owned(), token.clone())]);
-            objects.create_secret(MANAGEMENT, &data).await?;
+            objects.create_secret(MANAGEMENT_ACL_SECRET, &data).await?;
             token
         }
     };
@@ -67,7 +67,7 @@ pub async fn ensure(
     let replaced = old.filter(|old| *old != management);
     if replaced.is_some() && !is_uuid(&management) {
         return Err(Error::Unusable(format!(
-            "the new token in the Secret {MANAGEMENT} is not a UUID, so Consul would reject it. \
+            "the new token in the Secret {MANAGEMENT_ACL_SECRET} is not a UUID, so Consul would reject it. \
              The old token remains valid"
         )));
     }
@@ -82,26 +82,28 @@ pub async fn ensure(
     }
     Ok(Tokens {
         management: Secret(management),
-        has_initial,
-        replaced: replaced.map(Secret),
+        has_initial_management: has_initial,
+        previous_management: replaced.map(Secret),
         agents,
     })
 }
 
-/// Replaces the management token in the Secret [`SERVERS`], even if that is user-provided, and
+/// Replaces the management token in the Secret [`SERVER_ACL_SECRET`], even if that is user-provided, and
 /// preserves the rest of its config.
 pub async fn replace_management_token(
     objects: &ObjectStore,
     old: &str,
     new: &str,
 ) -> Result<(), Error> {
-    let Some(secret) = objects.secret(SERVERS).await? else {
+    let Some(secret) = objects.secret(SERVER_ACL_SECRET).await? else {
         return Ok(());
     };
     let hcl = secret.data.get(CONFIG_KEY).map_or("", String::as_str);
     let hcl = replace(hcl, old, new)?;
     let data = ObjectData::from([(CONFIG_KEY.to_owned(), hcl)]);
-    Ok(objects.update_secret(SERVERS, &secret, &data).await?)
+    Ok(objects
+        .update_secret(SERVER_ACL_SECRET, &secret, &data)
+        .await?)
 }
 
 fn replace(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
@@ -110,15 +112,15 @@ fn replace(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
         return Ok(changed);
     }
     Err(Error::Unusable(format!(
-        "the Secret {SERVERS} still has the old management token as \
-         acl.tokens.initial_management. Replace it with the one in the Secret {MANAGEMENT}"
+        "the Secret {SERVER_ACL_SECRET} still has the old management token as \
+         acl.tokens.initial_management. Replace it with the one in the Secret {MANAGEMENT_ACL_SECRET}"
     )))
 }
 
 async fn create(objects: &ObjectStore, name: &str, management: &str) -> Result<String, Error> {
     let token = Uuid::new_v4().to_string();
     let management = match name {
-        SERVERS => format!(", initial_management = {management:?}"),
+        SERVER_ACL_SECRET => format!(", initial_management = {management:?}"),
         _ => String::new(),
     };
     // The agent also uses its token for DNS queries.

@@ -29,9 +29,9 @@ const MIN_TTL: Duration = Duration::from_secs(15);
 
 /// The services that a Pod's annotations define, and any errors in those annotations.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Annotated {
+pub struct PodServices {
     pub services: Vec<Service>,
-    pub mistakes: AnnotationErrors,
+    pub errors: AnnotationErrors,
     /// Whether all of the Pod's services are valid, and the Pod is ready apart from its Consul
     /// readiness gates.
     pub is_ready: bool,
@@ -64,14 +64,14 @@ pub fn closed_gates(pod: &Pod) -> Vec<&'static str> {
 }
 
 /// Parses a Pod's annotations. Only a running Pod with an IP address has services.
-pub fn read(pod: &Pod) -> Annotated {
-    let mut found = Annotated::default();
+pub fn read(pod: &Pod) -> PodServices {
+    let mut found = PodServices::default();
     let named = ORIGINS
         .into_iter()
         .find(|(domain, _)| !split(annotation(pod, &format!("{domain}/service-names"))).is_empty());
     let Some((domain, origin)) = named else {
         if let Some(gate) = closed_gates(pod).first() {
-            found.mistakes.insert(format!(
+            found.errors.insert(format!(
                 "the readiness gate {gate} needs the annotation convene.dev/service-names"
             ));
         }
@@ -110,16 +110,16 @@ pub fn read(pod: &Pod) -> Annotated {
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
             let allowed = "at most 63 letters, digits and dashes";
-            found.mistakes.insert(format!(
+            found.errors.insert(format!(
                 "Consul's DNS cannot resolve the service name {name:?}: use {allowed}"
             ));
         }
-        match annotations.service(&name, address, health, &mut found.mistakes) {
+        match annotations.service(&name, address, health, &mut found.errors) {
             Ok(service) => found.services.push(service),
             Err(error) => {
                 found.is_ready = false;
                 found
-                    .mistakes
+                    .errors
                     .insert(format!("{error}, so the service {name} is not registered"));
             }
         }
@@ -293,7 +293,7 @@ mod tests {
         })
     }
 
-    fn read_json(pod: &Value) -> Annotated {
+    fn read_json(pod: &Value) -> PodServices {
         read(&serde_json::from_value(pod.clone()).unwrap())
     }
 
@@ -308,7 +308,7 @@ mod tests {
                 service.tags.join("|")
             )
         });
-        (services.collect(), found.mistakes.len())
+        (services.collect(), found.errors.len())
     }
 
     #[test]
@@ -487,7 +487,7 @@ mod tests {
                 [gate]
             );
             let found = read_json(&pod);
-            assert_eq!((found.mistakes.len(), found.is_ready), (1, false));
+            assert_eq!((found.errors.len(), found.is_ready), (1, false));
             pod["status"]["conditions"] = json!([{"type": gate, "status": "True"}]);
             assert!(closed_gates(&serde_json::from_value(pod.clone()).unwrap()).is_empty());
         }

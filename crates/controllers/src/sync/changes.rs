@@ -1,7 +1,7 @@
 //! Computes the difference between the desired services and those registered with the agent.
 //! Performs no I/O.
 
-use convene_consul::{Registered, Service};
+use convene_consul::{RegisteredService, Service};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The last definition that the agent accepted for each service ID, and when it was sent.
-pub type Sent = BTreeMap<String, (Service, Instant)>;
+pub type AcceptedServices = BTreeMap<String, (Service, Instant)>;
 /// The last change that the agent rejected for each service ID.
 pub type Rejections = BTreeMap<String, Rejection>;
 
@@ -24,7 +24,7 @@ pub struct Rejection {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change<'a> {
+pub enum ServiceChange<'a> {
     /// The service is not registered, or its definition differs.
     Register(&'a Service),
     /// The service's status changed, or its TTL is due for a refresh.
@@ -33,7 +33,7 @@ pub enum Change<'a> {
     Deregister(&'a str),
 }
 
-impl<'a> Change<'a> {
+impl<'a> ServiceChange<'a> {
     /// Returns the service ID and, unless this is a deregistration, the service definition.
     pub fn service(self) -> (&'a str, Option<&'a Service>) {
         match self {
@@ -47,16 +47,16 @@ impl<'a> Change<'a> {
 /// must only contain services that `sync` manages.
 pub fn changes<'a>(
     desired: &'a BTreeMap<String, Service>,
-    registered: &'a BTreeMap<String, Registered>,
-    sent: &Sent,
+    registered: &'a BTreeMap<String, RegisteredService>,
+    sent: &AcceptedServices,
     rejected: &Rejections,
     now: Instant,
-) -> Vec<Change<'a>> {
+) -> Vec<ServiceChange<'a>> {
     let change = |service: &'a Service| {
         let found = registered.get(&service.id);
         let sent = sent
             .get(&service.id)
-            .filter(|_| found.is_some_and(|found| found.is(service)));
+            .filter(|_| found.is_some_and(|found| found.matches(service)));
         // Ignore the health here, because a change of health needs no new registration.
         match sent.filter(|(sent, _)| {
             Service {
@@ -64,11 +64,11 @@ pub fn changes<'a>(
                 ..sent.clone()
             } == *service
         }) {
-            None => Some(Change::Register(service)),
+            None => Some(ServiceChange::Register(service)),
             // Refresh after a third of the TTL, so that a failed update can be retried before the
             // check expires.
             Some((sent, at)) if sent.health != service.health || now - *at >= service.ttl / 3 => {
-                Some(Change::Update(service))
+                Some(ServiceChange::Update(service))
             }
             Some(_) => None,
         }
@@ -76,7 +76,7 @@ pub fn changes<'a>(
     let stale = registered
         .keys()
         .filter(|id| !desired.contains_key(*id))
-        .map(|id| Change::Deregister(id));
+        .map(|id| ServiceChange::Deregister(id));
     let changes = desired.values().filter_map(change).chain(stale);
     // Exponential backoff: wait as long as the change has been failing. A transient rejection, such
     // as from an agent with ACLs that has not joined the cluster yet, is therefore retried soon.
@@ -115,12 +115,12 @@ mod tests {
 
     /// Returns the agent's view of the test service. A port other than 1 simulates an external
     /// edit.
-    fn registration(port: i64) -> Registered {
-        Registered {
+    fn registration(port: i64) -> RegisteredService {
+        RegisteredService {
             name: "web".to_owned(),
             address: "10.0.0.1".to_owned(),
             port,
-            ..Registered::default()
+            ..RegisteredService::default()
         }
     }
 
@@ -131,8 +131,8 @@ mod tests {
         let (fresh, old) = (Duration::from_secs(1), TTL / 3);
         let sent = |health, port, age| Some((service(health, port), age));
         let (register, update) = (
-            Some(Change::Register(&desired)),
-            Some(Change::Update(&desired)),
+            Some(ServiceChange::Register(&desired)),
+            Some(ServiceChange::Update(&desired)),
         );
         for (port, sent, expected) in [
             (None, None, register),
@@ -163,11 +163,11 @@ mod tests {
         let changes = changes(
             &desired,
             &registered,
-            &Sent::new(),
+            &AcceptedServices::new(),
             &Rejections::new(),
             Instant::now(),
         );
-        assert_eq!(changes, [Change::Deregister("web")]);
+        assert_eq!(changes, [ServiceChange::Deregister("web")]);
     }
 
     #[test]
@@ -200,7 +200,13 @@ mod tests {
             let rejected = BTreeMap::from([("web".to_owned(), rejection)]);
             let now = last + Duration::from_secs(ago);
             let desired = desired.into_iter().collect();
-            let changes = changes(&desired, &registered, &Sent::new(), &rejected, now);
+            let changes = changes(
+                &desired,
+                &registered,
+                &AcceptedServices::new(),
+                &rejected,
+                now,
+            );
             assert_eq!(!changes.is_empty(), is_sent, "{rejected:?}");
         }
     }

@@ -16,7 +16,7 @@ const MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
 
 /// The number of objects of each kind in a cluster, excluding Consul's built-in ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stored {
+pub struct DataCounts {
     pub keys: usize,
     pub services: usize,
     pub config_entries: usize,
@@ -40,7 +40,7 @@ struct PolicyRef {
     id: String,
 }
 
-impl Stored {
+impl DataCounts {
     /// Queries a leader. `None` if any count is unknown. ACLs filter lists silently, so with ACLs
     /// enabled this requires a management token.
     pub async fn query(api: &Remote) -> Option<Self> {
@@ -58,7 +58,7 @@ impl Stored {
         })
     }
 
-    pub fn is_nothing(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
@@ -80,9 +80,9 @@ impl Stored {
     }
 }
 
-impl fmt::Display for Stored {
+impl fmt::Display for DataCounts {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_nothing() {
+        if self.is_empty() {
             return formatter.write_str("nothing is stored");
         }
         let kinds = self.kinds().into_iter().filter(|(_, count)| *count > 0);

@@ -1,12 +1,12 @@
 //! Recognizes convene in the command lines of containers.
 
-use super::objects::{Objects, words};
+use super::objects::{Objects, joined_command};
 use k8s_openapi::api::core::v1::Container;
 use std::path::Path;
 
 /// Splits a container's command, which may be a shell script, into words.
 pub fn arguments(container: &Container) -> Vec<String> {
-    split(&words(container))
+    split(&joined_command(container))
 }
 
 pub fn split(command: &str) -> Vec<String> {

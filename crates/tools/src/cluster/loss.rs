@@ -17,7 +17,7 @@ const MAX_FIRST_START_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// The status of a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Data {
+pub enum ServerData {
     /// The server is running and reachable, and has its data.
     Present,
     Lost,
@@ -28,35 +28,35 @@ pub enum Data {
 impl ClusterView {
     /// Returns the status of a server's data. `named` holds the names, addresses or node IDs that
     /// the operator has declared lost.
-    pub fn data(&self, server: &Server, named: &BTreeSet<String>) -> Data {
-        let is_given_up = server.is_in(named);
+    pub fn data(&self, server: &Server, named: &BTreeSet<String>) -> ServerData {
+        let is_given_up = server.is_named_in(named);
         if server.has_data() && !is_given_up {
             // The cluster cannot rely on a Pod that is stopping.
             return match server.state {
-                PodState::Running => Data::Present,
-                _ => Data::Unknown,
+                PodState::Running => ServerData::Present,
+                _ => ServerData::Unknown,
             };
         }
         if is_lost(self.old_volume(server), server.is_empty(), is_given_up) {
-            Data::Lost
+            ServerData::Lost
         } else {
-            Data::Unknown
+            ServerData::Unknown
         }
     }
 
     /// Returns the status of a voter's data. A voter that matches no server of this StatefulSet may
     /// be alive elsewhere, so its status is unknown.
-    pub fn data_of_voter(&self, voter: &Voter, named: &BTreeSet<String>) -> Data {
+    pub fn data_of_voter(&self, voter: &Voter, named: &BTreeSet<String>) -> ServerData {
         if voter.labels().any(|label| named.contains(&label)) {
-            return Data::Lost;
+            return ServerData::Lost;
         }
         match self
             .server_of(voter)
             .map(|server| (server, self.data(server, named)))
         {
-            Some((server, Data::Present)) if !voter.is(server) => Data::Unknown,
+            Some((server, ServerData::Present)) if !voter.is(server) => ServerData::Unknown,
             Some((_, data)) => data,
-            None => Data::Unknown,
+            None => ServerData::Unknown,
         }
     }
 
@@ -102,7 +102,7 @@ impl ClusterView {
 
 impl Server {
     /// Whether `named` contains one of this server's names or addresses.
-    pub fn is_in(&self, named: &BTreeSet<String>) -> bool {
+    pub fn is_named_in(&self, named: &BTreeSet<String>) -> bool {
         self.labels().any(|label| named.contains(&label))
     }
 

@@ -5,7 +5,7 @@ use super::known::Known;
 use crate::agent::settings::data_dir_of_hcl;
 use convene_consul::agent_config::{DEFAULT_DATA_DIR, SERVER_PORT};
 use convene_kubernetes::LogLine;
-use convene_kubernetes::pod::TEMPORARY_VOLUMES;
+use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{
@@ -73,7 +73,7 @@ impl Objects {
         let templates = stateful_set.volume_claim_templates.iter().flatten();
         let claims: Vec<_> = templates.map(ResourceExt::name_any).collect();
         let mut container = consul_container(&pod_spec, &claims);
-        if words(&container).is_empty() && has_official_image(&container) {
+        if joined_command(&container).is_empty() && has_official_image(&container) {
             container.args = Some(DEFAULT_ARGS.map(str::to_owned).to_vec());
         }
         Self {
@@ -115,7 +115,7 @@ impl Objects {
 
     /// Returns the value of a flag in the container's command, which may be a script.
     pub fn flag(&self, name: &str) -> Option<String> {
-        let words = words(&self.container);
+        let words = joined_command(&self.container);
         let (_, after) = words.split_once(name)?;
         after
             .trim_start_matches(['=', ' '])
@@ -128,8 +128,8 @@ impl Objects {
     /// Returns Consul's data directory, from a running agent or else from the manifest.
     pub fn data_directory(&self) -> Option<String> {
         // The entrypoint of Consul's image adds `-data-dir` with this directory.
-        let is_default =
-            has_official_image(&self.container) && !words(&self.container).contains("consul agent");
+        let is_default = has_official_image(&self.container)
+            && !joined_command(&self.container).contains("consul agent");
         let container = &self.container;
         let words = container.command.iter().chain(&container.args).flatten();
         // `-hcl` overrides the flag.
@@ -200,7 +200,7 @@ impl Objects {
     }
 
     pub fn is_in_memory(&self) -> bool {
-        words(&self.container)
+        joined_command(&self.container)
             .split_whitespace()
             .any(|word| word == "-dev")
     }
@@ -215,7 +215,7 @@ impl Objects {
 /// Whether a volume is deleted with its Pod.
 pub fn is_temporary(volume: &Volume) -> bool {
     let volume = json!(volume);
-    TEMPORARY_VOLUMES
+    EPHEMERAL_VOLUME_TYPES
         .iter()
         .any(|kind| volume.get(kind).is_some())
 }
@@ -227,7 +227,7 @@ pub fn dedicated_claim(volume: &Volume, server: &str) -> Option<String> {
 }
 
 /// Returns a container's command and arguments from the manifest, in one line.
-pub fn words(container: &Container) -> String {
+pub fn joined_command(container: &Container) -> String {
     let words = container.command.iter().chain(&container.args).flatten();
     words.map(String::as_str).collect::<Vec<_>>().join(" ")
 }
@@ -242,7 +242,7 @@ pub fn consul_container(pod: &PodSpec, claims: &[String]) -> Container {
 }
 
 fn agent_score(container: &Container, claims: &[String]) -> usize {
-    let words = words(container);
+    let words = joined_command(container);
     let starts_agent =
         words.split_whitespace().any(|word| word == "agent") && !words.contains("snapshot agent");
     let mut mounts = container.volume_mounts.iter().flatten();
@@ -258,7 +258,7 @@ fn agent_score(container: &Container, claims: &[String]) -> usize {
 }
 
 pub fn runs_consul(container: &Container) -> bool {
-    let words = words(container);
+    let words = joined_command(container);
     let image = container.image.as_deref().unwrap_or_default();
     has_consul_image_name(container)
         || words.contains("agent") && (words.contains("consul") || image.contains("consul"))

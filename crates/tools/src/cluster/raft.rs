@@ -4,15 +4,15 @@
 use super::known::Known;
 use super::server::{PodState, Server};
 use super::view::ClusterView;
-use crate::agent::Agent;
-use convene_consul::quorum::{is_majority, needed};
+use crate::agent::AgentState;
+use convene_consul::quorum::{is_majority, quorum_size};
 use convene_consul::survivors::name_of_peer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 /// Whether Consul accepts writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Writes {
+pub enum WriteAvailability {
     Accepted,
     /// There is no leader.
     Refused,
@@ -64,11 +64,11 @@ impl Voter {
 }
 
 impl ClusterView {
-    pub fn writes(&self) -> Writes {
+    pub fn writes(&self) -> WriteAvailability {
         match self.leaders().len() {
             0 => {}
-            1 => return Writes::Accepted,
-            _ => return Writes::SeveralLeaders,
+            1 => return WriteAvailability::Accepted,
+            _ => return WriteAvailability::SeveralLeaders,
         }
         // If there is a leader, a majority reports it, so a minority of unreachable servers does
         // not affect the result.
@@ -81,14 +81,14 @@ impl ClusterView {
         });
         let (without, voters) = (without.count(), self.voters().len());
         if without == self.servers.len() || voters > 0 && is_majority(without, voters) {
-            Writes::Refused
+            WriteAvailability::Refused
         } else {
-            Writes::Unknown
+            WriteAvailability::Unknown
         }
     }
 
     pub fn accepts_writes(&self) -> bool {
-        self.writes() == Writes::Accepted
+        self.writes() == WriteAvailability::Accepted
     }
 
     /// The addresses of the leaders that commit writes.
@@ -108,7 +108,7 @@ impl ClusterView {
 
     /// Returns the most up-to-date server: the leader, else one that reports a leader, else the one
     /// with the newest log.
-    pub fn best(&self) -> Option<(&Server, &Agent)> {
+    pub fn most_current(&self) -> Option<(&Server, &AgentState)> {
         let leader = self.leader().map(|leader| &leader.name);
         self.agents()
             .filter(|(_, agent)| agent.has_data())
@@ -116,15 +116,15 @@ impl ClusterView {
                 let is_leader = leader == Some(&server.name);
                 (
                     is_leader,
-                    server.sees_leader(),
-                    agent.log_end,
+                    server.reports_leader(),
+                    agent.last_log,
                     agent.peers.len(),
                 )
             })
     }
 
     pub fn voters(&self) -> Vec<Voter> {
-        self.best()
+        self.most_current()
             .map_or_else(Vec::new, |(server, _)| self.voters_of(server))
     }
 
@@ -139,7 +139,7 @@ impl ClusterView {
     /// Returns the addresses of Raft peers outside this StatefulSet. Node names are ignored,
     /// because two clusters often use the same ones.
     pub fn external_peers(&self) -> BTreeSet<IpAddr> {
-        let Some((_, agent)) = self.best() else {
+        let Some((_, agent)) = self.most_current() else {
             return BTreeSet::new();
         };
         let mut addresses: BTreeSet<_> = agent.peers.iter().map(SocketAddr::ip).collect();
@@ -154,7 +154,7 @@ impl ClusterView {
 
     /// Returns the number of Raft peers, including those outside this StatefulSet.
     pub fn raft_peers(&self) -> Option<usize> {
-        Some(self.best()?.1.peers.len())
+        Some(self.most_current()?.1.peers.len())
     }
 
     /// Returns the voters in a server's Raft configuration. If ACLs hide the voter flags, returns
@@ -250,12 +250,12 @@ impl ClusterView {
     }
 
     /// Returns the failure tolerance: how many more servers can fail without losing quorum.
-    pub fn may_fail(&self) -> Option<usize> {
+    pub fn failure_tolerance(&self) -> Option<usize> {
         let healthy = self
             .all()
             .filter(|server| self.votes(server) && !server.is_not_persisting())
             .count();
-        healthy.checked_sub(needed(self.voters().len()))
+        healthy.checked_sub(quorum_size(self.voters().len()))
     }
 
     /// Whether a server has data that the leader lacks: its log is longer, or equally long with
@@ -264,12 +264,12 @@ impl ClusterView {
         let Some(leader) = self.leader() else {
             return false;
         };
-        let Some((own, leaders)) = server.log_end().zip(leader.log_end()) else {
+        let Some((own, leaders)) = server.last_log().zip(leader.last_log()) else {
             return false;
         };
         let count = |server| self.voters_of(server).len();
         let is_longer = own.1 > leaders.1 || own.1 == leaders.1 && count(server) != count(leader);
         // A partitioned former leader can have a longer log, but the extra entries are uncommitted.
-        own > leaders || is_longer && server.sees_leader()
+        own > leaders || is_longer && server.reports_leader()
     }
 }

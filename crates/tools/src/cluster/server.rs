@@ -2,12 +2,12 @@
 
 use super::diagnosis::Diagnosis;
 use super::known::Known;
-use crate::agent::Agent;
+use crate::agent::AgentState;
 use crate::agent::settings::{KeyId, Settings};
-use crate::agent::stored::Stored;
-use convene_consul::log::Logged;
-use convene_consul::rpc::LogEnd;
-use convene_consul::survivors::{Memory, Remembered, SEGMENT};
+use crate::agent::stored::DataCounts;
+use convene_consul::log::LogPattern;
+use convene_consul::rpc::LogPosition;
+use convene_consul::survivors::{ContainerMemory, KnownMembers, WAL_SEGMENT_SIZE};
 use convene_kubernetes::LogLine;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -47,12 +47,12 @@ pub struct Server {
     /// start it.
     pub lacks_agent: bool,
     /// Whether the agent is PID 1, which ignores SIGSTOP and SIGKILL from inside its container.
-    pub is_first_process: bool,
-    pub disk: Known<Disk>,
-    pub agent: Known<Agent>,
+    pub is_pid_1: bool,
+    pub disk: Known<DiskState>,
+    pub agent: Known<AgentState>,
     /// Counts of the user data in this server's cluster. Collected only from leaders, and only if
     /// there are several clusters.
-    pub stored: Option<Stored>,
+    pub stored: Option<DataCounts>,
     /// The last ten minutes of the Consul container's log.
     pub log: Known<Vec<LogLine>>,
     /// The init container that is blocking the Pod.
@@ -75,7 +75,7 @@ pub struct Server {
     /// The Pod's warning Events, oldest first.
     pub events: Known<Vec<Event>>,
     /// The Pod's normal Events.
-    pub notices: Vec<Event>,
+    pub normal_events: Vec<Event>,
 }
 
 /// Whether the Consul container is running. The strings describe why it is not.
@@ -86,12 +86,12 @@ pub enum PodState {
     /// The Pod cannot be scheduled.
     Unscheduled(String),
     /// The Pod is starting or terminating, which needs no intervention.
-    Changing(String),
+    Transitioning(String),
     Running,
     /// The container is crashing or cannot be created.
     Down(String),
     /// The Pod's node is unreachable. The container may still be running.
-    OutOfReach,
+    NodeUnreachable,
 }
 
 /// Where a server's data is stored.
@@ -127,7 +127,7 @@ pub struct Claim {
 
 /// The state read from the file system of a server's container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Disk {
+pub struct DiskState {
     pub has_raft: bool,
     /// The size of the directory `raft`, in bytes.
     pub raft_size: Option<u64>,
@@ -136,7 +136,7 @@ pub struct Disk {
     /// The last log index in the newest snapshot.
     pub snapshot_index: Option<u64>,
     /// The memory statistics of the container's cgroup.
-    pub memory: Option<Memory>,
+    pub memory: Option<ContainerMemory>,
     /// The persisted gossip keyring. The agent encrypts with the first key, regardless of the
     /// `encrypt` setting.
     pub keyring: Vec<KeyId>,
@@ -148,7 +148,7 @@ pub struct Disk {
     pub node_id: Option<String>,
     /// When the file `node-id` was written, at the first start on this disk.
     pub first_start: Option<Timestamp>,
-    pub members: Remembered,
+    pub members: KnownMembers,
     /// Disk usage in percent.
     pub used: Option<u8>,
     /// Free space in bytes.
@@ -172,10 +172,10 @@ pub struct InitContainer {
     pub log: Vec<LogLine>,
 }
 
-impl Disk {
+impl DiskState {
     /// Whether there is enough free space for the next Raft log segment.
     pub fn has_room(&self) -> Option<bool> {
-        Some(self.free? > SEGMENT)
+        Some(self.free? > WAL_SEGMENT_SIZE)
     }
 }
 
@@ -184,8 +184,8 @@ impl PodState {
         match self {
             Self::Missing => "has no Pod",
             Self::Running => "is running",
-            Self::OutOfReach => "is on an unreachable node",
-            Self::Unscheduled(why) | Self::Changing(why) | Self::Down(why) => why,
+            Self::NodeUnreachable => "is on an unreachable node",
+            Self::Unscheduled(why) | Self::Transitioning(why) | Self::Down(why) => why,
         }
     }
 }
@@ -198,7 +198,7 @@ impl Server {
 
     /// Whether the agent is reachable and has been part of a cluster.
     pub fn has_data(&self) -> bool {
-        self.agent.get().is_some_and(Agent::has_data)
+        self.agent.get().is_some_and(AgentState::has_data)
     }
 
     /// Whether the data directory was observed to have no Raft state. The disk may just be
@@ -220,13 +220,15 @@ impl Server {
             && match self.state {
                 // convene serves the probe even while it is waiting to start the agent.
                 PodState::Running => {
-                    self.lacks_agent || self.probe.is_some() || self.has_logged(Logged::OffTooLong)
+                    self.lacks_agent
+                        || self.probe.is_some()
+                        || self.has_logged(LogPattern::ServerMetadataRejected)
                 }
                 _ => true,
             }
     }
 
-    pub fn sees_leader(&self) -> bool {
+    pub fn reports_leader(&self) -> bool {
         self.agent.get().is_some_and(|agent| agent.leader.is_some())
     }
 
@@ -243,8 +245,8 @@ impl Server {
         self.is_stalled || self.is_disk_hung()
     }
 
-    pub fn log_end(&self) -> Option<LogEnd> {
-        self.agent.get()?.log_end
+    pub fn last_log(&self) -> Option<LogPosition> {
+        self.agent.get()?.last_log
     }
 
     pub fn uses_convene(&self) -> bool {
@@ -273,18 +275,18 @@ impl Server {
         let mut parts = self
             .log
             .seen()
-            .rsplit(|line| Logged::Synced.is_in(&line.text));
+            .rsplit(|line| LogPattern::Synced.matches(&line.text));
         parts.next().unwrap_or_default()
     }
 
-    pub fn has_logged(&self, kind: Logged) -> bool {
+    pub fn has_logged(&self, kind: LogPattern) -> bool {
         self.unresolved_log()
             .iter()
-            .any(|line| kind.is_in(&line.text))
+            .any(|line| kind.matches(&line.text))
     }
 
     /// Whether this server lists `other` as alive in gossip, at its current address.
-    pub fn knows(&self, other: &Self) -> Option<bool> {
+    pub fn lists_as_alive(&self, other: &Self) -> Option<bool> {
         let address = other.agent.get().and(other.addresses.first())?.to_string();
         let mut members = self.agent.get()?.members.as_ref()?.iter();
         Some(members.any(|member| member.is_alive() && member.addr == address))

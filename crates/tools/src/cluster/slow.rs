@@ -4,7 +4,7 @@
 
 use super::server::{PodState, Server};
 use super::view::ClusterView;
-use convene_kubernetes::pod::is_over;
+use convene_kubernetes::pod::has_terminated;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use k8s_openapi::jiff::SignedDuration;
@@ -39,9 +39,9 @@ impl ClusterView {
             return true;
         }
         match server.state {
-            PodState::Missing | PodState::Running | PodState::OutOfReach => false,
+            PodState::Missing | PodState::Running | PodState::NodeUnreachable => false,
             PodState::Unscheduled(_) => true,
-            PodState::Changing(_) | PodState::Down(_) => {
+            PodState::Transitioning(_) | PodState::Down(_) => {
                 // `convene init` deliberately blocks a server whose disk is empty.
                 let is_held = server.init.as_ref().is_some_and(|init| init.runs_convene);
                 let lacks = server.last_event().and_then(missing_object);
@@ -67,7 +67,7 @@ impl ClusterView {
 impl Server {
     /// Returns the Pod's latest Event that adds information to its status.
     pub fn last_event(&self) -> Option<&Event> {
-        (self.notices.iter().chain(self.events.seen()))
+        (self.normal_events.iter().chain(self.events.seen()))
             .filter(|event| !has_reason(event, &REDUNDANT_REASONS))
             .max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))
     }
@@ -84,7 +84,7 @@ impl Server {
 
     /// Whether an autoscaler has announced a node for the Pod.
     pub fn expects_node(&self) -> bool {
-        self.notices
+        self.normal_events
             .iter()
             .any(|event| has_reason(event, &SCALE_UP_REASONS))
     }
@@ -122,7 +122,7 @@ fn has_failed(pod: &Pod) -> bool {
         let init = status.init_container_statuses.iter();
         init.chain(&status.container_statuses).flatten()
     });
-    pod.metadata.deletion_timestamp.is_some() || is_over(pod) || containers.any(is_broken)
+    pod.metadata.deletion_timestamp.is_some() || has_terminated(pod) || containers.any(is_broken)
 }
 
 fn is_broken(container: &ContainerStatus) -> bool {

@@ -40,7 +40,7 @@ impl ClusterView {
             cluster_id: agent.cluster_id.as_deref(),
             node_ids: agent.raft.iter().flatten().map(|peer| &*peer.id).collect(),
         });
-        let by_ids = own.is_same(&others);
+        let by_ids = own.is_same_cluster(&others);
         if by_ids != Some(false) && first.leader.is_some() && first.leader == second.leader {
             return Some(true);
         }

@@ -2,7 +2,7 @@
 
 use super::objects::Objects;
 use super::server::Server;
-use crate::agent::Agent;
+use crate::agent::AgentState;
 use crate::kubectl::Kubectl;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub struct ClusterView {
     /// Whether convene's cluster marker exists. `None` if that is unknown.
     pub has_marker: Option<bool>,
     pub rollout: Rollout,
-    pub rescue: Option<RescueNote>,
+    pub rescue: Option<RescueRecord>,
     pub objects: Objects,
 }
 
@@ -44,7 +44,7 @@ pub struct Rollout {
 /// The StatefulSet annotation that records who is running a rescue, its completed steps, and what
 /// to restore afterwards.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct RescueNote {
+pub struct RescueRecord {
     pub by: String,
     pub at: Timestamp,
     pub done: BTreeSet<String>,
@@ -52,7 +52,7 @@ pub struct RescueNote {
     pub strategy: Value,
 }
 
-impl RescueNote {
+impl RescueRecord {
     pub const ANNOTATION: &str = "convene.dev/rescue";
 }
 
@@ -66,7 +66,7 @@ impl ClusterView {
     }
 
     /// The servers whose agents responded.
-    pub fn agents(&self) -> impl Iterator<Item = (&Server, &Agent)> {
+    pub fn agents(&self) -> impl Iterator<Item = (&Server, &AgentState)> {
         self.all()
             .filter_map(|server| Some((server, server.agent.get()?)))
     }

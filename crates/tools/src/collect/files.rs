@@ -1,9 +1,11 @@
 //! Reads files in a server's container by running short shell commands through `kubectl exec`.
 
-use crate::cluster::{Diagnosis, Disk, KeyId, Settings};
+use crate::cluster::{Diagnosis, DiskState, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::access::{Secret, Tls};
-use convene_consul::survivors::{CGROUP, MEMBERS_FILE, MEMORY_FILES, Memory, remembered};
+use convene_consul::survivors::{
+    CGROUP, ContainerMemory, MEMORY_FILES, SERF_SNAPSHOT_FILE, parse_serf_snapshot,
+};
 use convene_network::certificate;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
@@ -46,7 +48,8 @@ impl Shell<'_> {
             .concat();
         let arguments = self.kubectl.shell(self.pod, self.container, &script);
         for _ in 0..MAX_ATTEMPTS {
-            let output = kubectl::finish(&mut kubectl::command(&arguments), TIMEOUT).await?;
+            let output =
+                kubectl::run_with_timeout(&mut kubectl::command(&arguments), TIMEOUT).await?;
             if !output.status.success() {
                 // Keep stdout out of the error, because it can contain secrets.
                 let stdout = Vec::new();
@@ -96,7 +99,7 @@ impl Shell<'_> {
         serde_json::from_value(output.get_mut("problems")?.take()).ok()
     }
 
-    pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<Disk> {
+    pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<DiskState> {
         // convene's directory stays on the volume after convene was removed from the Pod.
         let find_convene = format!(
             "command -v {} || grep -qx convene /proc/1/comm",
@@ -127,7 +130,7 @@ impl Shell<'_> {
                 "ls raft",
                 "cat node-id",
                 "stat -c %Y node-id",
-                &format!("grep -a '^alive: ' {MEMBERS_FILE} | tail -n 1000"),
+                &format!("grep -a '^alive: ' {SERF_SNAPSHOT_FILE} | tail -n 1000"),
                 "df -Pk .",
                 "du -sk raft/",
                 "du -sk raft/snapshots/*",
@@ -142,16 +145,16 @@ impl Shell<'_> {
                 settings.data_dir
             )));
         };
-        Ok(Disk {
+        Ok(DiskState {
             has_raft: entries.lines().any(|name| name == "raft"),
             raft_size: size.as_deref().and_then(kibibytes),
             snapshot_sizes: (snapshots.iter().flat_map(|text| text.lines()))
                 .filter_map(kibibytes)
                 .collect(),
             snapshot_index: snapshots.as_deref().and_then(newest_index),
-            memory: memory.as_deref().and_then(Memory::parse),
+            memory: memory.as_deref().and_then(ContainerMemory::parse),
             keyring: keyring.as_deref().map(key_ids).unwrap_or_default(),
-            members: remembered(&gossip.unwrap_or_default()),
+            members: parse_serf_snapshot(&gossip.unwrap_or_default()),
             free: space.as_deref().and_then(available),
             has_set_aside: entries.contains("raft.before-rescue-"),
             has_peers_json: raft
@@ -165,8 +168,8 @@ impl Shell<'_> {
                 words.find_map(|word| word.strip_suffix('%')?.parse().ok())
             }),
             certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
-            certificate_expiry: certificate.and_then(|pem| certificate::ends(&pem).next()),
-            ca_expiry: authority.and_then(|pem| certificate::ends(&pem).max()),
+            certificate_expiry: certificate.and_then(|pem| certificate::expiry_times(&pem).next()),
+            ca_expiry: authority.and_then(|pem| certificate::expiry_times(&pem).max()),
             variables: variables
                 .iter()
                 .flat_map(|names| names.lines())

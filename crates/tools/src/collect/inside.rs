@@ -8,12 +8,12 @@ use super::files::Shell;
 use super::pod::unfinished_init;
 use crate::agent::remote::Remote;
 use crate::cluster::command_line::is_convenes_init;
-use crate::cluster::objects::{Objects, words};
-use crate::cluster::{Agent, InitContainer, Known, PodState, Server, Settings};
+use crate::cluster::objects::{Objects, joined_command};
+use crate::cluster::{AgentState, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
 use convene_consul::access::{Secret, Tls};
 use convene_consul::api::Api;
-use convene_consul::log::without_secrets;
+use convene_consul::log::redact_secrets;
 use convene_consul::{self as consul, rpc};
 use convene_kubernetes::{self as kubernetes, Kube, LogLine};
 use k8s_openapi::api::core::v1::Container;
@@ -66,7 +66,7 @@ impl Inspector {
     ) -> PodSession {
         let (pod, container) = (server.name.clone(), &objects.container);
         let runs = server.state == PodState::Running
-            || server.started.is_some() && server.state != PodState::OutOfReach;
+            || server.started.is_some() && server.state != PodState::NodeUnreachable;
         if runs {
             let shell = Shell {
                 kubectl: &self.kubectl,
@@ -99,7 +99,7 @@ impl Inspector {
     async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, kubernetes::Error> {
         let mut log = self.kube.log(pod, container).await?;
         for line in &mut log {
-            line.text = without_secrets(&line.text);
+            line.text = redact_secrets(&line.text);
         }
         Ok(log)
     }
@@ -127,7 +127,7 @@ impl Inspector {
             session.api_identity = shell.identity(session.settings.api_tls.as_ref()).await;
         }
         server.settings = session.settings.clone();
-        server.is_first_process = session.is_first_process;
+        server.is_pid_1 = session.is_first_process;
         let has_shell = no_shell.is_none();
         let (disk, agent) = tokio::join!(
             async {
@@ -149,7 +149,7 @@ impl Inspector {
         server: &Server,
         container: &Container,
         session: &mut PodSession,
-    ) -> Result<Agent, String> {
+    ) -> Result<AgentState, String> {
         if server.lacks_agent {
             return Err("no agent is running in its container".to_owned());
         }
@@ -163,7 +163,7 @@ impl Inspector {
             async |address| {
                 let identity = session.api_identity.as_ref();
                 let api = Api::tunnel(address, is_tls, identity, self.token.as_ref())?;
-                Agent::query(&Remote::Tunnel(api)).await
+                AgentState::query(&Remote::Tunnel(api)).await
             },
         )
         .await;
@@ -176,12 +176,12 @@ impl Inspector {
         {
             let kube = self.kube.clone();
             if by_http.is_err()
-                && let Ok(agent) = Agent::query(&Remote::Proxy { kube, pod }).await
+                && let Ok(agent) = AgentState::query(&Remote::Proxy { kube, pod }).await
             {
                 by_http = Ok(agent);
             }
         }
-        if by_http.as_ref().is_ok_and(|agent| agent.log_end.is_some()) {
+        if by_http.as_ref().is_ok_and(|agent| agent.last_log.is_some()) {
             return by_http;
         }
         // The RPC port reports the last log index without a token.
@@ -196,11 +196,19 @@ impl Inspector {
             async |address| {
                 let server =
                     rpc::Connection::through_tunnel(address, session.rpc_identity.as_ref());
-                Agent::query_rpc(server.await?).await
+                AgentState::query_rpc(server.await?).await
             },
         );
         match (by_http, by_rpc.await) {
-            (Ok(agent), Ok(Agent { log_end, .. })) => Ok(Agent { log_end, ..agent }),
+            (
+                Ok(agent),
+                Ok(AgentState {
+                    last_log: log_end, ..
+                }),
+            ) => Ok(AgentState {
+                last_log: log_end,
+                ..agent
+            }),
             (Ok(agent), Err(_)) | (Err(_), Ok(agent)) => Ok(agent),
             (Err(error), Err(_)) => Err(error),
         }
@@ -241,8 +249,8 @@ async fn query_through_tunnel(
     ip: Option<IpAddr>,
     port: u16,
     kept: &mut Option<Tunnel>,
-    query: impl AsyncFn(SocketAddr) -> Result<Agent, consul::Error>,
-) -> Result<Agent, String> {
+    query: impl AsyncFn(SocketAddr) -> Result<AgentState, consul::Error>,
+) -> Result<AgentState, String> {
     let Shell {
         kubectl,
         pod,
@@ -301,7 +309,7 @@ fn identify(server: &mut Server) {
 
 /// Infers the config from the container's flags and named ports, for when `kubectl exec` fails.
 fn settings_from_manifest(container: &Container) -> Settings {
-    let words = words(container);
+    let words = joined_command(container);
     let mut settings = Settings::read(words.split_whitespace(), []);
     // The manifest's value may be an unexpanded variable.
     settings.node_name = None;

@@ -4,8 +4,8 @@
 
 use super::pod;
 use crate::cluster::objects::{Objects, dedicated_claim, is_temporary};
-use crate::cluster::{Claim, ClusterView, Known, RescueNote, Rollout, Server, Storage};
-use convene_kubernetes::stateful_set::{marker_name, ordinals};
+use crate::cluster::{Claim, ClusterView, Known, RescueRecord, Rollout, Server, Storage};
+use convene_kubernetes::stateful_set::{marker_name, start_and_replicas};
 use convene_kubernetes::{Error, Kube};
 use futures_util::future::{OptionFuture, join_all, try_join_all};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
@@ -30,7 +30,7 @@ const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// Builds a view from the StatefulSet alone.
 pub fn view_of(object: StatefulSet) -> ClusterView {
-    let (name, (first, replicas)) = (object.name_any(), ordinals(&object));
+    let (name, (first, replicas)) = (object.name_any(), start_and_replicas(&object));
     let status = object.status.clone().unwrap_or_default();
     let objects = Objects::of(object);
     let strategy = objects.stateful_set.update_strategy.clone();
@@ -51,7 +51,7 @@ pub fn view_of(object: StatefulSet) -> ClusterView {
             ..Rollout::default()
         },
         rescue: objects
-            .label(RescueNote::ANNOTATION)
+            .label(RescueRecord::ANNOTATION)
             .and_then(|note| serde_json::from_str(note).ok()),
         name,
         objects,
@@ -86,7 +86,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
         events(kube, &of_name),
         kube.get(objects.stateful_set.service_name.as_ref().unwrap_or(name)),
         kube.list("", ""),
-        kube.all(),
+        kube.list_all_namespaces(),
     );
     // Without these lists, a server removed by a scale-down would look as if it never existed.
     for error in [pods.as_ref().err(), claims.as_ref().err()]
@@ -168,12 +168,12 @@ async fn read_server(
     // Select by UID, because earlier Pods had the same name.
     let of_uid = format!("involvedObject.uid={}", pod.uid().unwrap_or_default());
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-    let node = OptionFuture::from(node.map(|name| kube.get_global::<Node>(name)));
+    let node = OptionFuture::from(node.map(|name| kube.get_cluster_scoped::<Node>(name)));
     let (events, node) = tokio::join!(events(kube, &of_uid), node);
     let is_notice = |event: &mut Event| event.type_.as_deref() == Some("Normal");
     server.events = events.into();
     if let Known::Is(events) = &mut server.events {
-        server.notices = events.extract_if(.., is_notice).collect();
+        server.normal_events = events.extract_if(.., is_notice).collect();
     }
     pod::read(
         server,
@@ -233,7 +233,7 @@ async fn offers_volumes(
     if classes.find(|class| class.name_any() == *name)?.provisioner != NO_PROVISIONER {
         return Some(true);
     }
-    let volumes: Vec<PersistentVolume> = kube.all().await.ok()?;
+    let volumes: Vec<PersistentVolume> = kube.list_all_namespaces().await.ok()?;
     let available = volumes
         .into_iter()
         .filter_map(|volume| volume.spec)
@@ -264,7 +264,11 @@ async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
         created: created.unwrap_or_default(),
         has_source: spec.data_source.is_some() || spec.data_source_ref.is_some(),
         nodes: match &spec.volume_name {
-            Some(volume) => kube.get_global(volume).await.map(node_affinity).into(),
+            Some(volume) => kube
+                .get_cluster_scoped(volume)
+                .await
+                .map(node_affinity)
+                .into(),
             None => Known::Is(None),
         },
         volume: spec.volume_name,
@@ -292,8 +296,8 @@ pub async fn read_doctor_objects(kube: &Kube) -> Objects {
         kube.list("", ""),
         kube.list("", ""),
         kube.list(BACKUP_LABELS, ""),
-        kube.all(),
-        kube.all(),
+        kube.list_all_namespaces(),
+        kube.list_all_namespaces(),
     );
     Objects {
         ingresses: ingresses.into(),
@@ -313,5 +317,5 @@ pub async fn read_prunable(kube: &Kube, objects: &Objects) -> Option<PersistentV
         claim.labels().contains_key(KEEP_LABEL) && claim.labels().contains_key(APPLY_SET_LABEL)
     })?;
     let name = claim.spec.as_ref()?.volume_name.as_ref()?;
-    kube.get_global(name).await.ok()
+    kube.get_cluster_scoped(name).await.ok()
 }

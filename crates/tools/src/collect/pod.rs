@@ -2,7 +2,7 @@
 
 use crate::cluster::{PodState, Server};
 use crate::zones::ZONE;
-use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet};
+use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet_condition};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -44,7 +44,7 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
         status.restart_count + i32::from(has_started)
     });
     server.state = if node.is_some_and(|node| !is_reachable(node)) || is_abandoned(pod, now) {
-        PodState::OutOfReach
+        PodState::NodeUnreachable
     } else {
         state(
             pod,
@@ -89,7 +89,7 @@ pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
     });
     if is_by_rescue && matches!(server.state, PodState::Down(_)) {
         server.state =
-            PodState::Changing("is restarting, because a rescue stopped its agent".into());
+            PodState::Transitioning("is restarting, because a rescue stopped its agent".into());
     }
 }
 
@@ -109,7 +109,7 @@ pub fn last_termination<'a>(
 /// Returns the name of the init container that has started and is blocking the Consul container.
 pub fn unfinished_init(server: &Server) -> Option<String> {
     let pod = server.pod.as_ref()?;
-    unmet(pod, "Initialized")?;
+    unmet_condition(pod, "Initialized")?;
     // Init containers start in order, so an earlier one that is still running is a sidecar.
     let mut statuses = pod
         .status
@@ -141,7 +141,7 @@ fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
         .as_ref()
         .is_some_and(|spec| spec.readiness_gates.is_some());
     // With fast failover, the leader marks a Pod the same way even if its node is healthy.
-    let is_marked_by_leader = unmet(pod, "Ready")
+    let is_marked_by_leader = unmet_condition(pod, "Ready")
         .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
     match &pod.metadata.deletion_timestamp {
         Some(end) => now.duration_since(end.0) > TERMINATION_MARGIN,
@@ -152,9 +152,11 @@ fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
 
 fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> PodState {
     if pod.metadata.deletion_timestamp.is_some() {
-        return PodState::Changing("is terminating".to_owned());
+        return PodState::Transitioning("is terminating".to_owned());
     }
-    if let Some(condition) = unmet(pod, "PodScheduled").filter(|_| age > SCHEDULING_TIMEOUT) {
+    if let Some(condition) =
+        unmet_condition(pod, "PodScheduled").filter(|_| age > SCHEDULING_TIMEOUT)
+    {
         let why = condition.message.as_deref().unwrap_or_default();
         // The rest of the message is about preempting other Pods.
         let why = why.split(" preemption:").next().unwrap_or_default();
@@ -173,13 +175,13 @@ fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> Po
     if let Some(terminated) = state.terminated {
         let why = format!("exited with code {}", terminated.exit_code);
         return match status.map(|status| status.restart_count) {
-            Some(0) if phase == Some("Running") => PodState::Changing(why),
+            Some(0) if phase == Some("Running") => PodState::Transitioning(why),
             _ => PodState::Down(why),
         };
     }
     match state.waiting.and_then(|waiting| waiting.reason).as_deref() {
         None | Some("ContainerCreating" | "PodInitializing") if age < STARTUP_TIMEOUT => {
-            PodState::Changing("is starting".to_owned())
+            PodState::Transitioning("is starting".to_owned())
         }
         reason => PodState::Down(format!("is in {}", reason.unwrap_or("Pending"))),
     }

@@ -18,7 +18,7 @@ pub enum Form {
 
 impl Form {
     pub fn of(pod: &Value, container: &Value) -> Self {
-        if calls(container, "run") {
+        if calls_convene(container, "run") {
             let is_exec = words(container).contains(&"--exec")
                 || variable(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
             return if is_exec {
@@ -28,7 +28,7 @@ impl Form {
             };
         }
         // If only the hook is visible, a script file calls `convene init`.
-        if init_container(pod).is_some() || calls(pre_stop(container), "leave") {
+        if init_container(pod).is_some() || calls_convene(pre_stop(container), "leave") {
             return Self::Init;
         }
         Self::Entrypoint
@@ -43,7 +43,7 @@ pub fn init_container(pod: &Value) -> Option<&Value> {
 pub fn runs_init(container: &Value) -> bool {
     // convene is the entrypoint of its own image, so the arguments may start with the subcommand.
     let words = words(container);
-    calls(container, "init")
+    calls_convene(container, "init")
         || words.first() == Some(&"init") && words.contains(&"--") && words.contains(&"agent")
 }
 
@@ -73,7 +73,7 @@ pub fn convene_path<'a>(container: &'a Value, subcommand: &str) -> Option<&'a st
 }
 
 /// Whether a container or an `exec` action runs `convene <subcommand>`.
-pub fn calls(container: &Value, subcommand: &str) -> bool {
+pub fn calls_convene(container: &Value, subcommand: &str) -> bool {
     convene_path(container, subcommand).is_some()
 }
 

@@ -1,6 +1,6 @@
 //! Detects how a container starts the Consul agent, and wraps that command in `convene run`.
 
-use super::form::{Form, calls, pre_stop};
+use super::form::{Form, calls_convene, pre_stop};
 use super::programs::{CONVENE, ENTRYPOINT, is_consul, is_convene, is_shell};
 use super::script::{self, Script};
 use super::values::{items, strings};
@@ -29,7 +29,7 @@ exec /convene/convene run -- "$CONSUL_BASE_DIR/bin/consul" agent "$@" -config-di
 #[derive(Debug, PartialEq, Eq)]
 pub enum Placement {
     /// The container already uses convene, and its command needs no change.
-    Present,
+    AlreadyWired,
     /// The container already uses convene, but its script lacked `exec`.
     AddExec(ScriptEdit),
     /// These arguments are prepended to the container's command.
@@ -62,16 +62,16 @@ impl Placement {
             .chain(strings(&container["args"]))
             .collect();
         if command.iter().any(|word| is_convene(word)) {
-            return Some(Self::Present);
+            return Some(Self::AlreadyWired);
         }
         if let Some(found) = Self::in_script(container, script::exec_convene, Self::AddExec) {
             return Some(found);
         }
         if form == Form::Init {
-            return Self::after_init(container, &command);
+            return Self::find_in_init_form(container, &command);
         }
         if variables(container).any(|variable| variable["name"] == PROBE_PORT) {
-            return Some(Self::Present);
+            return Some(Self::AlreadyWired);
         }
         if inline_script(container).is_some() {
             return Self::in_script(container, script::wrap_agent, Self::Script);
@@ -81,16 +81,16 @@ impl Placement {
 
     /// Like [`Self::find`], for a Pod whose init container runs `convene init`. The agent's command
     /// then needs no `convene run`, so at most a missing `exec` is added.
-    fn after_init(container: &Value, command: &[&str]) -> Option<Self> {
+    fn find_in_init_form(container: &Value, command: &[&str]) -> Option<Self> {
         if let Some(found) = Self::in_script(container, script::exec_agent, Self::AddExec) {
             return Some(found);
         }
-        let is_agent = calls(pre_stop(container), "leave")
+        let is_agent = calls_convene(pre_stop(container), "leave")
             || command.iter().any(|word| word.contains(AGENT_CONFIG));
         match Self::in_command(container, command) {
             Some(Self::NoArguments) => Some(Self::NoArguments),
-            Some(_) => Some(Self::Present),
-            None => is_agent.then_some(Self::Present),
+            Some(_) => Some(Self::AlreadyWired),
+            None => is_agent.then_some(Self::AlreadyWired),
         }
     }
 
@@ -104,7 +104,7 @@ impl Placement {
         let (field, index, text) = inline_script(container)?;
         match edit(text) {
             Script::NoAgent => None,
-            Script::Unchanged => Some(Self::Present),
+            Script::Unchanged => Some(Self::AlreadyWired),
             Script::Changed(text) => Some(changed(ScriptEdit { field, index, text })),
             Script::NoSigterm => Some(Self::NoSigterm),
             Script::Unclear => Some(Self::Unclear("the script in its command".to_owned())),
@@ -146,7 +146,7 @@ impl Placement {
                 container["command"] = json!(["/bin/bash", "-ec"]);
                 container["args"] = json!([BITNAMI_SCRIPT]);
             }
-            Self::Present | Self::NoArguments | Self::Unclear(_) | Self::NoSigterm => {}
+            Self::AlreadyWired | Self::NoArguments | Self::Unclear(_) | Self::NoSigterm => {}
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Only `kubectl` implements all of its rules for kubeconfig files, proxies and authentication, so
 //! requests go through `kubectl proxy`. If that fails, convene reads the kubeconfig itself.
 
-use super::{CONNECT_TIMEOUT, Kubectl, command, failure, finish, kuberc};
+use super::{CONNECT_TIMEOUT, Kubectl, command, failure, kuberc, run_with_timeout};
 use convene_kubernetes::{Destination, Error, Kube};
 use serde_json::Value;
 use std::io;
@@ -57,7 +57,7 @@ pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result
 async fn through_kubectl(kubectl: &Kubectl) -> io::Result<Kube> {
     // This prints only the selected context, cluster and user, with secrets redacted.
     let view = arguments(kubectl, &["config", "view", "--minify", "--output=json"]);
-    let output = finish(&mut command(&view), CONNECT_TIMEOUT).await?;
+    let output = run_with_timeout(&mut command(&view), CONNECT_TIMEOUT).await?;
     if !output.status.success() {
         return Err(failure(&output));
     }

@@ -1,6 +1,6 @@
 //! Reads the credential plugin policy from the user's kuberc file.
 
-use convene_consul::variable;
+use convene_consul::env_var;
 use convene_kubernetes::CredentialPlugins;
 use serde::Deserialize;
 use std::io::ErrorKind;
@@ -29,12 +29,12 @@ pub fn credential_plugins() -> CredentialPlugins {
 
 /// Returns the path of the kuberc file, unless the user has disabled it.
 fn file() -> Option<PathBuf> {
-    if variable("KUBECTL_KUBERC").as_deref() == Some("false") {
+    if env_var("KUBECTL_KUBERC").as_deref() == Some("false") {
         return None;
     }
-    match variable("KUBERC") {
+    match env_var("KUBERC") {
         Some(file) => (file != "off").then(|| file.into()),
-        None => Some(Path::new(&variable("HOME")?).join(".kube/kuberc")),
+        None => Some(Path::new(&env_var("HOME")?).join(".kube/kuberc")),
     }
 }
 

@@ -6,9 +6,9 @@ use super::logged::last_errors;
 use super::pods::{marker_refused, volumes_empty};
 use super::setup::{self, has_stable_addresses};
 use super::wiring::has_not_formed;
-use crate::cluster::{ClusterView, RaftRole, Server, Voter, Writes, names};
-use convene_consul::log::Logged;
-use convene_consul::quorum::{is_majority, needed};
+use crate::cluster::{ClusterView, RaftRole, Server, Voter, WriteAvailability, names};
+use convene_consul::log::LogPattern;
+use convene_consul::quorum::{is_majority, quorum_size};
 
 /// Consul versions that close idle connections between agents after a few seconds, so that the next
 /// write on the connection fails. 2.1.0 is assumed to be affected, because its release notes
@@ -24,14 +24,15 @@ pub fn two_clusters(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
-    view.best().filter(|(server, _)| !server.sees_leader())?;
+    view.most_current()
+        .filter(|(server, _)| !server.reports_leader())?;
     let (reachable, voters) = (view.with_data().count(), view.voters().len());
     // An unreachable server may still be running.
     let unknown = view.names(|server| server.agent.get().is_none() && !server.is_down());
     if is_majority(reachable + unknown.len(), voters) {
         return None;
     }
-    let needed = needed(voters);
+    let needed = quorum_size(voters);
     let mut details =
         format!("{reachable} of {voters} voters are reachable, but an election needs {needed}");
     let empty = view.names(Server::is_empty);
@@ -43,10 +44,10 @@ pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
 
 pub fn no_leader(view: &ClusterView) -> Option<Finding> {
     let may_have_leader = match view.writes() {
-        Writes::Accepted => true,
-        Writes::Refused | Writes::SeveralLeaders => false,
+        WriteAvailability::Accepted => true,
+        WriteAvailability::Refused | WriteAvailability::SeveralLeaders => false,
         // If no server is reachable, there may still be a leader.
-        Writes::Unknown => view.agents().next().is_none(),
+        WriteAvailability::Unknown => view.agents().next().is_none(),
     };
     // These findings are more specific.
     let others = [
@@ -83,7 +84,7 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
-pub fn untracking(view: &ClusterView) -> Vec<&Server> {
+pub fn servers_not_tracking_leader(view: &ClusterView) -> Vec<&Server> {
     // After a restart, a server can hear from the leader before learning about it through gossip.
     (view.servers.iter())
         .filter(|server| server.is_leader_untracked())
@@ -93,12 +94,12 @@ pub fn untracking(view: &ClusterView) -> Vec<&Server> {
 
 pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
     let leader = view.leader()?;
-    let servers = untracking(view);
+    let servers = servers_not_tracking_leader(view);
     servers.first()?;
     let objects: Vec<_> = (servers.iter())
         .map(|server| format!("pod/{}", server.name))
         .collect();
-    let is_apart = |server: &&Server| server.knows(leader) == Some(false);
+    let is_apart = |server: &&Server| server.lists_as_alive(leader) == Some(false);
     let (details, fix) = if servers.iter().any(is_apart) {
         (
             format!(
@@ -122,7 +123,7 @@ pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
 pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     // In a new cluster, the servers need time to start and discover each other.
-    if view.best().is_some() || !view.changing().is_empty() {
+    if view.most_current().is_some() || !view.changing().is_empty() {
         return None;
     }
     let replicas = view.servers.len();
@@ -152,7 +153,7 @@ pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
             view.chart_value_or(&format!("server.bootstrapExpect: {replicas}"), patch),
         ));
     }
-    let error = view.server_join_error(|line| Logged::JoinFailed.is_in(line));
+    let error = view.server_join_error(|line| LogPattern::JoinFailed.matches(line));
     let (count, error) = (view.agents().count(), error.unwrap_or_default());
     let hint = if count < replicas {
         "a new cluster forms only when all servers run"
@@ -168,7 +169,9 @@ pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
 /// Finds lost voters: no live server has the voter's node ID, and no stopped server of the
 /// StatefulSet could be the voter.
 pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
-    let (_, agent) = view.best().filter(|(server, _)| server.sees_leader())?;
+    let (_, agent) = view
+        .most_current()
+        .filter(|(server, _)| server.reports_leader())?;
     let alive: Vec<_> = agent
         .members
         .as_ref()?
@@ -213,7 +216,9 @@ pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
 /// Finds non-voters whose node ID no live member has. Reports nothing while a server of the
 /// StatefulSet is down, because the peer could be that server.
 pub fn dead_non_voter(view: &ClusterView) -> Option<Finding> {
-    let (_, agent) = view.best().filter(|(server, _)| server.sees_leader())?;
+    let (_, agent) = view
+        .most_current()
+        .filter(|(server, _)| server.reports_leader())?;
     let members = agent.members.as_ref()?;
     let alive: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
     let down = view.names(|server| alive.iter().all(|member| member.name != server.node_name));
@@ -239,7 +244,8 @@ pub fn dead_non_voter(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
-    view.best().filter(|(server, _)| server.sees_leader())?;
+    view.most_current()
+        .filter(|(server, _)| server.reports_leader())?;
     let voters = view.voters().len();
     let slow = view.slow();
     let fix = if voters + slow.len() >= view.servers.len() {
@@ -256,7 +262,7 @@ pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
 
 pub fn autopilot_cleanup(view: &ClusterView) -> Option<Finding> {
     view.agents().find(|(_, agent)| {
-        agent.cleans_up == Some(true)
+        agent.cleanup_dead_servers == Some(true)
             && agent
                 .runtime_config
                 .iter()

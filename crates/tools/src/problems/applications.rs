@@ -2,8 +2,8 @@
 
 use super::check::Finding;
 use crate::cluster::ClusterView;
-use crate::cluster::objects::words;
-use convene_kubernetes::pod::{annotation, is_over};
+use crate::cluster::objects::joined_command;
+use convene_kubernetes::pod::{annotation, has_terminated};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ pub fn not_synced(view: &ClusterView) -> Option<Finding> {
             .all_pods
             .seen()
             .iter()
-            .filter(|pod| !is_over(pod))
+            .filter(|pod| !has_terminated(pod))
     };
     let synced: BTreeSet<_> = pods()
         .filter(|pod| runs_sync(pod))
@@ -52,7 +52,7 @@ fn runs_sync(pod: &Pod) -> bool {
         .iter()
         .flat_map(|spec| &spec.containers)
         .any(|one| {
-            words(one)
+            joined_command(one)
                 .split_whitespace()
                 .any(|word| word == "sync" || word.ends_with("katalog-sync-daemon"))
         })

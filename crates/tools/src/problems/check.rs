@@ -37,7 +37,7 @@ pub struct Finding {
 }
 
 #[derive(Debug)]
-pub enum Verdict {
+pub enum CheckOutcome {
     No,
     Yes(Finding),
     /// Nothing was found, but some inputs are unavailable, for these reasons.
@@ -81,11 +81,11 @@ pub struct Check {
 }
 
 impl Check {
-    pub fn run(&self, view: &ClusterView) -> Verdict {
+    pub fn run(&self, view: &ClusterView) -> CheckOutcome {
         if let Some(mut finding) = (self.find)(view) {
             let message = format!("{}\n{}", self.description, finding.message);
             message.trim_end().clone_into(&mut finding.message);
-            return Verdict::Yes(finding);
+            return CheckOutcome::Yes(finding);
         }
         let missing: Vec<_> = self
             .needs
@@ -93,9 +93,9 @@ impl Check {
             .filter_map(|need| need.missing(view))
             .collect();
         if missing.is_empty() {
-            Verdict::No
+            CheckOutcome::No
         } else {
-            Verdict::Unknown(missing)
+            CheckOutcome::Unknown(missing)
         }
     }
 }
@@ -118,7 +118,7 @@ impl Need {
                 let why = running.find_map(|server| server.disk.why_unknown())?;
                 return Some(format!("the files in the servers' containers: {why}"));
             }
-            Self::Token => view.best()?.1.withheld.as_deref(),
+            Self::Token => view.most_current()?.1.why_incomplete.as_deref(),
             Self::Logs => running.find_map(|server| server.log.why_unknown()),
             Self::Events => objects.events.why_unknown(),
             Self::Services => objects

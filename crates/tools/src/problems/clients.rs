@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::setup::sources;
 use crate::cluster::ClusterView;
 use crate::cluster::objects::{Objects, consul_container, runs_consul};
-use convene_kubernetes::pod::{is_over, is_terminating};
+use convene_kubernetes::pod::{has_terminated, is_terminating};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
 
@@ -13,7 +13,7 @@ const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
 
 pub fn clients_crash(view: &ClusterView) -> Option<Finding> {
     let crashing: Vec<_> = (view.objects.all_pods.seen().iter())
-        .filter(|pod| !is_over(pod) && !is_terminating(pod))
+        .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
             let container = client_container(view, pod)?;
             let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();

@@ -6,7 +6,7 @@ use super::fixes::doubled;
 use crate::cluster::slow::missing_object;
 use crate::cluster::{ClusterView, PodState, Server};
 use crate::collect::pod::{is_out_of_memory, last_termination};
-use convene_consul::log::Logged;
+use convene_consul::log::LogPattern;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::SignedDuration;
@@ -18,10 +18,16 @@ const OOM_REPORT_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 /// The maximum number of log lines to quote.
 const MAX_QUOTED_LINES: usize = 4;
 /// Startup errors that leave the data intact, each with its explanation.
-const NON_DATA_ERRORS: [(Logged, &str); 3] = [
-    (Logged::NoSpace, "its disk is full"),
-    (Logged::FileForbidden, "it lacks permission to open a file"),
-    (Logged::BadSetting, "Consul rejects its configuration"),
+const NON_DATA_ERRORS: [(LogPattern, &str); 3] = [
+    (LogPattern::NoSpace, "its disk is full"),
+    (
+        LogPattern::FileForbidden,
+        "it lacks permission to open a file",
+    ),
+    (
+        LogPattern::InvalidConfig,
+        "Consul rejects its configuration",
+    ),
 ];
 
 pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
@@ -127,12 +133,12 @@ pub(super) fn exit_message(log: &str) -> String {
         .filter(|line| !line.is_empty())
         .collect();
     // Skip the long stack trace that follows a panic.
-    if let Some(panic) = lines.iter().rfind(|line| Logged::is_panic(line)) {
+    if let Some(panic) = lines.iter().rfind(|line| LogPattern::is_panic(line)) {
         return (*panic).to_owned();
     }
-    let last = lines
-        .iter()
-        .rposition(|line| Logged::Error.is_in(line) || Logged::BadSetting.is_in(line));
+    let last = lines.iter().rposition(|line| {
+        LogPattern::Error.matches(line) || LogPattern::InvalidConfig.matches(line)
+    });
     let Some((first, rest)) = last.and_then(|at| lines.get(at..)?.split_first()) else {
         return lines.rchunks(3).next().unwrap_or_default().join(" ");
     };

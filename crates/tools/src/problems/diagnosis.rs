@@ -5,11 +5,11 @@ use super::check::Finding;
 use super::fixes::{commented_out, doubled};
 use super::logs::wrong_datacenter;
 use super::manifests::{needs_leader, selects};
-use crate::cluster::{ClusterView, PodState, Server, Writes, names};
-use convene_consul::log::Logged;
-use convene_consul::survivors::SEGMENT;
+use crate::cluster::{ClusterView, PodState, Server, WriteAvailability, names};
+use convene_consul::log::LogPattern;
+use convene_consul::survivors::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;
-use convene_network::certificate::AUTHORITY_WARNING;
+use convene_network::certificate::CA_EXPIRY_WARNING;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
@@ -41,9 +41,10 @@ pub fn disk_full(view: &ClusterView) -> Option<Finding> {
 fn why_full(view: &ClusterView, server: &Server) -> Option<String> {
     // The Raft log tries to create its next segment only once, so the error may be stale. Check the
     // current free space.
-    let line = view.latest(server, Logged::NoSpace);
-    let is_over =
-        |line: &&LogLine| Logged::LogSealed.is_in(&line.text) && has_room(server) == Some(true);
+    let line = view.latest(server, LogPattern::NoSpace);
+    let is_over = |line: &&LogLine| {
+        LogPattern::WalSealed.matches(&line.text) && has_room(server) == Some(true)
+    };
     if let Some(line) = line.filter(|line| !is_over(line)) {
         return Some(line.text.clone());
     }
@@ -51,7 +52,12 @@ fn why_full(view: &ClusterView, server: &Server) -> Option<String> {
         return Some("the disk is 100% full".to_owned());
     }
     let lacks_room = why_sealed(view, server).is_some() && has_room(server) == Some(false);
-    lacks_room.then(|| format!("the next Raft log segment needs {} MiB", SEGMENT >> 20))
+    lacks_room.then(|| {
+        format!(
+            "the next Raft log segment needs {} MiB",
+            WAL_SEGMENT_SIZE >> 20
+        )
+    })
 }
 
 fn has_room(server: &Server) -> Option<bool> {
@@ -63,21 +69,21 @@ fn why_sealed<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a LogLine>
     server.agent.get()?;
     let lines = server.log.seen().iter().rev();
     lines
-        .take_while(|line| !Logged::Started.is_in(&line.text))
-        .find(|line| Logged::LogSealed.is_in(&line.text))
+        .take_while(|line| !LogPattern::Started.matches(&line.text))
+        .find(|line| LogPattern::WalSealed.matches(&line.text))
         // Without a leader, a server attempts a write only after it wins an election.
         .filter(|line| view.is_recent(line.time) || !view.accepts_writes())
 }
 
 /// Returns the servers whose disks were full, and that need a restart before they can write again.
-pub fn sealed(view: &ClusterView) -> Vec<&Server> {
+pub fn servers_with_sealed_log(view: &ClusterView) -> Vec<&Server> {
     (view.servers.iter())
         .filter(|server| why_sealed(view, server).is_some() && why_full(view, server).is_none())
         .collect()
 }
 
 pub fn log_sealed(view: &ClusterView) -> Option<Finding> {
-    let servers = sealed(view);
+    let servers = servers_with_sealed_log(view);
     let line = why_sealed(view, servers.first()?)?;
     let fix = format!(
         "# this backs up the data and restarts the agents. Under convene run, they restart \
@@ -175,10 +181,12 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
     }
     // A healthy cluster can log this briefly during certificate rotation.
     let line = match view.writes() {
-        Writes::Accepted => view.repeated(|line| Logged::CertificateRejected.is_in(line)),
+        WriteAvailability::Accepted => {
+            view.repeated(|line| LogPattern::CertificateRejected.matches(line))
+        }
         _ => view.servers.iter().find_map(|server| {
             Some(
-                view.latest(server, Logged::CertificateRejected)?
+                view.latest(server, LogPattern::CertificateRejected)?
                     .text
                     .as_str(),
             )
@@ -232,7 +240,7 @@ fn suspects(view: &ClusterView) -> Vec<&Server> {
         .iter()
         .filter(|server| {
             let end = server.disk.get().and_then(|disk| disk.certificate_expiry);
-            !server.sees_leader() || end.is_some_and(|end| end < view.now)
+            !server.reports_leader() || end.is_some_and(|end| end < view.now)
         })
         .collect();
     if suspects.is_empty() {
@@ -300,7 +308,7 @@ pub fn ca_expiring(view: &ClusterView) -> Option<Finding> {
         .iter()
         .filter_map(|server| server.disk.get()?.ca_expiry)
         .min()
-        .filter(|end| end.duration_since(view.now) < AUTHORITY_WARNING)?;
+        .filter(|end| end.duration_since(view.now) < CA_EXPIRY_WARNING)?;
     Some(view.finding(
         format!("it expires at {end}"),
         "rotate the CA before it expires: docs/security.md#a-new-certificate-authority",
@@ -313,7 +321,9 @@ pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
     }
     // Consider only errors about the current address of a running server.
     let (line, port) = (view.servers.iter().flat_map(Server::unresolved_log).rev())
-        .filter(|line| view.is_recent(line.time) && Logged::VoteNotDelivered.is_in(&line.text))
+        .filter(|line| {
+            view.is_recent(line.time) && LogPattern::VoteNotDelivered.matches(&line.text)
+        })
         .find_map(|line| {
             let (_, error) = line.text.split_once("error")?;
             let target = view.with_data().find(|server| {
@@ -385,7 +395,7 @@ pub fn data_permission_error<'a>(view: &ClusterView, server: &'a Server) -> Opti
         .unresolved_log()
         .iter()
         .map(|line| line.text.as_str());
-    let line = lines.rfind(|line| Logged::FileForbidden.is_in(line) && line.contains(&data));
+    let line = lines.rfind(|line| LogPattern::FileForbidden.matches(line) && line.contains(&data));
     line.filter(|_| server.agent.get().is_none())
 }
 
@@ -446,7 +456,7 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
                 // A probe can fail once or twice during any restart.
                 let is_cause = message.starts_with("Liveness probe failed")
                     && event.count.unwrap_or(1) >= threshold
-                    && (Logged::Denied.is_in(message) || !needs_leader)
+                    && (LogPattern::Denied.matches(message) || !needs_leader)
                     && (fails_again || none_is_ready && view.is_within(PROBE_FAILURE_WINDOW, time));
                 is_cause.then_some(message)
             })
@@ -455,7 +465,7 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
     let probe = json!({"exec": null, "httpGet": null, "tcpSocket": {"port": port}});
     let mut container = json!({"name": view.objects.container.name, "livenessProbe": probe});
     let mut fix = String::new();
-    if Logged::Denied.is_in(message) {
+    if LogPattern::Denied.matches(message) {
         fix = format!(
             "# ACLs deny the probes. If ACLs are not bootstrapped yet, create the initial \
              management token and store it safely\n\
@@ -503,7 +513,7 @@ pub fn volumes_on_one_node(view: &ClusterView) -> Option<Finding> {
 
 pub fn data_diverged(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
-        let (own, leaders) = (server.log_end()?, view.leader()?.log_end()?);
+        let (own, leaders) = (server.last_log()?, view.leader()?.last_log()?);
         let give_up = format!("{} --lost={}", view.rescue_command(), server.name);
         let fix = format!(
             "# export its KV entries and compare them with those on the leader\n\

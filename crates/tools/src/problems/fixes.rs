@@ -7,7 +7,7 @@ use super::check::Finding;
 use super::logged::SETTLE_TIME;
 use crate::cluster::objects::dedicated_claim;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
-use crate::cluster::{ClusterView, Server, Writes};
+use crate::cluster::{ClusterView, Server, WriteAvailability};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::this_pod::is_in_pod;
@@ -96,7 +96,7 @@ impl ClusterView {
 
     /// Returns `kubectl` for this cluster, without a namespace.
     pub(super) fn plain_kubectl(&self) -> String {
-        let flags = if self.kubectl.is_chosen {
+        let flags = if self.kubectl.has_cluster_flags {
             self.cluster_flags()
         } else {
             String::new()
@@ -142,7 +142,7 @@ impl ClusterView {
 
     /// Returns the name of the most up-to-date server, or else of any reachable one.
     pub(super) fn reachable_server(&self) -> &str {
-        let server = self.best().or(self.agents().next());
+        let server = self.most_current().or(self.agents().next());
         server.map_or("POD", |(server, _)| &server.name)
     }
 
@@ -252,8 +252,8 @@ impl ClusterView {
                  {patch}"
             ));
         }
-        let works =
-            self.writes() != Writes::Refused && self.servers.iter().any(|server| server.is_ready);
+        let works = self.writes() != WriteAvailability::Refused
+            && self.servers.iter().any(|server| server.is_ready);
         if works || !self.has_claim_templates || self.servers.is_empty() {
             return patch;
         }
@@ -279,7 +279,7 @@ impl ClusterView {
                 .to_owned();
         }
         let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
-        if names.len() < 2 || self.writes() == Writes::Refused {
+        if names.len() < 2 || self.writes() == WriteAvailability::Refused {
             return self.kubectl(&format!("delete pod {}", names.join(" ")));
         }
         let leader = self.leader().map(|leader| leader.name.as_str());

@@ -63,11 +63,11 @@ pub fn running(
             json!({"Name": name, "Addr": address(number).ip(), "Status": 1, "Tags": tags}),
         )
     });
-    let agent = Agent {
+    let agent = AgentState {
         leader: Some(address(0)),
         commits: Some(true),
         peers: (0..names.len()).map(address).collect(),
-        log_end: Some((2, 100)),
+        last_log: Some((2, 100)),
         cluster_id: Some("one".to_owned()),
         raft: Some(raft.collect()),
         members: Some(members.collect()),
@@ -77,7 +77,7 @@ pub fn running(
             alive: Some(names.len()),
             ..RuntimeConfig::default()
         }),
-        ..Agent::default()
+        ..AgentState::default()
     };
     let template = view.objects.stateful_set.template.clone();
     for (number, name) in names.iter().enumerate() {
@@ -93,9 +93,9 @@ pub fn running(
         (server.log, server.events) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
         (server.node_id, server.disk) = (
             Some(format!("id-{name}")),
-            Known::Is(Disk {
+            Known::Is(DiskState {
                 has_raft: true,
-                ..Disk::default()
+                ..DiskState::default()
             }),
         );
         let change = json!({
@@ -157,7 +157,7 @@ pub fn reasons(view: &ClusterView) -> Vec<&'static str> {
         .collect()
 }
 
-pub fn agents(view: &mut ClusterView) -> impl Iterator<Item = &mut Agent> {
+pub fn agents(view: &mut ClusterView) -> impl Iterator<Item = &mut AgentState> {
     let servers = view
         .servers
         .iter_mut()
@@ -273,7 +273,7 @@ pub fn log_at(view: &mut ClusterView, times: &[&str], message: &str) {
 }
 
 pub fn cleanup(view: &mut ClusterView, convene_can_remove_peers: bool) {
-    agent(view, 0).cleans_up = Some(true);
+    agent(view, 0).cleanup_dead_servers = Some(true);
     runtime_config(view, 0).convene_can_remove_peers = convene_can_remove_peers;
 }
 

@@ -6,7 +6,7 @@ use super::setup::sources;
 use crate::cluster::ClusterView;
 use crate::cluster::objects::{Objects, consul_container, runs_consul};
 use convene_consul::source::Source;
-use convene_kubernetes::pod::{addresses, is_over};
+use convene_kubernetes::pod::{addresses, has_terminated};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -22,7 +22,7 @@ pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
     for address in view.external_peers() {
         // With `hostNetwork`, several Pods have the node's address.
         let pods: Vec<_> = (own.all_pods.seen().iter())
-            .filter(|pod| !is_over(pod) && addresses(pod).contains(&address))
+            .filter(|pod| !has_terminated(pod) && addresses(pod).contains(&address))
             .filter(|pod| (pod.spec.iter()).any(|spec| spec.containers.iter().any(runs_consul)))
             .collect();
         if let [pod] = pods.as_slice()
@@ -136,8 +136,8 @@ pub(super) mod tests {
             merge_with(&mut view, own, flag);
             let found = reasons(&view).contains(&"ForeignServers");
             assert_eq!(found, is_foreign, "{own} {flag}");
-            assert_eq!(show::picture_json(&view, &examine(&view))["raft_peers"], 6);
-            assert!(show::picture(&view).contains("3 of 6"));
+            assert_eq!(show::status_json(&view, &examine(&view))["raft_peers"], 6);
+            assert!(show::status(&view).contains("3 of 6"));
         }
         let mut view = deploy_server(3);
         merge_with(&mut view, "statefulset", "-retry-join=consul");

@@ -5,7 +5,7 @@ use super::fixes::commented_out;
 use super::logs::refused_member;
 use crate::cluster::{ClusterView, Server, Settings, names};
 use crate::kubectl::quoted;
-use convene_consul::log::Logged;
+use convene_consul::log::LogPattern;
 use convene_report::Reason;
 
 const REMOVE_ID: &str = "remove -node-id or node_id from the Consul configuration";
@@ -45,7 +45,7 @@ pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
         let details = format!("-node-id or node_id is the same on {}", names(configured));
         return Some(view.finding(details, fix.join("\n")));
     }
-    let (name, line) = refused_member(view, Logged::SameNodeId)?;
+    let (name, line) = refused_member(view, LogPattern::NodeIdConflict)?;
     let fix = removal.unwrap_or_else(|| {
         commented_out(&format!(
             "# with -disable-host-node-id=false, servers on the same node get the same ID, so \

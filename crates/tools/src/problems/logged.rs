@@ -2,9 +2,9 @@
 //! lasted.
 
 use crate::cluster::{ClusterView, Server};
-use convene_consul::log::Logged;
+use convene_consul::log::LogPattern;
 use convene_kubernetes::LogLine;
-use convene_kubernetes::pod::unmet;
+use convene_kubernetes::pod::unmet_condition;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -14,7 +14,12 @@ pub const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(60);
 
 /// Returns when a Pod became not ready.
 pub fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
-    Some(unmet(pod, "Ready")?.last_transition_time.as_ref()?.0)
+    Some(
+        unmet_condition(pod, "Ready")?
+            .last_transition_time
+            .as_ref()?
+            .0,
+    )
 }
 
 /// Returns each server's latest unresolved error, prefixed with the server's name.
@@ -22,7 +27,7 @@ pub fn last_errors(view: &ClusterView) -> Vec<String> {
     view.servers
         .iter()
         .filter_map(|server| {
-            let line = view.latest(server, Logged::Error)?;
+            let line = view.latest(server, LogPattern::Error)?;
             Some(format!("{}: {}", server.name, line.text))
         })
         .collect()
@@ -57,11 +62,11 @@ impl ClusterView {
 
     /// Returns a server's latest log line of this kind, if it is unresolved and from the last
     /// minute.
-    pub(super) fn latest<'a>(&self, server: &'a Server, kind: Logged) -> Option<&'a LogLine> {
+    pub(super) fn latest<'a>(&self, server: &'a Server, kind: LogPattern) -> Option<&'a LogLine> {
         let line = server
             .unresolved_log()
             .iter()
-            .rfind(|line| kind.is_in(&line.text))?;
+            .rfind(|line| kind.matches(&line.text))?;
         self.is_recent(line.time).then_some(line)
     }
 
@@ -100,7 +105,7 @@ impl ClusterView {
     /// Like [`Self::refused`], for the servers. A Pod without a readiness probe is always ready, so
     /// while any server reports no leader, every unresolved line counts.
     pub(super) fn server_join_error(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
-        if self.agents().all(|(server, _)| server.sees_leader()) {
+        if self.agents().all(|(server, _)| server.reports_leader()) {
             return self.refused(self.servers.iter().flat_map(|server| &server.pod), is);
         }
         let mut lines = self.servers.iter().flat_map(Server::unresolved_log);

@@ -6,7 +6,7 @@ use super::keys::KeySplit;
 use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::runs_consul;
-use convene_consul::log::{self, Logged, is_about_gossip_key, sender};
+use convene_consul::log::{self, LogPattern, is_gossip_key_error, sender_ip};
 use convene_kubernetes::pod::{addresses, is_ready};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
-    let (_, line) = refused_member(view, Logged::WrongDatacenter)?;
+    let (_, line) = refused_member(view, LogPattern::WrongDatacenter)?;
     let fix = format!(
         "{}\n\
          # if the servers never shared a datacenter name, set the original name on all of them, \
@@ -27,10 +27,10 @@ pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
 
 /// Returns a server that its peers reject for `reason`, and the log line that shows it. Ignores
 /// clients, which do not affect quorum.
-pub(super) fn refused_member(view: &ClusterView, reason: Logged) -> Option<(&str, &str)> {
+pub(super) fn refused_member(view: &ClusterView, reason: LogPattern) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
         let line = view.server_join_error(|line| {
-            reason.is_in(line) && log::refused_member(line) == Some(&server.node_name)
+            reason.matches(line) && log::rejected_member(line) == Some(&server.node_name)
         })?;
         Some((server.name.as_str(), line))
     })
@@ -46,7 +46,7 @@ pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
         return None;
     }
     let line = view.server_join_error(|line| {
-        is_about_gossip_key(line) && sender(line).is_none_or(|address| is_server(view, address))
+        is_gossip_key_error(line) && sender_ip(line).is_none_or(|address| is_server(view, address))
     })?;
     let Some(split) = KeySplit::of(view) else {
         return Some(view.finding(line, view.rescue_command()));
@@ -107,13 +107,13 @@ fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
         .servers
         .iter()
         .flat_map(|server| server.log.seen())
-        .filter(|line| is_about_gossip_key(&line.text))
-        .filter_map(|line| sender(&line.text))
+        .filter(|line| is_gossip_key_error(&line.text))
+        .filter_map(|line| sender_ip(&line.text))
         .collect();
     senders.retain(|from| {
         let pod = client_at(view, *from);
         let line = view.refused(pod, |line| {
-            is_about_gossip_key(line) && sender(line) == Some(*from)
+            is_gossip_key_error(line) && sender_ip(line) == Some(*from)
         });
         // Report such a client immediately, because it will never get a key by waiting.
         let lacks_secret = pod.is_some_and(|pod| !is_ready(pod) && has_no_secret(view, pod));
@@ -156,7 +156,7 @@ pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {
         return None;
     }
-    let line = view.repeated(|line| Logged::TokenUnknown.is_in(line))?;
+    let line = view.repeated(|line| LogPattern::TokenUnknown.matches(line))?;
     let mut variables = view.objects.container.env.iter().flatten();
     let file = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
     let fix = if view.objects.secure.is_some() {

@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
 use super::setup::{Setup, has_stable_addresses, lacks_token, option};
 use crate::cluster::ClusterView;
-use crate::cluster::objects::{is_temporary, words};
+use crate::cluster::objects::{is_temporary, joined_command};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
 use k8s_openapi::api::core::v1::Probe;
@@ -140,7 +140,7 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
         .find_map(|probe| probe.http_get.as_ref())?;
     let path = get.path.as_deref()?;
     let targets_convene = (path == "/live" || VOTER_PROBES.contains(&path))
-        && words(&view.objects.container).contains("convene");
+        && joined_command(&view.objects.container).contains("convene");
     if targets_convene && Setup::of(&view.objects).exits_before_agent() {
         return Some(view.finding(
             "with init or run --exec, no convene process remains to serve HTTP probes",

@@ -8,7 +8,7 @@ use super::logged::{SETTLE_TIME, not_ready_since};
 use super::zones;
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{ClusterView, InitContainer, PodState, RaftRole, Server};
-use convene_consul::log::without_secrets;
+use convene_consul::log::redact_secrets;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
 use convene_report::Reason;
@@ -130,7 +130,7 @@ pub fn claim_terminating(view: &ClusterView) -> Option<Finding> {
         let claim = claims.find(|claim| {
             claim.metadata.deletion_timestamp.is_some()
                 && (server.pod.iter().flat_map(|pod| &pod.spec))
-                    .any(|pod| pod::mounts_claim(pod, &claim.name_any()))
+                    .any(|pod| pod::mounts_pvc(pod, &claim.name_any()))
         })?;
         let volume = claim.spec.as_ref()?.volume_name.as_ref()?;
         let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
@@ -186,7 +186,8 @@ fn find_node(view: &ClusterView) -> String {
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
 fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
     let secure = view.objects.secure.as_ref();
-    let unscheduled = secure.and_then(|pod| pod::unmet(pod, "PodScheduled")?.message.as_ref());
+    let unscheduled =
+        secure.and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
     let details = match unscheduled {
         Some(message) => format!("{why}. The consul-secure Pod cannot be scheduled: {message}"),
         None => why.to_owned(),
@@ -308,7 +309,7 @@ fn why_waiting(
     };
     let log = log.iter().map(|line| line.text.as_str());
     let texts = [
-        last.and_then(|last| last.message.as_deref().map(without_secrets)),
+        last.and_then(|last| last.message.as_deref().map(redact_secrets)),
         last.map(|_| log.collect::<Vec<_>>().join("\n")),
         waiting.message.clone(),
     ];

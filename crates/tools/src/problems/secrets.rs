@@ -71,7 +71,7 @@ pub fn stale_key_blocks_join(view: &ClusterView) -> Option<Finding> {
 fn is_locked_out(view: &ClusterView) -> bool {
     let disks = || view.servers.iter().filter_map(|server| server.disk.get());
     (view.servers.iter())
-        .filter(|server| !server.sees_leader())
+        .filter(|server| !server.reports_leader())
         .filter_map(|server| server.disk.get()?.keyring.first())
         .any(|key| disks().any(|disk| !disk.keyring.is_empty() && !disk.keyring.contains(key)))
 }

@@ -5,7 +5,7 @@ use super::exposure::target;
 use super::manifests::{has_multiple_servers, needs_leader, selects};
 use super::setup::{self, Setup, has_stable_addresses, per_pod_service};
 use crate::cluster::ClusterView;
-use crate::cluster::objects::words;
+use crate::cluster::objects::joined_command;
 use crate::collect::pod::cluster_ips;
 use convene_consul::source::Source;
 use convene_kubernetes::pod::{addresses, is_terminating};
@@ -246,7 +246,7 @@ pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
 fn add_convene(view: &ClusterView) -> String {
     // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
     // convene.
-    let is_old = words(&view.objects.container).contains("exec /bin/consul agent");
+    let is_old = joined_command(&view.objects.container).contains("exec /bin/consul agent");
     let upgrade = if is_old {
         ". First upgrade the chart to 0.33.0 or newer"
     } else {

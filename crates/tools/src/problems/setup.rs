@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::fixes::commented_out;
 use crate::cluster::command_line::{arguments, calls, init_container, split};
-use crate::cluster::objects::{Objects, image, words};
+use crate::cluster::objects::{Objects, image, joined_command};
 use crate::cluster::{ClusterView, Server, Settings};
 use convene_consul::agent_config::parse_bool;
 use convene_consul::entrypoint::ignored_in;
@@ -45,8 +45,8 @@ impl Setup {
             return Self::Init;
         }
         // In this image, the entrypoint is convene.
-        let uses_entrypoint =
-            container.command.is_none() || words(container).contains("docker-entrypoint.sh");
+        let uses_entrypoint = container.command.is_none()
+            || joined_command(container).contains("docker-entrypoint.sh");
         if image(container).0 == "consul-convene" && uses_entrypoint {
             return Self::Run;
         }
@@ -263,7 +263,7 @@ pub fn lacks_token(view: &ClusterView) -> bool {
     };
     let scripts = format!(
         "{} {}",
-        words(container),
+        joined_command(container),
         pre_stop(objects).unwrap_or_default()
     );
     let has_token = TOKENS.iter().any(|name| {

@@ -1,6 +1,6 @@
 //! The table of all checks, and the functions that run them.
 
-use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
+use super::check::{Check, CheckOutcome, Finding, Kind, Need, Severity};
 use super::logged::SETTLE_TIME;
 use super::{
     Problem, agents, applications, auto_repair, backups, clients, coverage, crashes, diagnosis,
@@ -254,19 +254,19 @@ const SYMPTOMS: [Problem; 3] = [
 ];
 
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct DoctorReport {
     pub findings: Vec<(&'static Check, Finding)>,
     /// Why some checks were inconclusive, without duplicates.
     pub not_checked: Vec<String>,
 }
 
-pub fn examine(view: &ClusterView) -> Report {
-    let mut report = Report::default();
+pub fn examine(view: &ClusterView) -> DoctorReport {
+    let mut report = DoctorReport::default();
     for check in CHECKS {
         match check.run(view) {
-            Verdict::No => {}
-            Verdict::Yes(finding) => report.findings.push((check, finding)),
-            Verdict::Unknown(reasons) => report.not_checked.extend(reasons),
+            CheckOutcome::No => {}
+            CheckOutcome::Yes(finding) => report.findings.push((check, finding)),
+            CheckOutcome::Unknown(reasons) => report.not_checked.extend(reasons),
         }
     }
     let changing = view.changing().join(", ");

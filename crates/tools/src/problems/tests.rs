@@ -210,7 +210,7 @@ fn fixes_include_an_explicit_context() {
     view.kubectl.context = Some("prod".to_owned());
     cleanup(&mut view, true);
     assert!(findings(&view)[0].1.fix.starts_with("kubectl -n default "));
-    view.kubectl.is_chosen = true;
+    view.kubectl.has_cluster_flags = true;
     assert!(
         findings(&view)[0]
             .1
@@ -226,7 +226,7 @@ fn fixes_include_an_explicit_context() {
 fn the_output_in_the_runbook_is_up_to_date() {
     let mut view = deploy_server(3);
     cleanup(&mut view, true);
-    compare_with_manual("convene doctor", &show::report(&view, &examine(&view)));
+    assert_matches_runbook("convene doctor", &show::report(&view, &examine(&view)));
 }
 
 #[test]
@@ -249,15 +249,15 @@ fn check_with_missing_inputs_is_unknown() {
             view.servers[1].log = Known::Unknown("why".into())
         }),
         ("AutopilotCleanup", |view| {
-            agent(view, 0).withheld = Some("why".into())
+            agent(view, 0).why_incomplete = Some("why".into())
         }),
     ];
     for (reason, hide) in hidden {
         let mut view = deploy_server(3);
-        assert!(matches!(verdict(&view, reason), Verdict::No));
+        assert!(matches!(verdict(&view, reason), CheckOutcome::No));
         hide(&mut view);
         assert!(
-            matches!(verdict(&view, reason), Verdict::Unknown(_)),
+            matches!(verdict(&view, reason), CheckOutcome::Unknown(_)),
             "{reason}"
         );
         assert_eq!(examine(&view).not_checked.len(), 1, "{reason}");

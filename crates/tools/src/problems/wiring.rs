@@ -98,7 +98,7 @@ pub fn expect_unknown(view: &ClusterView) -> Option<Finding> {
 /// Whether the cluster has not formed yet, so that `convene rescue` has nothing to repair. No agent
 /// has data, and either all volumes are new, or a wiring mistake explains the missing leader.
 pub fn has_not_formed(view: &ClusterView) -> bool {
-    if view.best().is_some() {
+    if view.most_current().is_some() {
         return false;
     }
     // During a rollout, the previous revision may have worked.
@@ -122,11 +122,11 @@ fn never_had_data(server: &Server) -> bool {
 }
 
 fn has_leader(view: &ClusterView) -> bool {
-    view.servers.iter().any(Server::sees_leader)
+    view.servers.iter().any(Server::reports_leader)
 }
 
 fn all_have_leader(view: &ClusterView) -> bool {
-    view.servers.iter().all(Server::sees_leader)
+    view.servers.iter().all(Server::reports_leader)
 }
 
 fn is_past_grace(view: &ClusterView, created: Option<Timestamp>) -> bool {
@@ -139,7 +139,7 @@ fn diagnoses(view: &ClusterView, server: &Server) -> Vec<Diagnosis> {
     if let Some(diagnoses) = &server.diagnoses {
         return diagnoses.clone();
     }
-    if server.sees_leader() {
+    if server.reports_leader() {
         return Vec::new();
     }
     let init_log = server.init.iter().flat_map(|init| &init.log);

@@ -404,7 +404,7 @@ impl Blocker {
             Needs::AllServers => Code::No,
             Needs::Time => Code::TryAgain,
             Needs::Access => Code::Unavailable,
-            Needs::Operator => Code::NeedsPerson,
+            Needs::Operator => Code::NeedsOperator,
         }
     }
 }

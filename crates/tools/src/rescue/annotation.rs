@@ -2,7 +2,7 @@
 //! lets a later run resume it.
 
 use super::action::Milestone;
-use crate::cluster::{ClusterView, RescueNote};
+use crate::cluster::{ClusterView, RescueRecord};
 use crate::collect::view_of;
 use convene_kubernetes::{Error, Kube};
 use convene_report::Failure;
@@ -64,7 +64,7 @@ async fn try_write(
 
 /// Restores the annotation to its `earlier` value, or removes it. Does nothing if it belongs to
 /// another operator.
-pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueNote>) -> Result<(), Error> {
+pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> Result<(), Error> {
     let Some(view) = kube.get(name).await?.map(view_of) else {
         return Ok(());
     };
@@ -90,7 +90,7 @@ async fn patch(
     version: Option<&str>,
 ) -> Result<(), Error> {
     let metadata =
-        json!({"resourceVersion": version, "annotations": {RescueNote::ANNOTATION: note}});
+        json!({"resourceVersion": version, "annotations": {RescueRecord::ANNOTATION: note}});
     kube.patch::<StatefulSet>(&view.name, &json!({ "metadata": metadata }))
         .await
 }

@@ -1,6 +1,6 @@
 //! Validates downloaded archives, and distinguishes Consul snapshots from saved Raft directories.
 
-use convene_consul::raft_files::{Extent, Files, Replay};
+use convene_consul::raft_files::{ByteRange, Files, Replay};
 use flate2::bufread::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -52,14 +52,14 @@ pub fn replay(file: &Path) -> io::Result<Replay> {
     let mut files = Files::default();
     for entry in tar::Archive::new(File::open(file)?).entries_with_seek()? {
         let entry = entry?;
-        let extent = Extent {
+        let extent = ByteRange {
             file: file.to_owned(),
             start: entry.raw_file_position(),
             length: entry.size(),
         };
         files.0.insert(entry.path()?.into_owned(), extent);
     }
-    Replay::of(&files)
+    Replay::from_files(&files)
 }
 
 fn names(entries: tar::Entries<impl Read>) -> io::Result<Vec<PathBuf>> {

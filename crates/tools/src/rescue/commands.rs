@@ -269,7 +269,7 @@ impl CommandBuilder<'_> {
     /// confirmation prompt, and without input kubectl then deletes nothing but exits with 0.
     fn delete(&self, objects: &[&str]) -> Vec<String> {
         let mut words = [&["delete"], objects].concat();
-        if self.view.kubectl.knows_interactive {
+        if self.view.kubectl.supports_interactive {
             words.push("--interactive=false");
         }
         self.view.kubectl.arguments(&words)

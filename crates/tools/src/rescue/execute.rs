@@ -53,7 +53,7 @@ impl From<consul::Error> for ActionError {
         };
         Self {
             message: format!("{error}{hint}"),
-            kind: if error.is_about_encryption() {
+            kind: if error.is_gossip_key_mismatch() {
                 ActionErrorKind::GossipKey
             } else {
                 ActionErrorKind::Other
@@ -135,7 +135,8 @@ async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), ActionErr
     if let Some(file) = input {
         command.stdin(File::open(file)?);
     }
-    let output = kubectl::finish(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await?;
+    let output =
+        kubectl::run_with_timeout(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await?;
     match output.status.code() {
         Some(0 | KILLED) => Ok(()),
         Some(NO_SECOND_AGENT) => Err(ActionError {
@@ -152,7 +153,7 @@ async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
     let (input, stdin_writer) = io::pipe()?;
     let mut command = kubectl::command(arguments);
     command.stdin(input).stdout(create(file)?);
-    let mut running = pin!(kubectl::finish(&mut command, DATA_TIMEOUT));
+    let mut running = pin!(kubectl::run_with_timeout(&mut command, DATA_TIMEOUT));
     let output = tokio::select! {
         output = &mut running => output?,
         () = wait_for_download(file) => {

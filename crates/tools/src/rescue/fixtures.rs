@@ -5,7 +5,8 @@
 pub use super::commands::{CommandBuilder, StepCommand};
 pub use super::*;
 pub use crate::cluster::{
-    Agent, Claim, ClusterView, Disk, Known, PodState, RaftServer, Server, Storage, Stored,
+    AgentState, Claim, ClusterView, DataCounts, DiskState, Known, PodState, RaftServer, Server,
+    Storage,
 };
 use crate::collect::view_of;
 pub use crate::fixtures::*;
@@ -70,14 +71,14 @@ pub fn server(view: &ClusterView, number: usize) -> Server {
     let members: Vec<Value> = all.clone()
         .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number), "build": "1.21.5:a"}}))
         .collect();
-    let mut agent = Agent {
+    let mut agent = AgentState {
         leader: Some(socket(0)),
         commits: Some(true),
         keys: Some(50),
         members: typed(json!(members)),
-        log_end: Some((2, 100)),
+        last_log: Some((2, 100)),
         cluster_id: Some("c1".into()),
-        ..Agent::default()
+        ..AgentState::default()
     };
     set_voters(&mut agent, &all.clone().collect::<Vec<_>>());
     let pod = json!({"metadata": {"uid": "p"}, "spec": view.objects.pod_spec_of(&name(number))});
@@ -102,11 +103,11 @@ pub fn server(view: &ClusterView, number: usize) -> Server {
             nodes: Known::Is(None),
             is_replaceable: false,
         }),
-        disk: Known::Is(Disk {
+        disk: Known::Is(DiskState {
             has_raft: true,
             first_start: Some(ago(100 * DAY)),
             members: all.map(|number| (name(number), vec![ip(number)])).collect(),
-            ..Disk::default()
+            ..DiskState::default()
         }),
         agent: Known::Is(agent),
         pod: typed(pod),
@@ -115,7 +116,7 @@ pub fn server(view: &ClusterView, number: usize) -> Server {
 }
 
 /// Sets the agent's Raft configuration.
-pub fn set_voters(agent: &mut Agent, voters: &[usize]) {
+pub fn set_voters(agent: &mut AgentState, voters: &[usize]) {
     agent.peers = voters.iter().map(|voter| socket(*voter)).collect();
     agent.raft = Some(
         voters
@@ -150,14 +151,14 @@ pub fn leaderless(size: usize) -> ClusterView {
 /// Restarts a server in a new Pod, with an empty data directory on its old PVC.
 pub fn empty(view: &mut ClusterView, number: usize) {
     let server = &mut view.servers[number];
-    server.agent = Known::Is(Agent {
+    server.agent = Known::Is(AgentState {
         commits: Some(false),
-        ..Agent::default()
+        ..AgentState::default()
     });
-    server.disk = Known::Is(Disk {
+    server.disk = Known::Is(DiskState {
         has_raft: true,
         first_start: Some(ago(90)),
-        ..Disk::default()
+        ..DiskState::default()
     });
     (server.node_id, server.addresses) = (Some(id(number + 10)), vec![ip(number + 10)]);
     (server.created, server.started) = (Some(ago(100)), Some(ago(90)));
@@ -175,7 +176,7 @@ pub fn stop(view: &mut ClusterView, number: usize, state: PodState) {
     (server.started, server.is_ready) = (None, false);
     server.starts = match state {
         PodState::Down(_) => 5,
-        PodState::OutOfReach => 1,
+        PodState::NodeUnreachable => 1,
         _ => 0,
     };
     server.state = state;
@@ -224,16 +225,16 @@ pub fn two_clusters() -> ClusterView {
     let first = agent(&mut view, 0);
     (first.keys, first.cluster_id) = (Some(0), Some("c2".into()));
     set_voters(first, &[0]);
-    view.servers[0].stored = Some(Stored::default());
+    view.servers[0].stored = Some(DataCounts::default());
     view.servers[1].stored = stored(50, 0);
     view
 }
 
-pub fn stored(keys: usize, services: usize) -> Option<Stored> {
-    Some(Stored {
+pub fn stored(keys: usize, services: usize) -> Option<DataCounts> {
+    Some(DataCounts {
         keys,
         services,
-        ..Stored::default()
+        ..DataCounts::default()
     })
 }
 
@@ -322,7 +323,7 @@ pub fn force_leader_with_snapshot() -> Action {
 pub fn slow_states() -> [PodState; 3] {
     [
         PodState::Unscheduled("Insufficient cpu".into()),
-        PodState::Changing("starts".into()),
+        PodState::Transitioning("starts".into()),
         PodState::Down("is in ContainerCreating".into()),
     ]
 }

@@ -101,7 +101,7 @@ impl RescueHistory {
     pub fn observe(&mut self, view: &ClusterView) {
         let empty = view.all().filter(|server| server.is_empty());
         self.emptied.extend(empty.map(|server| server.name.clone()));
-        if view.all().any(Server::sees_leader) {
+        if view.all().any(Server::reports_leader) {
             self.leader_seen_at = view.now;
         } else {
             self.recent_voters = [

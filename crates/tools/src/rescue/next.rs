@@ -119,7 +119,10 @@ pub(super) fn explain_unhealthy(view: &ClusterView, history: &RescueHistory) -> 
         return Some(blocker);
     }
     let mut advice = last_errors(view);
-    advice.extend(view.best().and_then(|(_, agent)| agent.withheld.clone()));
+    advice.extend(
+        view.most_current()
+            .and_then(|(_, agent)| agent.why_incomplete.clone()),
+    );
     let blocker = Blocker::needs_operator(missing.join("; "), advice.join("\n"));
     Some(if !causes.is_empty() {
         let crashed = view

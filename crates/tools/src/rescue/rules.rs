@@ -42,7 +42,7 @@ const RULES: [fn(&Situation) -> RuleResult; 22] = [
     rollout::correct_expect,
     join::missing_key,
     finish::clean_up,
-    finish::untracked,
+    finish::restart_non_forwarding_follower,
     finish::reset_token,
     finish::resume_and_restore,
 ];
@@ -107,7 +107,8 @@ fn save(situation: &Situation, steps: &[RescueStep]) -> Option<RescueStep> {
     // without a shell. Also skip followers that were empty, which hold only a copy.
     if !steps.iter().any(|step| step.action.is_destructive()) {
         unsaved.retain(|server| {
-            let is_copy = server.sees_leader() && situation.history.emptied.contains(&server.name);
+            let is_copy =
+                server.reports_leader() && situation.history.emptied.contains(&server.name);
             server.disk.get().is_some() && !is_copy
         });
     }

@@ -49,10 +49,10 @@ pub async fn rescue(
 ) -> Result<Code, Failure> {
     if let Some(refusal) = request.restore.as_deref().and_then(snapshot_problem) {
         print(&wrapped(&refusal, "    "));
-        return Ok(Code::NeedsPerson);
+        return Ok(Code::NeedsOperator);
     }
     let (started, view) = (Instant::now(), collector.collect().await?);
-    print(&text::with_causes(show::placed_picture(&view), &view));
+    print(&text::with_causes(show::status_with_header(&view), &view));
     check_names(&view, &request.lost)?;
     let time = view.now.strftime("%Y%m%d-%H%M%S");
     let mut rescue = Rescue {
@@ -210,7 +210,7 @@ impl Rescue<'_> {
                 RescueDecision::Healthy => return self.finish(replicas).await,
                 RescueDecision::Stop(blocker) => {
                     (self.print)(&text::with_causes(
-                        format!("\n{}", show::picture(&self.view)),
+                        format!("\n{}", show::status(&self.view)),
                         &self.view,
                     ));
                     return Ok(self.stop_at(&blocker));
@@ -329,7 +329,7 @@ impl Rescue<'_> {
         if self.view.rescue.is_some() {
             annotation::remove(self.collector.kube(), &self.view).await?;
         }
-        let (picture, seconds) = (show::picture(&self.view), self.started.elapsed().as_secs());
+        let (picture, seconds) = (show::status(&self.view), self.started.elapsed().as_secs());
         (self.print)(&format!(
             "\n{picture}\nConsul works again, after {seconds} s."
         ));

@@ -2,7 +2,7 @@
 
 use super::fixtures::*;
 use super::text;
-use crate::cluster::Writes;
+use crate::cluster::WriteAvailability;
 use crate::show;
 
 #[test]
@@ -12,7 +12,7 @@ fn healthy_cluster_needs_no_steps() {
         next(&view, &RescueRequest::default(), &RescueHistory::default()),
         RescueDecision::Healthy
     );
-    assert_eq!(view.writes(), Writes::Accepted);
+    assert_eq!(view.writes(), WriteAvailability::Accepted);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn kubectl_delete_is_non_interactive_where_supported() {
         Action::ReplaceDisk(name(1)),
     ];
     for knows_interactive in [false, true] {
-        view.kubectl.knows_interactive = knows_interactive;
+        view.kubectl.supports_interactive = knows_interactive;
         let calls = actions
             .iter()
             .flat_map(|action| kubectl_calls(&view, action));
@@ -121,7 +121,7 @@ fn block_is_commented_out_after_first_non_shell_command() {
 #[test]
 fn the_plan_in_the_runbook_is_up_to_date() {
     let view = with_1_22(two_disks_lost());
-    let mut lines = vec![show::placed_picture(&view)];
+    let mut lines = vec![show::status_with_header(&view)];
     for (number, step) in (1..).zip(TestRescue::of(&view).plan().unwrap()) {
         let text = text::step(number, &step, &commands(&view, &step.action));
         assert!(
@@ -130,7 +130,7 @@ fn the_plan_in_the_runbook_is_up_to_date() {
         );
         lines.push(text::step(number, &step, &[]));
     }
-    compare_with_manual("convene rescue --namespace=consul", &lines.join("\n"));
+    assert_matches_runbook("convene rescue --namespace=consul", &lines.join("\n"));
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl Marker {
     /// Returns `None` without access to the Kubernetes API, or if the server has no PVC, because
     /// its data is then deleted with its Pod.
     pub async fn read(context: &Context) -> Result<Option<Self>, Error> {
-        if let Ok(None) = context.try_claim().await {
+        if let Ok(None) = context.try_pvc().await {
             return Ok(None);
         }
         let (kube, stateful_set) = context.stateful_set_api()?;

@@ -5,25 +5,25 @@ mod probes;
 mod properties;
 mod slow_disks;
 
-use super::Position::{Behind, Leads, Level, NoLeader, Unknown};
+use super::ReplicationStatus::{Behind, CaughtUp, Leader, NoLeader, Unknown};
 use super::*;
 use crate::server::observe::check_error::VoterCheckError;
 use crate::server::quorum::tests::{at, healthy, servers};
 use crate::server::view::ClusterView;
-use crate::volume::Snapshot;
+use crate::volume::SnapshotFile;
 
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(20));
 
 /// The server's condition during one second of a scenario.
 #[derive(Clone, Copy)]
 struct Sample {
-    position: Position,
+    position: ReplicationStatus,
     /// The last log index. 0 means unknown.
     log: u64,
     /// The size of the running agent's snapshot. 0 means no snapshot, and `None` means unknown.
     snapshot: Option<u64>,
     /// The term and the index of that snapshot.
-    snapshot_at: LogEnd,
+    snapshot_at: LogPosition,
     is_full: bool,
     /// How many seconds convene's fsync has been pending.
     disk: u64,
@@ -33,7 +33,7 @@ struct Sample {
 type Case = fn(u64) -> Sample;
 
 const IDLE: Sample = Sample {
-    position: Level,
+    position: CaughtUp,
     log: 1,
     snapshot: Some(0),
     snapshot_at: (1, 1),
@@ -42,7 +42,7 @@ const IDLE: Sample = Sample {
 };
 
 impl Sample {
-    fn at(self, position: Position) -> Self {
+    fn at(self, position: ReplicationStatus) -> Self {
         Self { position, ..self }
     }
 
@@ -54,7 +54,7 @@ impl Sample {
         Self { snapshot, ..self }
     }
 
-    fn restores(self, megabytes: u64, snapshot_at: LogEnd) -> Self {
+    fn restores(self, megabytes: u64, snapshot_at: LogPosition) -> Self {
         Self {
             snapshot_at,
             ..self.snapshot(Some(megabytes * 1_000_000))
@@ -63,14 +63,14 @@ impl Sample {
 
     /// The view of server 0 in a cluster of three, whose other two servers are caught up.
     fn view(self) -> ClusterView {
-        let mut view = healthy(3, 0, u8::from(self.position != Leads));
-        view.log_end = (self.log > 0).then_some((1, self.log));
+        let mut view = healthy(3, 0, u8::from(self.position != Leader));
+        view.last_log = (self.log > 0).then_some((1, self.log));
         for other in view.others.values_mut() {
-            other.log_end = Some((1, self.log + u64::from(self.position == Behind)));
+            other.last_log = Some((1, self.log + u64::from(self.position == Behind)));
         }
         match self.position {
-            NoLeader => view.answer = Answer::NoLeader,
-            Unknown => view.answer = Answer::Unknown,
+            NoLeader => view.leader_status = LeaderStatus::NoLeader,
+            Unknown => view.leader_status = LeaderStatus::Unknown,
             _ => {}
         }
         view
@@ -131,7 +131,7 @@ fn first_second(
         state.record_space(server.is_full);
         if let Some(bytes) = server.snapshot {
             let (term, index) = server.snapshot_at;
-            let snapshot = Snapshot {
+            let snapshot = SnapshotFile {
                 term,
                 index,
                 bytes,
@@ -172,55 +172,59 @@ fn leader_is_killed_only_if_nothing_reaches_its_disk() {
     let cases: [(&str, Case, Option<u64>); 16] = [
         (
             "a restore",
-            |s| IDLE.at(Leads).disk(s).restores(60, (1, 2)),
+            |s| IDLE.at(Leader).disk(s).restores(60, (1, 2)),
             Some(80),
         ),
         (
             "a huge restore",
-            |s| IDLE.at(Leads).disk(s).restores(9000, (1, 2)),
+            |s| IDLE.at(Leader).disk(s).restores(9000, (1, 2)),
             Some(920),
         ),
         (
             "a restore that is complete",
-            |s| IDLE.at(Leads).disk(s).restores(60, (1, 1)),
+            |s| IDLE.at(Leader).disk(s).restores(60, (1, 1)),
             Some(20),
         ),
         (
             "a leftover of another term",
-            |s| IDLE.at(Leads).disk(s).restores(60, (0, 2)),
+            |s| IDLE.at(Leader).disk(s).restores(60, (0, 2)),
             Some(20),
         ),
-        ("the disk hangs", |s| IDLE.at(Leads).disk(s), Some(20)),
+        ("the disk hangs", |s| IDLE.at(Leader).disk(s), Some(20)),
         (
             "reads hang too",
-            |s| IDLE.at(Leads).disk(s).snapshot(None),
+            |s| IDLE.at(Leader).disk(s).snapshot(None),
             Some(20),
         ),
         (
             "the log grows at first",
-            |s| IDLE.at(Leads).disk(s).log(1 + s.min(9)),
+            |s| IDLE.at(Leader).disk(s).log(1 + s.min(9)),
             Some(29),
         ),
-        ("an idle cluster", |_| IDLE.at(Leads), None),
-        ("each write takes 1 s", |s| IDLE.at(Leads).disk(s % 2), None),
+        ("an idle cluster", |_| IDLE.at(Leader), None),
+        (
+            "each write takes 1 s",
+            |s| IDLE.at(Leader).disk(s % 2),
+            None,
+        ),
         (
             "each write takes 19 s",
-            |s| IDLE.at(Leads).disk(s % 20),
+            |s| IDLE.at(Leader).disk(s % 20),
             None,
         ),
         (
             "heavy writes",
-            |s| IDLE.at(Leads).disk(s).log(1 + s / 15),
+            |s| IDLE.at(Leader).disk(s).log(1 + s / 15),
             None,
         ),
         (
             "a large snapshot",
-            |s| IDLE.at(Leads).disk(s).snapshot(Some(s)),
+            |s| IDLE.at(Leader).disk(s).snapshot(Some(s)),
             None,
         ),
         (
             "the log is unknown",
-            |s| IDLE.at(Leads).disk(s).log(0),
+            |s| IDLE.at(Leader).disk(s).log(0),
             None,
         ),
         ("a follower", |s| IDLE.at(Behind).disk(s), None),
@@ -253,7 +257,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
         ),
         (
             "the next write comes late",
-            |s| was_full(s).at(if s < 100 { Level } else { Behind }),
+            |s| was_full(s).at(if s < 100 { CaughtUp } else { Behind }),
             Some(115),
         ),
         (
@@ -273,7 +277,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
             |s| {
                 was_full(s)
                     .log(1 + s.min(11))
-                    .at(if s < 20 { Level } else { NoLeader })
+                    .at(if s < 20 { CaughtUp } else { NoLeader })
             },
             None,
         ),
@@ -283,7 +287,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
                 was_full(s).at(if (20..34).contains(&s) {
                     NoLeader
                 } else {
-                    Level
+                    CaughtUp
                 })
             },
             None,
@@ -325,7 +329,7 @@ fn follower_becomes_unready_only_if_its_log_is_stalled() {
         ),
         (
             "the first write after a long time",
-            |s| IDLE.at(if s < 100 { Level } else { Behind }),
+            |s| IDLE.at(if s < 100 { CaughtUp } else { Behind }),
             Some(130),
         ),
         (
@@ -410,11 +414,11 @@ fn follower_is_starved_only_if_it_receives_nothing_after_its_restart() {
 #[test]
 fn stuck_leader_steps_down_only_if_it_would_survive_a_restart() {
     let cases: [(&str, Case, Option<u64>); 5] = [
-        ("a leader", |_| IDLE.at(Leads), Some(0)),
+        ("a leader", |_| IDLE.at(Leader), Some(0)),
         ("a follower", |_| IDLE, None),
-        ("its volume is full", |_| IDLE.at(Leads).full(true), None),
-        ("its disk is slow", |_| IDLE.at(Leads).disk(2), None),
-        ("its log is unknown", |_| IDLE.at(Leads).log(0), None),
+        ("its volume is full", |_| IDLE.at(Leader).full(true), None),
+        ("its disk is slow", |_| IDLE.at(Leader).disk(2), None),
+        ("its log is unknown", |_| IDLE.at(Leader).log(0), None),
     ];
     for (name, case, expected) in cases {
         let gives_up = first_second(case, TIMEOUT, |state| {
@@ -437,7 +441,7 @@ fn report_starvation(
         .others
         .get_mut(&at(1))
         .unwrap()
-        .log_end = Some((1, 0));
+        .last_log = Some((1, 0));
     state.disk.record_peers(vec![PeerDiskStatus {
         starved_at: term.map(|term| (term, 0)),
         ..peer_disk
@@ -464,7 +468,7 @@ fn starvation_report_applies_only_to_the_current_leader_and_term() {
     ] {
         let mut state = MonitorState::default();
         *state.replication.view_mut() = ClusterView {
-            log_end: Some((5, 9)),
+            last_log: Some((5, 9)),
             ..healthy(3, 0, 0)
         };
         state
@@ -473,7 +477,7 @@ fn starvation_report_applies_only_to_the_current_leader_and_term() {
             .others
             .get_mut(&at(2))
             .unwrap()
-            .log_end = Some((5, 9));
+            .last_log = Some((5, 9));
         state.finish_task(Task::QueryPeerDisks);
         assert_eq!(
             report_starvation(&mut state, peer_disk(number, leader), term),
@@ -517,7 +521,7 @@ fn kill_requires_a_majority_of_voters_with_working_disks() {
         ),
     ] {
         let killed = first_second(
-            |s| IDLE.at(Leads).disk(s),
+            |s| IDLE.at(Leader).disk(s),
             TIMEOUT,
             |state| {
                 *state.replication.view_mut() = healthy(voters, 0, 0);
@@ -535,7 +539,7 @@ fn kill_requires_a_majority_of_voters_with_working_disks() {
 fn stale_responses_never_cause_a_kill() {
     for renewed in [Task::QueryPeerDisks, Task::Query(Query::Cluster)] {
         let killed = first_second(
-            |s| IDLE.at(Leads).disk(s),
+            |s| IDLE.at(Leader).disk(s),
             TIMEOUT,
             |state| {
                 state.advance_to(state.now() + MAX_RESPONSE_AGE * 2);
@@ -549,27 +553,27 @@ fn stale_responses_never_cause_a_kill() {
 
 #[test]
 fn slow_leader_transfers_leadership_only_to_fast_disks() {
-    let slow: Case = |_| IDLE.at(Leads).disk(6);
+    let slow: Case = |_| IDLE.at(Leader).disk(6);
     let cases: [(&str, Case, Option<u64>); 7] = [
         ("a slow disk", slow, Some(10)),
-        ("half of the time", |_| IDLE.at(Leads).disk(5), None),
+        ("half of the time", |_| IDLE.at(Leader).disk(5), None),
         ("a follower", |_| IDLE.disk(6), None),
         (
             "a snapshot",
-            |s| IDLE.at(Leads).disk(6).snapshot(Some(s.min(50))),
+            |s| IDLE.at(Leader).disk(6).snapshot(Some(s.min(50))),
             Some(61),
         ),
         (
             "a restore",
-            |_| IDLE.at(Leads).disk(6).restores(1, (1, 2)),
+            |_| IDLE.at(Leader).disk(6).restores(1, (1, 2)),
             None,
         ),
         (
             "unknown snapshots",
-            |_| IDLE.at(Leads).disk(6).snapshot(None),
+            |_| IDLE.at(Leader).disk(6).snapshot(None),
             None,
         ),
-        ("an unknown log", |_| IDLE.at(Leads).disk(6).log(0), None),
+        ("an unknown log", |_| IDLE.at(Leader).disk(6).log(0), None),
     ];
     for (name, case, expected) in cases {
         assert_eq!(first_second(case, TIMEOUT, transfers), expected, "{name}");
@@ -585,7 +589,7 @@ fn slow_leader_transfers_leadership_only_to_fast_disks() {
 fn peer_of_an_earlier_version_permits_a_kill_but_not_a_transfer() {
     let response = r#"{"addresses":["10.0.0.2:8300"],"leader":"10.0.0.0:8300","starved_at":null}"#;
     let killed = first_second(
-        |s| IDLE.at(Leads).disk(s),
+        |s| IDLE.at(Leader).disk(s),
         TIMEOUT,
         |state| {
             state.disk.record_peers(vec![
@@ -603,7 +607,7 @@ fn peer_of_an_earlier_version_permits_a_kill_but_not_a_transfer() {
 fn stalled_majority_reports_not_replicated_unless_the_disk_is_hung() {
     for (waited, expected) in [(0, Reason::NotReplicated), (30, Reason::DiskHangs)] {
         let (mut state, mut view) = (MonitorState::default(), IDLE.at(Behind).view());
-        view.others.get_mut(&at(2)).unwrap().log_end = view.log_end;
+        view.others.get_mut(&at(2)).unwrap().last_log = view.last_log;
         for second in [0, 30] {
             state.advance_to(seconds(second));
             state.disk.record_view(disk(waited, TIMEOUT));
@@ -629,7 +633,7 @@ fn not_storing_includes_the_disk_error() {
 fn starvation_is_tied_to_the_leaders_term_at_the_restart() {
     let behind_leader_of = |term| {
         let (mut state, mut view) = (MonitorState::default(), IDLE.at(Behind).view());
-        view.others.get_mut(&at(1)).unwrap().log_end = Some((term, 2));
+        view.others.get_mut(&at(1)).unwrap().last_log = Some((term, 2));
         state.record_snapshots(Vec::new());
         state.record_cluster(view.clone());
         state.advance_to(SEALED_AFTER);

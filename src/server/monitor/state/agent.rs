@@ -1,7 +1,7 @@
 //! Whether the local agent responds and is connected to a cluster. Applies to servers and clients.
 
 use super::streak::Streak;
-use crate::server::view::Answer;
+use crate::server::view::LeaderStatus;
 use convene_report::Failure;
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ pub struct AgentHealth {
     search_jitter: Duration,
 
     /// The result of the last leader query, from the HTTP API or else from the server port.
-    answer: Answer,
+    answer: LeaderStatus,
     /// The same from the HTTP API alone.
-    http_answer: Answer,
+    http_answer: LeaderStatus,
     http_failure: Option<Failure>,
     liveness: Option<Result<String, Failure>>,
     no_server_alive: Option<Failure>,
@@ -49,7 +49,7 @@ impl AgentHealth {
         self.search_jitter
     }
 
-    pub fn answer(&self) -> Answer {
+    pub fn answer(&self) -> LeaderStatus {
         self.answer
     }
 
@@ -57,7 +57,7 @@ impl AgentHealth {
         self.answer.leader().is_some()
     }
 
-    pub fn http_answer(&self) -> Answer {
+    pub fn http_answer(&self) -> LeaderStatus {
         self.http_answer
     }
 
@@ -112,7 +112,7 @@ impl AgentHealth {
         self.http_refused.reset();
     }
 
-    pub fn record_http_answer(&mut self, answer: Answer) {
+    pub fn record_http_answer(&mut self, answer: LeaderStatus) {
         self.http_answer = answer;
     }
 
@@ -148,17 +148,19 @@ impl AgentHealth {
     pub(super) fn record_leader(
         &mut self,
         now: Duration,
-        answer: Answer,
+        answer: LeaderStatus,
         http_failure: Option<Failure>,
     ) {
         let is_disconnected = match answer {
-            Answer::Leader(_) => self.no_server_alive.is_some() || self.not_in_catalog.is_some(),
-            Answer::NoLeader | Answer::NoServer => true,
+            LeaderStatus::Leader(_) => {
+                self.no_server_alive.is_some() || self.not_in_catalog.is_some()
+            }
+            LeaderStatus::NoLeader | LeaderStatus::NoServer => true,
             // A client forwards the query, so it may be waiting for servers that no longer exist.
-            Answer::Silent => self.is_client,
-            Answer::Refused | Answer::Limited | Answer::Unknown => false,
+            LeaderStatus::TimedOut => self.is_client,
+            LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown => false,
         };
-        let is_refused = answer == Answer::Refused;
+        let is_refused = answer == LeaderStatus::Refused;
         let is_failing = http_failure.is_some() && !is_refused && !is_disconnected;
         self.disconnected.observe(now, is_disconnected);
         self.http_refused.observe(now, is_refused);

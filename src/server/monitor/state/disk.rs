@@ -3,8 +3,8 @@
 use super::streak::{Streak, update_known};
 use crate::server::observe::peer_disk::PeerDiskStatus;
 use crate::server::view::DiskView;
-use crate::volume::Snapshot;
-use convene_consul::rpc::LogEnd;
+use crate::volume::SnapshotFile;
+use convene_consul::rpc::LogPosition;
 use std::time::Duration;
 
 /// A disk is fast if its total fsync wait within [`DiskView::WINDOW`] stays below this.
@@ -18,7 +18,7 @@ pub enum DiskSpace {
     Full,
     /// The volume was full and has space again, but the log has not grown yet. Holds the log
     /// position that was observed since, as the baseline for growth.
-    Freed(Option<LogEnd>),
+    Freed(Option<LogPosition>),
 }
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub struct DiskHealth {
     space: DiskSpace,
     /// The snapshots that the running agent has started. Earlier ones are excluded, because Raft
     /// never deletes a partial snapshot after a crash. `None` until they could be listed.
-    snapshots: Option<Vec<Snapshot>>,
+    snapshots: Option<Vec<SnapshotFile>>,
     /// The size of the snapshot in Consul's temporary directory, if there is one.
     temp_snapshot: Option<u64>,
     /// Consul is not saving, installing or restoring a snapshot.
@@ -78,7 +78,7 @@ impl DiskHealth {
 
     /// The size of the snapshot that is being restored. Raft gives such a snapshot the current term
     /// and an index beyond `log_end`.
-    pub fn restore_size(&self, log_end: Option<LogEnd>) -> Option<u64> {
+    pub fn restore_size(&self, log_end: Option<LogPosition>) -> Option<u64> {
         let (term, index) = log_end?;
         self.snapshots
             .iter()
@@ -88,7 +88,7 @@ impl DiskHealth {
     }
 
     /// The size of the largest snapshot that Consul is saving, installing or restoring.
-    pub fn active_snapshot_size(&self, log_end: Option<LogEnd>) -> Option<u64> {
+    pub fn active_snapshot_size(&self, log_end: Option<LogPosition>) -> Option<u64> {
         self.snapshots
             .iter()
             .flatten()
@@ -124,7 +124,7 @@ impl DiskHealth {
         }
     }
 
-    pub(super) fn record_log_end(&mut self, log_end: Option<LogEnd>) {
+    pub(super) fn record_log_end(&mut self, log_end: Option<LogPosition>) {
         if let DiskSpace::Freed(baseline) = &mut self.space
             && update_known(baseline, log_end)
         {
@@ -136,8 +136,8 @@ impl DiskHealth {
     pub(super) fn record_snapshots(
         &mut self,
         now: Duration,
-        snapshots: Vec<Snapshot>,
-        log_end: Option<LogEnd>,
+        snapshots: Vec<SnapshotFile>,
+        log_end: Option<LogPosition>,
     ) -> bool {
         let has_changed = update_known(&mut self.snapshots, Some(snapshots));
         let is_idle = !has_changed && self.active_snapshot_size(log_end).is_none();

@@ -1,7 +1,7 @@
 //! Derives the probe results from the state. A success carries a one-line summary for the user.
 
 use super::MonitorState;
-use crate::server::view::{Answer, DiskView};
+use crate::server::view::{DiskView, LeaderStatus};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ impl MonitorState {
     /// for up to a minute, and all clients would fail together.
     pub fn joined(&self) -> Result<String, Failure> {
         let summary = match self.agent.answer() {
-            Answer::Limited if self.agent.is_client() => {
+            LeaderStatus::RateLimited if self.agent.is_client() => {
                 "the agent is rate-limiting requests".to_owned()
             }
             _ => format!("leader {}", self.leader()?),
@@ -59,7 +59,7 @@ impl MonitorState {
 
     /// `/live`. The lack of a leader never fails it.
     pub fn live(&self) -> Result<String, Failure> {
-        if self.disk.view().hangs() {
+        if self.disk.view().is_hung() {
             return Ok("live: the disk is hung, and a restart would not help".into());
         }
         match self.agent.liveness() {
@@ -81,9 +81,9 @@ impl MonitorState {
 
     fn leader(&self) -> Result<SocketAddr, Failure> {
         match self.agent.answer() {
-            Answer::Leader(leader) => Ok(leader),
-            Answer::NoLeader => Err(Failure::new(Reason::NoLeader, "no leader is known")),
-            Answer::NoServer => {
+            LeaderStatus::Leader(leader) => Ok(leader),
+            LeaderStatus::NoLeader => Err(Failure::new(Reason::NoLeader, "no leader is known")),
+            LeaderStatus::NoServer => {
                 let message = format!("no leader is known: {}", self.unavailable());
                 Err(Failure::new(Reason::NoLeader, message))
             }

@@ -1,8 +1,8 @@
 //! Whether this server's Raft log keeps pace with the leader's.
 
 use super::streak::{Streak, update_known};
-use crate::server::view::{Answer, ClusterView, Position, Servers};
-use convene_consul::rpc::LogEnd;
+use crate::server::view::{ClusterView, LeaderStatus, ReplicationStatus, ServerAddrs};
+use convene_consul::rpc::LogPosition;
 use std::time::Duration;
 
 /// How long a ready server may fail its readiness check, or have a stalled log, before it leaves
@@ -17,10 +17,10 @@ const ISOLATED_AFTER: Duration = Duration::from_secs(1);
 pub struct Replication {
     view: ClusterView,
     /// The last known Raft peers and log position. `view` may lack them.
-    peers: Servers,
-    log_end: Option<LogEnd>,
+    peers: ServerAddrs,
+    log_end: Option<LogPosition>,
     /// See [`Self::set_previous_stall`].
-    previous_stall: Option<LogEnd>,
+    previous_stall: Option<LogPosition>,
     is_not_storing: bool,
 
     /// This server reports no leader, although a majority has one.
@@ -45,12 +45,12 @@ impl Replication {
     }
 
     /// The last known Raft peers, including this server.
-    pub fn peers(&self) -> &Servers {
+    pub fn peers(&self) -> &ServerAddrs {
         &self.peers
     }
 
     /// The last known term and index of this server's last log entry.
-    pub fn log_end(&self) -> Option<LogEnd> {
+    pub fn log_end(&self) -> Option<LogPosition> {
         self.log_end
     }
 
@@ -74,7 +74,8 @@ impl Replication {
 
     /// Whether the log has been stalled for [`UNREADY_AFTER`], and the latest view confirms that.
     pub fn is_stall_overdue(&self) -> bool {
-        self.stalled_for() >= UNREADY_AFTER && self.view.position() == Position::Behind
+        self.stalled_for() >= UNREADY_AFTER
+            && self.view.replication_status() == ReplicationStatus::Behind
     }
 
     /// How long the log has made no progress since space was freed on a full volume. This suggests
@@ -90,18 +91,18 @@ impl Replication {
 
     /// The leader's term, paired with this server's last log index. The local term would not do: a
     /// sealed log has no entries from a leader that was elected after it was sealed.
-    pub fn stall_point(&self) -> Option<LogEnd> {
-        let ((term, _), (_, index)) = self.view.leaders_end().zip(self.log_end)?;
+    pub fn stall_point(&self) -> Option<LogPosition> {
+        let ((term, _), (_, index)) = self.view.leader_last_log().zip(self.log_end)?;
         Some((term, index))
     }
 
-    pub fn previous_stall(&self) -> Option<LogEnd> {
+    pub fn previous_stall(&self) -> Option<LogPosition> {
         self.previous_stall
     }
 
     /// Sets the [stall point](Self::stall_point) of an earlier run that was restarted after a full
     /// volume.
-    pub fn set_previous_stall(&mut self, stall_point: Option<LogEnd>) {
+    pub fn set_previous_stall(&mut self, stall_point: Option<LogPosition>) {
         self.previous_stall = stall_point;
     }
 
@@ -111,33 +112,41 @@ impl Replication {
     }
 
     pub(super) fn record_view(&mut self, now: Duration, view: ClusterView, is_space_freed: bool) {
-        let position = view.position();
-        let has_grown = update_known(&mut self.log_end, view.log_end);
+        let position = view.replication_status();
+        let has_grown = update_known(&mut self.log_end, view.last_log);
         if has_grown {
             self.unchanged.reset();
         }
-        if view.log_end.is_some() {
+        if view.last_log.is_some() {
             self.unchanged.observe(now, true);
         }
-        if has_grown || matches!(position, Position::Leads | Position::Level) {
+        if has_grown
+            || matches!(
+                position,
+                ReplicationStatus::Leader | ReplicationStatus::CaughtUp
+            )
+        {
             self.stalled.reset();
             self.sealed.reset();
             self.is_not_storing = false;
-        } else if position != Position::Unknown {
+        } else if position != ReplicationStatus::Unknown {
             self.sealed.observe(now, is_space_freed);
-            if position == Position::Behind {
+            if position == ReplicationStatus::Behind {
                 self.stalled.observe(now, true);
             }
         }
         if let Some(peers) = &view.peers {
             self.peers.clone_from(peers);
         }
-        let lacks_leader = matches!(view.answer, Answer::NoLeader | Answer::Silent);
+        let lacks_leader = matches!(
+            view.leader_status,
+            LeaderStatus::NoLeader | LeaderStatus::TimedOut
+        );
         self.isolated
             .observe(now, lacks_leader && view.has_other_leader(&self.peers));
         self.view = view;
         // `consul snapshot restore` stalls the logs of all followers, and they must stay ready.
-        self.is_not_storing |= self.is_stall_overdue() && self.view.majority_keeps_up();
+        self.is_not_storing |= self.is_stall_overdue() && self.view.is_majority_caught_up();
     }
 
     pub(super) fn record_leader_contact(&mut self) {

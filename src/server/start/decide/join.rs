@@ -2,9 +2,9 @@
 
 use super::vote::vote;
 use super::{Decision, Rule, StartFacts, wait};
-use crate::server::cluster::ledger::Volume;
+use crate::server::cluster::ledger::VolumeRecord;
 use crate::server::cluster::marker::MarkerStatus;
-use crate::server::peers::{Peer, View};
+use crate::server::peers::{Peer, PeerView};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
@@ -29,9 +29,9 @@ pub fn join(facts: &StartFacts<'_>) -> Decision {
 
 /// Whether `view` still lists this server. Raft matches a voter by node ID or else by address, so
 /// either counts. The node name covers IDs that only Consul has, such as a host-based one.
-fn lists_this(facts: &StartFacts<'_>, view: &View) -> bool {
+fn lists_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
     // The node ID of stale data is archived along with that data.
-    let Volume {
+    let VolumeRecord {
         node_id, has_data, ..
     } = &facts.volume;
     let node_id = node_id.as_ref().filter(|_| !has_data);
@@ -57,7 +57,7 @@ fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
 
 /// Whether a majority of the voters has removed this server and follows the leader. `view` is the
 /// leader's view.
-fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View) -> bool {
+fn has_majority_removed_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
     // Without permission to read the voter list, only unanimity is safe. A majority is still
     // accepted without a marker, where convene may be unable to remove a dead peer and would wait
     // forever.
@@ -75,14 +75,14 @@ fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View) -> bool {
     }
     facts
         .discovery
-        .most_follow_leader(|view| !lists_this(facts, view))
+        .majority_follows_leader(|view| !lists_this(facts, view))
 }
 
 /// Returns the decision for a server that cannot join this leader's cluster yet.
 fn wait_for_removal(
     facts: &StartFacts<'_>,
     leading: &Peer,
-    view: &View,
+    view: &PeerView,
     leader: SocketAddr,
 ) -> Decision {
     let views = || facts.discovery.in_cluster();
@@ -101,7 +101,7 @@ fn wait_for_removal(
             ),
         );
         return match leading.address() {
-            Some(leader) if facts.discovery.most_follow_leader(|_| true) => {
+            Some(leader) if facts.discovery.majority_follows_leader(|_| true) => {
                 Decision::RemovePredecessor { leader, obstacle }
             }
             _ => Decision::Wait(obstacle),

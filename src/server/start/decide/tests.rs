@@ -2,7 +2,7 @@ mod without_marker;
 
 use super::*;
 use crate::server::cluster::marker::Marker;
-use crate::server::peers::{Peer, View};
+use crate::server::peers::{Peer, PeerView};
 use crate::settings::Container;
 use crate::settings::args::StartArgs;
 use crate::volume::PendingRecovery;
@@ -13,13 +13,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 const THIS: &str = "consul-server-2";
 
 /// Modifies the volume state and the marker.
-type Change = (fn(&mut State), fn(&mut Marker));
+type Change = (fn(&mut PersistedState), fn(&mut Marker));
 
 fn ip(number: u8) -> IpAddr {
     IpAddr::from([10, 0, 0, number])
 }
 
-fn peer(number: u8, status: Status) -> Peer {
+fn peer(number: u8, status: PeerStatus) -> Peer {
     let name = format!("consul-server-{number}");
     Peer {
         name,
@@ -48,7 +48,7 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     let raft_peers: BTreeSet<_> = listed.iter().copied().map(address).collect();
     peer(
         number,
-        Status::InCluster(View {
+        PeerStatus::InCluster(PeerView {
             leader: leader.map(address),
             servers: Some(listed.iter().map(|number| nameless(*number)).collect()),
             raft_peers,
@@ -58,7 +58,7 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
 }
 
 fn gone(number: u8) -> Peer {
-    peer(number, Status::NotRunning("has no Pod".to_owned()))
+    peer(number, PeerStatus::NotRunning("has no Pod".to_owned()))
 }
 
 fn marker(formed: bool) -> MarkerStatus {
@@ -68,18 +68,18 @@ fn marker(formed: bool) -> MarkerStatus {
     })
 }
 
-fn state() -> State {
-    State {
+fn state() -> PersistedState {
+    PersistedState {
         node_name: Some(THIS.to_owned()),
         in_cluster: true,
-        ..State::default()
+        ..PersistedState::default()
     }
 }
 
 /// The situation of a starting server. By default, it is the last of three servers, is empty, and
 /// has the address 10.0.0.2.
 struct StartScenario {
-    state: Option<State>,
+    state: Option<PersistedState>,
     has_data: bool,
     node_id: Option<&'static str>,
     peer_on_old_claim: Option<&'static str>,
@@ -156,10 +156,10 @@ impl StartScenario {
             user_expect: self.user_expect,
             adopt_volume: self.adopt_volume,
             forces_bootstrap: self.forces_bootstrap,
-            damage: self.damage.map(str::to_owned),
+            state_file_error: self.damage.map(str::to_owned),
             replaced_id: None,
             deleted_claims: self.deleted_claims,
-            volume: Volume {
+            volume: VolumeRecord {
                 has_data: self.has_data,
                 state: self.state.clone(),
                 node_id: self.node_id.map(str::to_owned),
@@ -260,7 +260,7 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
     assert_eq!(forced_start_rule(old(Vec::new())), None);
     assert_eq!(forced_start_rule(old(two_with(&[0, 1, 2]))), None);
     let of_another_server = StartScenario {
-        state: Some(State {
+        state: Some(PersistedState {
             node_name: Some("consul-server-1".to_owned()),
             ..state()
         }),
@@ -272,7 +272,7 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
 
 #[test]
 fn another_servers_volume_is_refused_or_archived() {
-    let other = || State {
+    let other = || PersistedState {
         node_name: Some("consul-server-1".to_owned()),
         ..state()
     };
@@ -284,7 +284,7 @@ fn another_servers_volume_is_refused_or_archived() {
     of_other().refuses(Reason::VolumeOfAnotherServer);
     // The node's name changes with each Pod, or this server was in a Deployment before.
     for name in ["10.0.0.7", "consul-a", "consul-7f4c9d5b8-x2x7k"] {
-        let renamed = State {
+        let renamed = PersistedState {
             node_name: Some(name.to_owned()),
             ..state()
         };
@@ -295,7 +295,7 @@ fn another_servers_volume_is_refused_or_archived() {
         }
         .starts(Rule::Data, None);
     }
-    let namespace = State {
+    let namespace = PersistedState {
         namespace: Some("staging".to_owned()),
         ..state()
     };
@@ -319,7 +319,7 @@ fn another_servers_volume_is_refused_or_archived() {
 #[test]
 fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
     let adopted = |recovers| StartScenario {
-        state: Some(State {
+        state: Some(PersistedState {
             adopted: true,
             ..state()
         }),
@@ -343,8 +343,8 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         change(&mut marker);
         MarkerStatus::Present(marker)
     };
-    let with = |change: fn(&mut State), marker| {
-        let mut state = State {
+    let with = |change: fn(&mut PersistedState), marker| {
+        let mut state = PersistedState {
             marker_id: Some("this".to_owned()),
             ..state()
         };
@@ -358,8 +358,9 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         }
     };
     let keeps = |_: &mut Marker| ();
-    let of_an_earlier_cluster = |state: &mut State| state.marker_id = Some("earlier".to_owned());
-    let prepared = |state: &mut State| {
+    let of_an_earlier_cluster =
+        |state: &mut PersistedState| state.marker_id = Some("earlier".to_owned());
+    let prepared = |state: &mut PersistedState| {
         state.recovery = Some(PendingRecovery {
             id: "next".to_owned(),
             unrecorded: false,
@@ -437,7 +438,7 @@ fn a_server_with_data_starts_whatever_else_fails() {
         ..StartScenario::default()
     };
     with_data().starts(Rule::Data, None);
-    let silent = vec![peer(0, Status::Unknown("silent".to_owned()))];
+    let silent = vec![peer(0, PeerStatus::Unknown("silent".to_owned()))];
     StartScenario {
         peers: silent,
         failures: vec!["DNS".to_owned()],
@@ -465,7 +466,7 @@ fn a_server_with_data_starts_whatever_else_fails() {
 
 #[test]
 fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
-    let never_formed = || State {
+    let never_formed = || PersistedState {
         in_cluster: false,
         bootstrap_expect: Some(3),
         ..state()
@@ -542,7 +543,7 @@ fn a_majority_of_the_voters_is_enough() {
     let join = |voters: Option<&[u8]>, others: Vec<Peer>| {
         let mut peers = two_with(&[0, 1, 3, 4, 5]);
         for peer in &mut peers {
-            if let Status::InCluster(view) = &mut peer.status {
+            if let PeerStatus::InCluster(view) = &mut peer.status {
                 view.servers = voters.map(|voters| voters.iter().copied().map(nameless).collect());
             }
         }
@@ -613,7 +614,12 @@ fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
         waited,
         ..StartScenario::default()
     };
-    let empty = || vec![peer(0, Status::Empty), peer(1, Status::Uninitialized)];
+    let empty = || {
+        vec![
+            peer(0, PeerStatus::Empty),
+            peer(1, PeerStatus::Uninitialized),
+        ]
+    };
     // `bootstrap_expect` may be left over from when the cluster was smaller.
     for (expect, peers) in [(1, Vec::new()), (3, empty())] {
         silent(59, Some(expect), peers.clone()).waits(Reason::ClusterMarkerUnreadable);
@@ -622,7 +628,7 @@ fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
     for (user_expect, peers) in [
         (None, empty()),
         (Some(5), empty()),
-        (Some(3), vec![peer(0, Status::Empty), gone(1)]),
+        (Some(3), vec![peer(0, PeerStatus::Empty), gone(1)]),
     ] {
         silent(60, user_expect, peers).waits(Reason::ClusterMarkerUnreadable);
     }
@@ -633,22 +639,22 @@ fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
     StartScenario::default().starts(Rule::Bootstrap, Some(3));
     StartScenario {
         marker: MarkerStatus::Unused,
-        peers: vec![peer(0, Status::Empty), gone(1)],
+        peers: vec![peer(0, PeerStatus::Empty), gone(1)],
         ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, Some(3));
     StartScenario {
-        peers: vec![peer(0, Status::Uninitialized), gone(1)],
+        peers: vec![peer(0, PeerStatus::Uninitialized), gone(1)],
         ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, Some(3));
     StartScenario {
-        peers: vec![peer(0, Status::Unknown("silent".to_owned()))],
+        peers: vec![peer(0, PeerStatus::Unknown("silent".to_owned()))],
         ..StartScenario::default()
     }
     .waits(Reason::PeerUnknown);
     StartScenario {
-        peers: vec![peer(0, Status::Foreign("dc2".to_owned()))],
+        peers: vec![peer(0, PeerStatus::Foreign("dc2".to_owned()))],
         ..StartScenario::default()
     }
     .waits(Reason::PeerUnknown);
@@ -663,7 +669,7 @@ fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
 fn unresponsive_peers_delay_bootstrap_until_a_timeout() {
     let silent = |namespace, waited, expect| StartScenario {
         expect,
-        peers: vec![gone(0), peer(1, Status::Unknown("silent".to_owned()))],
+        peers: vec![gone(0), peer(1, PeerStatus::Unknown("silent".to_owned()))],
         failures: vec!["dns".to_owned()],
         namespace,
         waited,
@@ -701,12 +707,12 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     };
     let last = |status| vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)];
     let view = || in_cluster(1, None, &[0, 1, 2]).status;
-    with(|_| (), last(Status::Empty)).starts(Rule::Vote, None);
+    with(|_| (), last(PeerStatus::Empty)).starts(Rule::Vote, None);
     // The agent was started manually, so its data may still come back.
-    with(|_| (), last(Status::Uninitialized)).waits(Reason::NoLeader);
+    with(|_| (), last(PeerStatus::Uninitialized)).waits(Reason::NoLeader);
     // The other server has voted, and has the data by now.
     let marker = MarkerStatus::Present({
-        let mut marker = with(|_| (), Vec::new()).marker.content().unwrap().clone();
+        let mut marker = with(|_| (), Vec::new()).marker.marker().unwrap().clone();
         marker.record_vote("consul-server-1", Some(&claim));
         marker
     });
@@ -716,40 +722,40 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         ..StartScenario::default()
     };
     voted(view()).starts(Rule::Vote, None);
-    voted(Status::Uninitialized).starts(Rule::Vote, None);
-    voted(Status::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
+    voted(PeerStatus::Uninitialized).starts(Rule::Vote, None);
+    voted(PeerStatus::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
     // The first server was lost too, before the one that has voted was ready.
-    let mut next = marker.content().unwrap().clone();
+    let mut next = marker.marker().unwrap().clone();
     next.record_loss("consul-server-0");
     next.node_ids
         .insert("consul-server-1".to_owned(), "new".to_owned());
     StartScenario {
         marker: MarkerStatus::Present(next),
-        peers: vec![peer(0, Status::Empty), peer(1, view())],
+        peers: vec![peer(0, PeerStatus::Empty), peer(1, view())],
         ..StartScenario::default()
     }
     .starts(Rule::Vote, None);
     // It is interrupted before its agent starts, and detects its data loss again.
-    voted(Status::Empty).waits(Reason::NoLeader);
+    voted(PeerStatus::Empty).waits(Reason::NoLeader);
     // An unrecorded loss is proven only by the deletion of the PVC with its latest data.
     let deleted = |uid: &str| StartScenario {
         deleted_claims: [uid.to_owned()].into(),
-        ..voted(Status::Empty)
+        ..voted(PeerStatus::Empty)
     };
     deleted(&claim.uid).starts(Rule::Vote, None);
     deleted("an earlier claim").waits(Reason::NoLeader);
 
     with(|_| (), last(view())).waits(Reason::NoLeader);
-    with(|_| (), last(Status::NotRunning("is away".to_owned()))).waits(Reason::NoLeader);
+    with(|_| (), last(PeerStatus::NotRunning("is away".to_owned()))).waits(Reason::NoLeader);
     for unknown in [THIS, "consul-server-1"] {
         let forgets: fn(&mut Marker) = match unknown {
             THIS => |marker| _ = marker.latest_data.remove(THIS),
             _ => |marker| _ = marker.latest_data.remove("consul-server-1"),
         };
-        with(forgets, last(Status::Empty)).waits(Reason::NoLeader);
+        with(forgets, last(PeerStatus::Empty)).waits(Reason::NoLeader);
     }
     // The server with data belongs to another StatefulSet.
-    with(|marker| marker.node_ids.clear(), last(Status::Empty)).waits(Reason::NoLeader);
+    with(|marker| marker.node_ids.clear(), last(PeerStatus::Empty)).waits(Reason::NoLeader);
     // Another server was added while the one with data was down.
     let added = |marker: &mut Marker| {
         let claim = OwnerReference {
@@ -758,15 +764,15 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         };
         marker.record_data("consul-server-3", Some("3"), Some(&claim));
     };
-    with(added, last(Status::Empty)).waits(Reason::NoLeader);
+    with(added, last(PeerStatus::Empty)).waits(Reason::NoLeader);
 }
 
 #[test]
 fn outside_of_kubernetes_a_server_may_get_a_new_name() {
-    let renamed = State {
+    let renamed = PersistedState {
         node_name: Some("other".to_owned()),
         in_cluster: true,
-        ..State::default()
+        ..PersistedState::default()
     };
     StartScenario {
         state: Some(renamed),
@@ -783,12 +789,12 @@ fn the_number_of_servers_makes_two_clusters_impossible() {
     let expect = |user, replicas, has_outsider, failures: &[&str]| {
         let words = ["consul", "agent", "-server"].map(Into::into).to_vec();
         let command = AgentCommand::read(words).unwrap();
-        let mut config = Config::read(&StartArgs::default(), &command, Container::OfAgent);
+        let mut config = Config::read(&StartArgs::default(), &command, Container::Agent);
         config.expect = user;
         config.ordinal = Ordinal::of_pod(THIS);
         let discovery = Discovery {
             replicas,
-            has_outsider,
+            has_external_server: has_outsider,
             failures: failures.iter().map(ToString::to_string).collect(),
             ..Discovery::default()
         };
@@ -804,7 +810,7 @@ fn the_number_of_servers_makes_two_clusters_impossible() {
     assert_eq!(expect(None, None, false, &["api"]), Expect::Unknown);
     // Without `bootstrap_expect`, this server only joins. It is enough if another server has the
     // setting, as in Consul itself.
-    let silent = vec![peer(0, Status::Unknown("silent".to_owned()))];
+    let silent = vec![peer(0, PeerStatus::Unknown("silent".to_owned()))];
     StartScenario {
         expect: Expect::ToJoin,
         peers: silent,
@@ -833,7 +839,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
     let is_not_the_first = forced();
     let archives = StartScenario {
         has_data: true,
-        state: Some(State {
+        state: Some(PersistedState {
             adopted: true,
             ..state()
         }),
@@ -878,7 +884,7 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
         waited,
         ..StartScenario::default()
     };
-    third(vec![peer(0, Status::Empty)], 0).starts(Rule::Bootstrap, None);
+    third(vec![peer(0, PeerStatus::Empty)], 0).starts(Rule::Bootstrap, None);
     StartScenario {
         marker: MarkerStatus::Unreadable("silent".to_owned()),
         ..third(Vec::new(), 60)
@@ -956,7 +962,7 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
         ("an empty volume", |it| it.has_data = false, false),
         (
             "it may still bootstrap",
-            |it| it.state = Some(State::default()),
+            |it| it.state = Some(PersistedState::default()),
             false,
         ),
         (
@@ -980,9 +986,9 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
     for (case, change, expected) in cases {
         let mut world = StartScenario {
             has_data: true,
-            state: Some(State {
+            state: Some(PersistedState {
                 in_cluster: true,
-                ..State::default()
+                ..PersistedState::default()
             }),
             marker: marker(true),
             peers: Vec::new(),

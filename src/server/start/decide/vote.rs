@@ -4,7 +4,7 @@
 
 use super::{Decision, Rule, StartFacts, wait};
 use crate::server::cluster::marker::{Marker, MarkerStatus, is_claim_of};
-use crate::server::peers::{Discovery, Peer, Status, View};
+use crate::server::peers::{Discovery, Peer, PeerStatus, PeerView};
 use convene_report::Reason;
 use std::net::SocketAddr;
 
@@ -33,7 +33,7 @@ pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
     facts.discovery.in_cluster().any(|(_, view)| {
         let voters = voters(view);
         facts.discovery.completes_majority(voters.len(), |peer| {
-            (peer.runs() || peer.status == Status::Empty)
+            (peer.is_running() || peer.status == PeerStatus::Empty)
                 && voters.iter().any(|voter| voter.is(peer))
         })
     })
@@ -44,7 +44,7 @@ pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
 pub fn servers_with_data<'a>(
     marker: &Marker,
     discovery: &'a Discovery,
-) -> Vec<(&'a Peer, &'a View)> {
+) -> Vec<(&'a Peer, &'a PeerView)> {
     let (votes, others): (Vec<_>, Vec<_>) = discovery
         .in_cluster()
         .partition(|(peer, _)| marker.started_to_vote(&peer.name));
@@ -110,12 +110,12 @@ fn check_other_voter(
         return Err(format!("{voter} is unknown"));
     };
     // Its agent may have started a moment ago.
-    let may_run = !matches!(peer.status, Status::Empty | Status::Unknown(_));
+    let may_run = !matches!(peer.status, PeerStatus::Empty | PeerStatus::Unknown(_));
     if marker.started_to_vote(&peer.name) && may_run {
         return Ok(());
     }
     match peer.status {
-        Status::Empty => check_loss(facts, marker, &peer.name),
+        PeerStatus::Empty => check_loss(facts, marker, &peer.name),
         _ => Err(format!("{} {}", peer.name, peer.status)),
     }
 }
@@ -166,7 +166,7 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(this);
     let responding = match_voters_to_peers(&voters, &facts.discovery)?;
-    let with_data: Vec<&View> = responding.into_iter().filter_map(Peer::view).collect();
+    let with_data: Vec<&PeerView> = responding.into_iter().filter_map(Peer::view).collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
         _ if view.can_be_led_by(&with_data) && view.servers.is_none() => Err(
@@ -188,7 +188,7 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
     }
 }
 
-fn have_same_last_entry(one: &View, other: &View) -> bool {
+fn have_same_last_entry(one: &PeerView, other: &PeerView) -> bool {
     one.log_end.is_some() && one.log_end == other.log_end
 }
 
@@ -199,7 +199,7 @@ struct PossibleVoter<'a> {
     address: SocketAddr,
 }
 
-fn voters(view: &View) -> Vec<PossibleVoter<'_>> {
+fn voters(view: &PeerView) -> Vec<PossibleVoter<'_>> {
     let name_at = |address| {
         let mut servers = view.servers().iter();
         let server = servers.find(|server| server.socket() == Some(address))?;
@@ -237,7 +237,7 @@ fn match_voters_to_peers<'a>(
     let mut responding: Vec<&Peer> = discovery
         .peers
         .iter()
-        .filter(|peer| peer.runs() || peer.status == Status::Empty)
+        .filter(|peer| peer.is_running() || peer.status == PeerStatus::Empty)
         .collect();
     let mut found = Vec::new();
     for voter in voters {

@@ -1,4 +1,4 @@
-use super::State::{Alive, Dead, Left, Suspect};
+use super::MemberState::{Alive, Dead, Left, Suspect};
 use super::*;
 use serde_json::json;
 
@@ -26,9 +26,9 @@ fn announces(hosts: &[u8]) -> Expected {
     Expected::Announce(hosts.iter().copied().map(gossip).collect())
 }
 
-fn entry(id: &str, host: u8, state: State) -> Member {
+fn entry(id: &str, host: u8, state: MemberState) -> GossipMember {
     let tags = rmp_serde::to_vec(&json!({"role": "consul", "id": id})).unwrap();
-    Member {
+    GossipMember {
         name: "consul-0".to_owned(),
         addr: vec![10, 0, 0, host].into(),
         port: 8301,
@@ -39,18 +39,18 @@ fn entry(id: &str, host: u8, state: State) -> Member {
     }
 }
 
-fn at(host: u8, state: State) -> Member {
+fn at(host: u8, state: MemberState) -> GossipMember {
     entry("id", host, state)
 }
 
-fn another(host: u8, state: State) -> Member {
-    Member {
+fn another(host: u8, state: MemberState) -> GossipMember {
+    GossipMember {
         name: "consul-1".to_owned(),
         ..entry("another", host, state)
     }
 }
 
-fn step(node_id: Option<&str>, members: &[Member]) -> Expected {
+fn step(node_id: Option<&str>, members: &[GossipMember]) -> Expected {
     let this = MovedServer {
         name: "consul-0",
         node_id,
@@ -67,7 +67,7 @@ fn step(node_id: Option<&str>, members: &[Member]) -> Expected {
 
 #[test]
 fn only_unreachable_old_addresses_of_this_node_are_announced() {
-    let without_tags = Member {
+    let without_tags = GossipMember {
         meta: Vec::new().into(),
         ..at(OLD, Dead)
     };
@@ -119,7 +119,7 @@ fn empty_server_announces_an_unreachable_predecessor() {
 
 #[test]
 fn occupant_of_the_new_address_is_evicted_first() {
-    let on_another_port = Member {
+    let on_another_port = GossipMember {
         port: 9301,
         ..another(POD, Alive)
     };

@@ -6,8 +6,8 @@ use crate::server::quorum::tests::{self as views, at, servers};
 use crate::server::stop::observation::{LockResult, Observation};
 use crate::server::stop::progress::ShutdownParams;
 use crate::server::stop::timing::deadline;
-use crate::server::view::{ClusterView, Report};
-use crate::volume::Snapshot;
+use crate::server::view::{ClusterView, ServerStatus};
+use crate::volume::SnapshotFile;
 
 /// Modifies the observation from a given second on.
 type Change = fn(&mut Observation);
@@ -88,19 +88,19 @@ fn assert_verdicts(params: &ShutdownParams, lock: LockResult, cases: &[Case]) {
     }
 }
 
-const LEADS: Change = |it| it.cluster.answer = Answer::Leader(at(2));
+const LEADS: Change = |it| it.cluster.leader_status = LeaderStatus::Leader(at(2));
 const ONE_IS_DOWN: Change = |it| it.cluster.others.retain(|server, _| *server != at(1));
 const NO_LEADER: Change =
-    |it| (it.cluster.answer, it.cluster.others) = (Answer::NoLeader, [].into());
+    |it| (it.cluster.leader_status, it.cluster.others) = (LeaderStatus::NoLeader, [].into());
 const UNOBSERVABLE: Change = |it| it.cluster = ClusterView::default();
 const FROZEN: Change = |it| {
     it.cluster = ClusterView {
-        answer: Answer::Silent,
+        leader_status: LeaderStatus::TimedOut,
         ..ClusterView::default()
     };
 };
 const BLOCKED: Change = |it| it.cluster.is_leader_blocked = true;
-const ONE_LAGS: Change = |it| it.cluster.others.get_mut(&at(1)).unwrap().log_end = Some((1, 8));
+const ONE_LAGS: Change = |it| it.cluster.others.get_mut(&at(1)).unwrap().last_log = Some((1, 8));
 const RECOVERS: Change = |it| it.cluster = healthy().cluster;
 const JOINS: Change = |it| it.cluster.non_voters = servers(&[9]);
 const VOTES: Change = |it| it.cluster.non_voters.clear();
@@ -268,7 +268,7 @@ fn leader_without_the_lock_leaves_last() {
     let (leads, stays) = ((0, LEADS), Stay(StayReason::Last));
     let last: Change = |it| it.cluster.peers = Some(servers(&[2]));
     let alone: Change = |it| it.cluster.others.clear();
-    let follows: Change = |it| it.cluster.answer = Answer::Leader(at(0));
+    let follows: Change = |it| it.cluster.leader_status = LeaderStatus::Leader(at(0));
     let cases: &[(_, &[_], _, _)] = &[
         (
             "a lower ordinal takes over",
@@ -344,7 +344,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ..in_pod()
     };
     let no_leave = (0, NO_PENDING_LEAVE);
-    let exited: Change = |it| it.cluster.answer = Answer::Refused;
+    let exited: Change = |it| it.cluster.leader_status = LeaderStatus::Refused;
     let moved: Change = |it| it.siblings = Siblings::AddressesChanged;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[no_leave], Restart, 0),
@@ -469,10 +469,10 @@ fn restart_waits_for_the_lock_and_a_majority() {
 /// This server leads, and neither follower has its last entry.
 const SICK_LEADER: Change = |it| {
     it.cluster = views::healthy(3, 2, 2);
-    it.cluster.log_end = Some((1, 12));
+    it.cluster.last_log = Some((1, 12));
 };
 /// Server 0 leads, and neither follower has its last entry.
-const SICK_OTHER_LEADER: Change = |it| report(it, 0).log_end = Some((1, 12));
+const SICK_OTHER_LEADER: Change = |it| report(it, 0).last_log = Some((1, 12));
 /// Server 0 has resigned, but this server still reports it as the leader.
 const RESIGNED: Change = |it| {
     it.cluster = healthy().cluster;
@@ -482,22 +482,22 @@ const RESIGNED: Change = |it| {
 };
 const ELECTION: Change = |it| {
     RESIGNED(it);
-    it.cluster.answer = Answer::NoLeader;
+    it.cluster.leader_status = LeaderStatus::NoLeader;
 };
 const RESTORING: Change = |it| it.snapshots = vec![snapshot(13, true)];
 /// The leader has restored a snapshot, which the followers are still installing.
 const RESTORED: Change = |it| {
     it.snapshots = vec![snapshot(13, false)];
     it.cluster.is_leader_blocked = false;
-    it.cluster.log_end = Some((1, 14));
+    it.cluster.last_log = Some((1, 14));
 };
 
-fn report(observation: &mut Observation, server: u8) -> &mut Report {
+fn report(observation: &mut Observation, server: u8) -> &mut ServerStatus {
     observation.cluster.others.get_mut(&at(server)).unwrap()
 }
 
-fn snapshot(index: u64, is_partial: bool) -> Snapshot {
-    Snapshot {
+fn snapshot(index: u64, is_partial: bool) -> SnapshotFile {
+    SnapshotFile {
         term: 1,
         index,
         bytes: 1,
@@ -518,8 +518,8 @@ fn rollout() -> ShutdownParams {
 fn restart_stops_waiting_when_the_cluster_cannot_commit() {
     let (idle, sick) = ((0, NO_PENDING_LEAVE), (0, SICK_LEADER));
     let down: Change = |it| it.down = servers(&[1]);
-    let appends: Change = |it| it.cluster.log_end = Some((1, 20));
-    let replicates: Change = |it| report(it, 0).log_end = Some((1, 10));
+    let appends: Change = |it| it.cluster.last_log = Some((1, 20));
+    let replicates: Change = |it| report(it, 0).last_log = Some((1, 10));
     let old_snapshot: Change = |it| it.snapshots = vec![snapshot(9, false)];
     let resigning: Vec<_> = (0..120)
         .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
@@ -585,12 +585,12 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
     let unknown_log: Change = |it| {
         it.cluster = views::healthy(3, 2, 2);
         it.cluster.others.remove(&at(0));
-        report(it, 1).log_end = None;
+        report(it, 1).last_log = None;
     };
-    let unknown_own_log: Change = |it| (it.cluster.log_end, report(it, 1).leader) = (None, None);
+    let unknown_own_log: Change = |it| (it.cluster.last_log, report(it, 1).leader) = (None, None);
     let trickles: Change = |it| {
-        it.cluster.log_end = Some((1, 999));
-        report(it, 0).log_end.as_mut().unwrap().1 += 1;
+        it.cluster.last_log = Some((1, 999));
+        report(it, 0).last_log.as_mut().unwrap().1 += 1;
     };
     let slow: Vec<_> = [idle, sick]
         .into_iter()
@@ -628,7 +628,7 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
 fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
     let installed: Change = |it| {
         for report in it.cluster.others.values_mut() {
-            report.log_end = Some((1, 14));
+            report.last_log = Some((1, 14));
         }
     };
     let restore = [

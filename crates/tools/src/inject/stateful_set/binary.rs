@@ -36,7 +36,10 @@ impl ServerSet<'_> {
 
     /// Whether the manifest already starts the agent through convene.
     pub(super) fn is_wired(&self) -> bool {
-        matches!(self.placement, Placement::Present | Placement::AddExec(_))
+        matches!(
+            self.placement,
+            Placement::AlreadyWired | Placement::AddExec(_)
+        )
     }
 
     /// Returns the path at which the agent's container sees the copy from `init --install`.

@@ -2,7 +2,7 @@
 //! runs convene (its [`Form`]).
 
 use super::{ServerSet, liveness};
-use crate::inject::form::{Form, calls, flag, pre_stop, variable, words};
+use crate::inject::form::{Form, calls_convene, flag, pre_stop, variable, words};
 use crate::inject::placement::PROBE_PORT;
 use crate::inject::values::{add, items_mut, object_at, remove};
 use serde_json::{Map, Value, json};
@@ -29,7 +29,7 @@ impl ServerSet<'_> {
     /// Such a hook is kept, since the script may call it.
     pub(super) fn opaque_pre_stop(&self) -> Option<&str> {
         let hook = pre_stop(self.container());
-        if self.form == Form::Entrypoint || calls(hook, "leave") {
+        if self.form == Form::Entrypoint || calls_convene(hook, "leave") {
             return None;
         }
         words(hook).into_iter().find(|word| word.ends_with(".sh"))
@@ -53,7 +53,7 @@ impl ServerSet<'_> {
             if container["lifecycle"].as_object().is_none_or(Map::is_empty) {
                 remove(container, "lifecycle");
             }
-        } else if !calls(pre_stop(container), "leave") && self.opaque_pre_stop().is_none() {
+        } else if !calls_convene(pre_stop(container), "leave") && self.opaque_pre_stop().is_none() {
             object_at(container, &["lifecycle"])["preStop"] =
                 json!({"exec": {"command": [binary, "leave"]}});
         }
@@ -62,7 +62,7 @@ impl ServerSet<'_> {
     fn use_exec_probes(&self, container: &mut Value, binary: &str) {
         // `check ready` also releases the restart lock, so no other probe will do.
         let readiness = &container["readinessProbe"]["exec"];
-        if !calls(readiness, "check") || !words(readiness).contains(&"ready") {
+        if !calls_convene(readiness, "check") || !words(readiness).contains(&"ready") {
             container["readinessProbe"] = json!({
                 "exec": {"command": [binary, "check", "ready"]},
                 "periodSeconds": 2,

@@ -4,7 +4,7 @@
 //! convene's check also fails while the agent is starved of CPU, which a restart does not fix. So no
 //! probe is added, and no probe fails sooner than it did before.
 
-use crate::inject::form::calls;
+use crate::inject::form::calls_convene;
 use serde_json::{Value, json};
 
 const PERIOD_S: u64 = 10;
@@ -27,7 +27,7 @@ pub(super) fn use_http(probe: &mut Value, port: u16) {
 }
 
 pub(super) fn use_exec(probe: &mut Value, binary: &str) {
-    if !probe.is_null() && !calls(&probe["exec"], "check") {
+    if !probe.is_null() && !calls_convene(&probe["exec"], "check") {
         replace(
             probe,
             json!({"exec": {"command": [binary, "check", "live"]}}),

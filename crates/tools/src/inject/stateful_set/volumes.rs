@@ -2,7 +2,7 @@
 
 use super::ServerSet;
 use crate::inject::values::{items, strings};
-use convene_kubernetes::pod::TEMPORARY_VOLUMES;
+use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
 use serde_json::Value;
 use std::path::Path;
 
@@ -37,7 +37,11 @@ impl ServerSet<'_> {
             })
         };
         self.mounted_volumes()
-            .filter(|volume| TEMPORARY_VOLUMES.iter().all(|kind| volume[*kind].is_null()))
+            .filter(|volume| {
+                EPHEMERAL_VOLUME_TYPES
+                    .iter()
+                    .all(|kind| volume[*kind].is_null())
+            })
             .filter_map(|volume| volume["name"].as_str())
             .any(has_data)
             || self.claim_templates().into_iter().any(has_data)

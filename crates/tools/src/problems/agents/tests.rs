@@ -58,7 +58,7 @@ pub const CASES: &[Case] = &[
     (
         "NotBootstrapped",
         |view| never_bootstrapped(view, 3),
-        |view| *agent(view, 2) = Agent::default(),
+        |view| *agent(view, 2) = AgentState::default(),
     ),
     (
         "DeadVoter",
@@ -144,14 +144,14 @@ pub const FIXES: &[Fix] = &[
     (
         |view| {
             args(view, &["agent", "-bootstrap-expect=5"]);
-            agents(view).for_each(|agent| *agent = Agent::default());
+            agents(view).for_each(|agent| *agent = AgentState::default());
         },
         r#"["agent","-bootstrap-expect=3"]"#,
     ),
 ];
 
 fn never_bootstrapped(view: &mut ClusterView, expect: u32) {
-    agents(view).for_each(|agent| *agent = Agent::default());
+    agents(view).for_each(|agent| *agent = AgentState::default());
     view.objects.container.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")]);
 }
 

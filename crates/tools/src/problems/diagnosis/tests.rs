@@ -119,8 +119,8 @@ pub const CASES: &[Case] = &[
     ("VolumesOnOneNode", |view| volume_on(view, "node0"), |_| ()),
     (
         "DataDiverged",
-        |view| agent(view, 1).log_end = Some((2, 145)),
-        |view| agent(view, 1).log_end = Some((2, 55)),
+        |view| agent(view, 1).last_log = Some((2, 145)),
+        |view| agent(view, 1).last_log = Some((2, 55)),
     ),
     (
         "DataDiverged",
@@ -128,7 +128,7 @@ pub const CASES: &[Case] = &[
         // This server only lacks the latest Raft configuration change.
         |view| {
             agent(view, 1).raft.as_mut().unwrap().pop();
-            agent(view, 1).log_end = Some((2, 99));
+            agent(view, 1).last_log = Some((2, 99));
         },
     ),
 ];
@@ -213,9 +213,9 @@ fn server_that_is_not_persisting_reduces_failure_tolerance() {
     ];
     for change in changes {
         let mut view = deploy_server(3);
-        assert_eq!(view.may_fail(), Some(1));
+        assert_eq!(view.failure_tolerance(), Some(1));
         change(&mut view);
-        assert_eq!(view.may_fail(), Some(0));
+        assert_eq!(view.failure_tolerance(), Some(0));
     }
 }
 

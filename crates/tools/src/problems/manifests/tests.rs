@@ -200,9 +200,9 @@ fn probes_by_http(view: &mut ClusterView, variables: &Value) {
 
 fn paused(view: &mut ClusterView, before: &str) {
     view.rollout.is_manual = true;
-    view.rescue = Some(RescueNote {
+    view.rescue = Some(RescueRecord {
         strategy: json!({"type": before}),
-        ..RescueNote::default()
+        ..RescueRecord::default()
     });
 }
 

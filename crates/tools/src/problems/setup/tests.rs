@@ -249,7 +249,7 @@ fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
 fn reports_expect_above_replicas() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[ONE]);
-        agents(&mut view).for_each(|agent| *agent = Agent::default());
+        agents(&mut view).for_each(|agent| *agent = AgentState::default());
         let (check, finding) = findings(&view).remove(0);
         assert_eq!(check.reason, "NotBootstrapped");
         assert!(finding.fix.contains("--expect=1"), "{finding:?}");

@@ -27,9 +27,9 @@ fn new_cluster(mut view: ClusterView, created: &str) -> ClusterView {
         let change =
             json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [ready]}});
         pod(&mut view, number, change);
-        *agent(&mut view, number) = Agent {
+        *agent(&mut view, number) = AgentState {
             commits: Some(false),
-            ..Agent::default()
+            ..AgentState::default()
         };
     }
     view

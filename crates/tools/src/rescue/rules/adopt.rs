@@ -4,7 +4,7 @@
 //! chooses which, unless the other clusters are empty.
 
 use super::situation::{RuleResult, Situation, server_names};
-use crate::cluster::{RaftRole, Server, Storage, Stored, names};
+use crate::cluster::{DataCounts, RaftRole, Server, Storage, names};
 use crate::rescue::action::{Action, Blocker, Consent, Loss, Needs};
 use std::cmp::Reverse;
 
@@ -121,7 +121,7 @@ fn may_discard(situation: &Situation, cluster: &[&Server], main: &[&Server]) -> 
     let Some(own) = stored(cluster) else {
         return false;
     };
-    own.is_nothing()
+    own.is_empty()
         || situation
             .request
             .allowed
@@ -135,7 +135,7 @@ fn id<'a>(cluster: &[&'a Server]) -> Option<&'a String> {
         .find_map(|server| server.agent.get()?.cluster_id.as_ref())
 }
 
-fn stored(cluster: &[&Server]) -> Option<Stored> {
+fn stored(cluster: &[&Server]) -> Option<DataCounts> {
     cluster.iter().find_map(|server| server.stored)
 }
 
@@ -147,7 +147,7 @@ fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server
     for (kept, cluster) in clusters.iter().enumerate() {
         let content = match stored(cluster) {
             Some(stored) => stored.to_string(),
-            None if cluster.iter().any(|server| server.sees_leader()) => {
+            None if cluster.iter().any(|server| server.reports_leader()) => {
                 "contents unknown; with ACLs, reading them needs its management token".to_owned()
             }
             None => "contents unknown, because it has no leader".to_owned(),
@@ -176,7 +176,7 @@ fn to_stop(
 ) -> Result<Vec<String>, Blocker> {
     let shared = foreign.iter().filter(|cluster| cluster.len() > 1);
     let servers: Vec<_> = shared.flatten().copied().collect();
-    if servers.iter().all(|server| !server.is_first_process) {
+    if servers.iter().all(|server| !server.is_pid_1) {
         return Ok(server_names(servers));
     }
     let advice = format!(
@@ -229,7 +229,7 @@ pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Bloc
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::Writes;
+    use crate::cluster::WriteAvailability;
     use crate::rescue::fixtures::*;
 
     fn adopt(servers: &[usize], stopped: &[usize], source: usize) -> PlanOutcome {
@@ -243,10 +243,10 @@ mod tests {
 
     #[test]
     fn split_cluster_is_resolved_before_anything_else() {
-        assert_eq!(two_clusters().writes(), Writes::SeveralLeaders);
+        assert_eq!(two_clusters().writes(), WriteAvailability::SeveralLeaders);
         for change in [
             (|view| isolate(view, &[0])) as fn(&mut ClusterView),
-            |view| agent(view, 0).log_end = Some((9, 999)),
+            |view| agent(view, 0).last_log = Some((9, 999)),
             |view| agent(view, 0).cluster_id = None,
             |view| view.servers[1].stored = None,
             // If both clusters are empty, the one with more servers is kept.
@@ -302,10 +302,10 @@ mod tests {
         let last_stop = calls.iter().rposition(|call| call.contains("kill -STOP"));
         let first_move = calls.iter().position(|call| call.contains("mv raft "));
         assert_eq!((last_stop, first_move), (Some(3), Some(4)));
-        view.servers[2].is_first_process = true;
+        view.servers[2].is_pid_1 = true;
         assert_eq!(outcome_of(&view, &request), Err(Needs::Operator));
         // A single-server cluster has no peers that must be suspended first.
-        view.servers[0].is_first_process = true;
+        view.servers[0].is_pid_1 = true;
         assert_eq!(outcome(&view), adopt(&[0], &[], 1));
     }
 

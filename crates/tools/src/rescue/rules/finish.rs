@@ -3,8 +3,10 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
-use crate::cluster::{Agent, ClusterView, Disk, PodState, Server, Voter, Writes};
-use crate::problems::{Problem, is_found, untracking};
+use crate::cluster::{
+    AgentState, ClusterView, DiskState, PodState, Server, Voter, WriteAvailability,
+};
+use crate::problems::{Problem, is_found, servers_not_tracking_leader};
 use crate::rescue::action::{Action, Blocker, Loss, Milestone, Needs};
 use crate::rescue::history::RescueHistory;
 use convene_consul::quorum::is_majority;
@@ -24,10 +26,10 @@ const RECURRING_PROBLEMS: [Problem; 4] = [
 /// Unscheduled Pods are ignored, unless a majority are unscheduled and may have data.
 pub fn health_problems(view: &ClusterView, history: &RescueHistory) -> Vec<String> {
     let mut missing = Vec::from_iter(match view.writes() {
-        Writes::Accepted => None,
-        Writes::Refused => Some("there is no leader".to_owned()),
-        Writes::SeveralLeaders => Some("there are multiple leaders".to_owned()),
-        Writes::Unknown => Some("cannot determine whether there is a leader".to_owned()),
+        WriteAvailability::Accepted => None,
+        WriteAvailability::Refused => Some("there is no leader".to_owned()),
+        WriteAvailability::SeveralLeaders => Some("there are multiple leaders".to_owned()),
+        WriteAvailability::Unknown => Some("cannot determine whether there is a leader".to_owned()),
     });
     if view.accepts_writes() {
         let unseen = view.servers.iter().filter(|server| {
@@ -97,7 +99,7 @@ fn server_problem(view: &ClusterView, history: &RescueHistory, server: &Server) 
     Some(text.to_owned())
 }
 
-fn has_failed(agent: &Agent, server: &Server) -> bool {
+fn has_failed(agent: &AgentState, server: &Server) -> bool {
     let mut members = agent.members.iter().flatten();
     members.any(|member| member.name == server.node_name && member.status == SERF_FAILED)
 }
@@ -105,8 +107,9 @@ fn has_failed(agent: &Agent, server: &Server) -> bool {
 /// Returns the voters that were replaced by a follower with a different node ID.
 fn replaced_voters(view: &ClusterView) -> impl Iterator<Item = Voter> {
     view.voters().into_iter().filter(|voter| {
-        view.server_of(voter)
-            .is_some_and(|server| server.sees_leader() && has_other_id(server, voter.id.as_ref()))
+        view.server_of(voter).is_some_and(|server| {
+            server.reports_leader() && has_other_id(server, voter.id.as_ref())
+        })
     })
 }
 
@@ -117,7 +120,7 @@ fn can_remove_voter(view: &ClusterView, lost: &Voter) -> bool {
     voters.retain(|voter| voter != lost);
     let responding = voters.iter().filter(|voter| {
         view.all()
-            .any(|server| server.sees_leader() && voter.reaches(server))
+            .any(|server| server.reports_leader() && voter.reaches(server))
     });
     is_majority(responding.count(), voters.len())
 }
@@ -149,7 +152,7 @@ pub fn full_disk(situation: &Situation) -> RuleResult {
         );
         // A logged error counts for a minute, even if space has been freed since. Wait it out.
         let mut disks = situation.view.servers.iter().map(|it| it.disk.get());
-        if disks.all(|disk| disk.and_then(Disk::has_room) == Some(true)) {
+        if disks.all(|disk| disk.and_then(DiskState::has_room) == Some(true)) {
             return Err(blocker.with_timeout(70, Needs::Operator));
         }
         return Err(blocker);
@@ -199,15 +202,15 @@ pub fn clean_up(situation: &Situation) -> RuleResult {
 }
 
 /// Restarts one follower that cannot forward requests to the leader, if the quorum can spare it.
-pub fn untracked(situation: &Situation) -> RuleResult {
+pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let Some(leader) = view.leader() else {
         return Ok(Vec::new());
     };
-    let found = untracking(view)
+    let found = servers_not_tracking_leader(view)
         .into_iter()
-        .filter(|server| server.knows(leader) == Some(true) && can_restart(server))
-        .find(|server| !view.votes(server) || view.may_fail() > Some(0));
+        .filter(|server| server.lists_as_alive(leader) == Some(true) && can_restart(server))
+        .find(|server| !view.votes(server) || view.failure_tolerance() > Some(0));
     Ok(Vec::from_iter(found.map(|server| {
         Action::Restart(vec![server.name.clone()]).because(format!(
             "{} cannot forward requests to the leader: restart its agent",

@@ -11,7 +11,7 @@ use super::situation::{
     AGENT_START_TIMEOUT, ELECTION_TIMEOUT, RuleResult, Situation, server_names,
 };
 use super::start::{can_reach_disk, manual_scale_advice};
-use crate::cluster::loss::Data;
+use crate::cluster::loss::ServerData;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
 use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
 use convene_consul::quorum::is_majority;
@@ -24,7 +24,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     }
     situation.require_known(&view.servers)?;
-    let present = situation.present();
+    let present = situation.servers_with_present_data();
     if present.is_empty() {
         let advice = if view.extra.is_empty() {
             String::new()
@@ -65,7 +65,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     steps.extend(new_claims);
     let mut lost = server_names(
         view.all()
-            .filter(|server| situation.data(server) != Data::Present),
+            .filter(|server| situation.data(server) != ServerData::Present),
     );
     let outside = voters.iter().filter(|voter| match view.server_of(voter) {
         Some(server) => is_copy(situation, server, chosen) && !lost.contains(&server.name),
@@ -79,7 +79,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     );
     let count = voters
         .iter()
-        .filter(|voter| situation.data_of_voter(voter) == Data::Present)
+        .filter(|voter| situation.data_of_voter(voter) == ServerData::Present)
         .count();
     let (server, all) = (chosen.name.clone(), voters.len());
     let reason = format!(
@@ -153,7 +153,7 @@ fn require_all_accounted_for(
     }))?;
     let unknown: Vec<_> = voters
         .iter()
-        .filter(|voter| situation.data_of_voter(voter) == Data::Unknown)
+        .filter(|voter| situation.data_of_voter(voter) == ServerData::Unknown)
         // Avoid suggesting a name that now belongs to a server with other data, because `--lost`
         // would discard that data too.
         .filter_map(|voter| {
@@ -202,7 +202,7 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     }
     // An empty server votes for any candidate. Fence the oldest data first, so that it cannot win
     // those votes.
-    others.sort_by_key(|server| (server.log_end().is_none(), server.log_end()));
+    others.sort_by_key(|server| (server.last_log().is_none(), server.last_log()));
     let mut steps = Vec::new();
     for server in others {
         match fence(situation, server)? {
@@ -233,8 +233,8 @@ fn has_marker(situation: &Situation, chosen: &Server) -> bool {
 /// can neither vote nor be elected.
 fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
     let voters = situation.view.voters_of(original);
-    server.log_end().is_some()
-        && server.log_end() == original.log_end()
+    server.last_log().is_some()
+        && server.last_log() == original.last_log()
         && situation.view.voters_of(server) == voters
         && !voters.iter().any(|voter| voter.reaches(server))
 }
@@ -326,7 +326,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, B
         && situation.view.is_slow(server)
         && (server.created)
             .is_some_and(|time| !situation.view.is_within(AGENT_START_TIMEOUT, time));
-    if matches!(server.state, PodState::Changing(_)) && !is_overdue {
+    if matches!(server.state, PodState::Transitioning(_)) && !is_overdue {
         return Err(Blocker::transient(format!(
             "{name} {}",
             server.state.text()
@@ -353,7 +353,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, B
         let node = server
             .node
             .as_ref()
-            .filter(|_| server.state == PodState::OutOfReach);
+            .filter(|_| server.state == PodState::NodeUnreachable);
         let node = node.map(|node| format!(". Make sure that node {node} is powered off"));
         Action::ReplaceDisk(name.clone()).because(format!(
             "you declared the data of {name} lost, and it is unreachable: give the server a new \
@@ -370,7 +370,7 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
     if !view.accepts_writes() {
         return Ok(Vec::new());
     }
-    let works = |server: &Server| server.sees_leader() && !view.has_diverged(server);
+    let works = |server: &Server| server.reports_leader() && !view.has_diverged(server);
     let voting = view
         .all()
         .filter(|server| works(server) && view.votes(server));

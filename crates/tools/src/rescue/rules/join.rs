@@ -2,7 +2,7 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
-use crate::cluster::loss::Data;
+use crate::cluster::loss::ServerData;
 use crate::cluster::{ClusterView, Server, names};
 use crate::problems::{KeySplit, Problem, is_found};
 use crate::rescue::action::{Action, Blocker, Loss};
@@ -60,14 +60,16 @@ fn rejected_key_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
 /// whose agent responds.
 pub fn join(situation: &Situation) -> RuleResult {
     let view = situation.view;
-    let Some((hub, _)) = view.best().or(view.agents().next()) else {
+    let Some((hub, _)) = view.most_current().or(view.agents().next()) else {
         return Ok(Vec::new());
     };
     let isolated: Vec<_> = view
         .servers
         .iter()
         .filter(|server| server.name != hub.name && may_join(situation, server))
-        .filter(|server| server.knows(hub) == Some(false) || hub.knows(server) == Some(false))
+        .filter(|server| {
+            server.lists_as_alive(hub) == Some(false) || hub.lists_as_alive(server) == Some(false)
+        })
         .collect();
     let Some(&to) = hub.addresses.first().filter(|_| !isolated.is_empty()) else {
         return Ok(Vec::new());
@@ -75,7 +77,9 @@ pub fn join(situation: &Situation) -> RuleResult {
     let safe_to_join = safe_to_join(view, hub, &isolated);
     let (first, loss) = if !safe_to_join.is_empty() {
         (safe_to_join, loss(situation, hub))
-    } else if has_majority(view, &merged_pool(view, hub, &[])) && !situation.is_election_over() {
+    } else if has_majority(view, &merged_pool(view, hub, &[]))
+        && !situation.has_election_timed_out()
+    {
         return Err(Blocker::transient(format!(
             "{} has the newest log, and should be elected before servers with older logs join",
             hub.name
@@ -120,11 +124,11 @@ fn safe_to_join<'a>(
     hub: &'a Server,
     isolated: &[&'a Server],
 ) -> Vec<&'a Server> {
-    if hub.sees_leader() {
+    if hub.reports_leader() {
         return isolated.to_vec();
     }
     let mut newest_first = isolated.to_vec();
-    newest_first.sort_by_key(|server| Reverse(server.log_end()));
+    newest_first.sort_by_key(|server| Reverse(server.last_log()));
     let mut joined = Vec::new();
     for server in newest_first {
         joined.push(server);
@@ -141,7 +145,7 @@ fn merged_pool<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> V
     view.all()
         .filter(|other| {
             let mut members = joined.iter().chain([&hub]);
-            members.any(|one| one.name == other.name || one.knows(other) == Some(true))
+            members.any(|one| one.name == other.name || one.lists_as_alive(other) == Some(true))
         })
         .collect()
 }
@@ -158,12 +162,12 @@ fn has_majority(view: &ClusterView, servers: &[&Server]) -> bool {
 fn can_outvote(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
     let mut older = servers
         .iter()
-        .filter(|server| server.log_end().is_some() && server.log_end() < hub.log_end());
+        .filter(|server| server.last_log().is_some() && server.last_log() < hub.last_log());
     older.any(|candidate| {
         let voters = view.voters_of(candidate);
         let votes = voters.iter().filter(|voter| {
             servers.iter().any(|server| {
-                voter.is(server) && server.log_end() <= candidate.log_end()
+                voter.is(server) && server.last_log() <= candidate.last_log()
                     || server.is_empty() && voter.reaches(server)
             })
         });
@@ -173,8 +177,8 @@ fn can_outvote(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
 
 /// Describes the entries that the older logs lack.
 fn newest_entries(view: &ClusterView, hub: &Server) -> String {
-    let oldest = view.all().filter_map(Server::log_end).min();
-    let newest = view.all().filter(|it| it.log_end() == hub.log_end());
+    let oldest = view.all().filter_map(Server::last_log).min();
+    let newest = view.all().filter(|it| it.last_log() == hub.last_log());
     format!(
         "the newest writes, after Raft index {}, which may be stored only on {}",
         oldest.unwrap_or_default().1,
@@ -188,11 +192,11 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
     let view = situation.view;
     let others = view
         .with_data()
-        .filter(|server| server.name != hub.name && !server.sees_leader());
+        .filter(|server| server.name != hub.name && !server.reports_leader());
     let mut unknown = Vec::new();
     for server in others {
         let name = &server.name;
-        match server.log_end().zip(hub.log_end()) {
+        match server.last_log().zip(hub.last_log()) {
             Some(((term, index), (newest, end))) if term != newest && index > end => {
                 return Loss::Entries(format!(
                     "the writes that {name} has persisted and {} has not, up to Raft index \
@@ -205,11 +209,11 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
             None => unknown.push(format!("the log of {name} was not compared")),
         }
     }
-    if !hub.sees_leader() {
+    if !hub.reports_leader() {
         let unread = view
             .servers
             .iter()
-            .filter(|it| situation.data(it) == Data::Unknown);
+            .filter(|it| situation.data(it) == ServerData::Unknown);
         unknown.extend(unread.map(|it| format!("the data of {} was not read", it.name)));
     }
     if unknown.is_empty() {
@@ -237,7 +241,7 @@ pub fn is_all_lost(situation: &Situation) -> bool {
         && situation
             .view
             .all()
-            .all(|server| situation.data(server) == Data::Lost)
+            .all(|server| situation.data(server) == ServerData::Lost)
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use crate::cluster::Server;
 use crate::cluster::command_line::is_convenes_init;
 use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
 use crate::rescue::history::{ActionError, ActionErrorKind};
-use convene_consul::log::Logged;
-use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
+use convene_consul::log::LogPattern;
+use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_consul::survivors::{self, recovery_drops_entries};
 
 /// What happens to the intentions, proxies and configuration entries in the forced leader's log.
@@ -48,8 +48,8 @@ pub fn prepare(situation: &Situation, chosen: &Server) -> ReplayPreparation {
         snapshot: newer_snapshot.unwrap_or(saved.snapshot),
         ..saved
     };
-    if log.crashes() {
-        return agent_snapshot(situation, name, SPLIT_CRASHES);
+    if log.would_crash() {
+        return agent_snapshot(situation, name, CHUNKED_ENTRY_PROBLEM);
     }
     if !needs_copy(situation, chosen) {
         return Ok((None, ReplayOutcome::Kept));
@@ -100,7 +100,7 @@ fn require_no_crash(situation: &Situation, name: &str) -> Result<(), Blocker> {
                  original: {}",
                     failed.message
                 ),
-                format!("If you can fix that cause, run the rescue again.\n{ELECT_INSTEAD}"),
+                format!("If you can fix that cause, run the rescue again.\n{ELECTION_ADVICE}"),
             ))
         }
         _ => Ok(()),
@@ -116,7 +116,7 @@ fn why_no_extra_agents(
     if last_failure(situation, &Action::SnapshotLog(server.name.clone())).is_some() {
         return Some("cannot start the additional agents needed to preserve its recent intentions");
     }
-    (!server.disk.get()?.memory?.holds_copy(log.size)).then_some(
+    (!server.disk.get()?.memory?.fits_copy(log.size)).then_some(
         "has too little memory for the additional agents needed to preserve its recent intentions",
     )
 }
@@ -137,7 +137,7 @@ fn agent_snapshot(situation: &Situation, name: &str, why: &str) -> ReplayPrepara
         format!("{name} {why}. Its agent's snapshot did not help: {cause}"),
         format!(
             "A server that has restarted since it last had a leader cannot take such a \
-             snapshot.\n{ELECT_INSTEAD}"
+             snapshot.\n{ELECTION_ADVICE}"
         ),
     ))
 }
@@ -168,13 +168,13 @@ pub fn crashed(situation: &Situation) -> RuleResult {
         let mut of_init = server.init.iter().flat_map(|init| &init.log);
         server.is_down()
             && !situation.is_declared_lost(server)
-            && (server.has_logged(Logged::SplitWrite)
-                || of_init.any(|line| Logged::SplitWrite.is_in(&line.text)))
+            && (server.has_logged(LogPattern::ChunkedEntry)
+                || of_init.any(|line| LogPattern::ChunkedEntry.matches(&line.text)))
     });
     match found.filter(|_| !situation.has_leader()) {
         Some(server) => Err(Blocker::needs_operator(
-            format!("{} {SPLIT_CRASHES}", server.name),
-            format!("Its data is intact. Remove its raft/peers.json.\n{ELECT_INSTEAD}"),
+            format!("{} {CHUNKED_ENTRY_PROBLEM}", server.name),
+            format!("Its data is intact. Remove its raft/peers.json.\n{ELECTION_ADVICE}"),
         )),
         None => Ok(Vec::new()),
     }

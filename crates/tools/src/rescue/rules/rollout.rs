@@ -3,7 +3,7 @@
 use super::situation::{RuleResult, Situation, server_names};
 use crate::cluster::{ClusterView, PodState, RaftRole, Server, names};
 use crate::rescue::action::{Action, Blocker, Milestone};
-use convene_consul::log::Logged;
+use convene_consul::log::LogPattern;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
         let is_old = server
             .started
             .is_some_and(|started| !view.is_within(PROMOTION_TIMEOUT, started));
-        fails(server) || is_old || server.has_logged(Logged::WrongDatacenter)
+        fails(server) || is_old || server.has_logged(LogPattern::WrongDatacenter)
     });
     if !had_time {
         return Err(Blocker::transient(format!(
@@ -104,7 +104,7 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
     // this setting, the leader may not promote any.
     for action in situation.history.successes() {
         if let Action::RecreatePod(name) = action
-            && let Some(server) = view.server(name).filter(|server| !server.sees_leader())
+            && let Some(server) = view.server(name).filter(|server| !server.reports_leader())
         {
             return Err(Blocker::transient(format!(
                 "{name} {}",
@@ -176,7 +176,7 @@ fn corrected(template: &Value, replicas: usize) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::corrected;
-    use crate::cluster::RescueNote;
+    use crate::cluster::RescueRecord;
     use crate::rescue::fixtures::*;
 
     #[test]
@@ -198,9 +198,9 @@ mod tests {
             Err(Needs::Operator)
         );
         // The last change is the rescue's own.
-        view.rescue = Some(RescueNote {
+        view.rescue = Some(RescueRecord {
             done: ["Expect".to_owned()].into(),
-            ..RescueNote::default()
+            ..RescueRecord::default()
         });
         assert_eq!(outcome(&view), Ok(vec![]));
 

@@ -1,7 +1,7 @@
 //! The input to every rescue rule: the observed cluster state, the operator's options, and what
 //! this rescue has done so far.
 
-use crate::cluster::loss::Data;
+use crate::cluster::loss::ServerData;
 use crate::cluster::{ClusterView, PodState, Server, Voter, names};
 use crate::problems::known_cause;
 use crate::rescue::action::{Blocker, Loss, Needs, RescueStep};
@@ -48,25 +48,25 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns whether a server's data is present, lost or unknown, taking `--lost` into account.
-    pub fn data(&self, server: &Server) -> Data {
+    pub fn data(&self, server: &Server) -> ServerData {
         self.view.data(server, &self.declared_lost)
     }
 
     /// Whether the operator declared this server's data lost.
     pub fn is_declared_lost(&self, server: &Server) -> bool {
-        server.is_in(&self.declared_lost)
+        server.is_named_in(&self.declared_lost)
     }
 
     pub fn has_leader(&self) -> bool {
-        self.view.all().any(Server::sees_leader)
+        self.view.all().any(Server::reports_leader)
     }
 
     /// Returns the StatefulSet's servers that are known to have their data.
-    pub fn present(&self) -> Vec<&'a Server> {
+    pub fn servers_with_present_data(&self) -> Vec<&'a Server> {
         self.view
             .servers
             .iter()
-            .filter(|server| self.data(server) == Data::Present)
+            .filter(|server| self.data(server) == ServerData::Present)
             .collect()
     }
 
@@ -85,12 +85,12 @@ impl<'a> Situation<'a> {
 
     /// Returns the status of a voter's data. A voter declared lost stays lost even after its
     /// replacement has received a copy of the data.
-    pub fn data_of_voter(&self, voter: &Voter) -> Data {
+    pub fn data_of_voter(&self, voter: &Voter) -> ServerData {
         let is_replaced = self.view.server_of(voter).is_some_and(|server| {
-            server.has_data() && !voter.is(server) && server.is_in(&self.request.lost)
+            server.has_data() && !voter.is(server) && server.is_named_in(&self.request.lost)
         });
         if is_replaced {
-            return Data::Lost;
+            return ServerData::Lost;
         }
         self.view.data_of_voter(voter, &self.declared_lost)
     }
@@ -99,7 +99,7 @@ impl<'a> Situation<'a> {
     pub fn has_majority(&self, voters: &[Voter]) -> bool {
         let present = voters
             .iter()
-            .filter(|voter| self.data_of_voter(voter) == Data::Present);
+            .filter(|voter| self.data_of_voter(voter) == ServerData::Present);
         is_majority(present.count(), voters.len())
     }
 
@@ -117,7 +117,7 @@ impl<'a> Situation<'a> {
 
     /// Whether [`ELECTION_TIMEOUT`] has passed since a leader was last seen and since the last
     /// action.
-    pub fn is_election_over(&self) -> bool {
+    pub fn has_election_timed_out(&self) -> bool {
         let since = self.history.leader_seen_at.max(self.history.last_action_at);
         !self.view.is_within(ELECTION_TIMEOUT, since)
     }
@@ -127,7 +127,7 @@ impl<'a> Situation<'a> {
             .started
             .is_some_and(|started| self.view.is_within(AGENT_START_TIMEOUT, started));
         match server.state {
-            PodState::Changing(_) => true,
+            PodState::Transitioning(_) => true,
             PodState::Running => is_young && server.agent.get().is_none(),
             _ => false,
         }
@@ -136,7 +136,7 @@ impl<'a> Situation<'a> {
     /// Returns the server with the most up-to-date log. All servers must belong to the same
     /// cluster.
     pub fn newest(&self, servers: &[&'a Server]) -> Result<&'a Server, Blocker> {
-        newest(servers, |server| (server.log_end(), &server.node_id)).ok_or_else(|| {
+        newest(servers, |server| (server.last_log(), &server.node_id)).ok_or_else(|| {
             let problem = format!(
                 "cannot determine which of {} has the newest data",
                 names(servers.iter().copied())
@@ -153,7 +153,7 @@ impl<'a> Situation<'a> {
     ) -> Result<(), Blocker> {
         let unknown: Vec<_> = servers
             .into_iter()
-            .filter(|server| self.data(server) == Data::Unknown)
+            .filter(|server| self.data(server) == ServerData::Unknown)
             .collect();
         let mut slow = unknown.clone();
         slow.retain(|server| self.view.is_slow(server));

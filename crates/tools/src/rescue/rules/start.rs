@@ -2,27 +2,27 @@
 //! started only if it belongs to a voter, because stale disks could elect a second leader.
 
 use super::situation::{RuleResult, Situation, server_names};
-use crate::cluster::loss::Data;
+use crate::cluster::loss::ServerData;
 use crate::cluster::{ClusterView, Known, PodState, Server, Storage, names};
-use crate::problems::sealed;
+use crate::problems::servers_with_sealed_log;
 use crate::rescue::action::{Action, Blocker, RescueStep};
 use crate::rescue::history::ActionErrorKind;
-use convene_consul::log::Logged;
+use convene_consul::log::LogPattern;
 use kube::ResourceExt;
 
 /// The replica count for a new cluster.
 const DEFAULT_REPLICAS: u32 = 3;
 /// Startup errors, each with the file that causes it. These files hold no Consul data.
-const BLOCKING_FILES: [(Logged, &str); 3] = [
-    (Logged::OffTooLong, "server_metadata.json"),
-    (Logged::BadPeersJson, "raft/peers.json"),
-    (Logged::BadNodeId, "node-id"),
+const BLOCKING_FILES: [(LogPattern, &str); 3] = [
+    (LogPattern::ServerMetadataRejected, "server_metadata.json"),
+    (LogPattern::BadPeersJson, "raft/peers.json"),
+    (LogPattern::BadNodeId, "node-id"),
 ];
 
 /// Restarts agents whose Raft log was sealed by a full disk, since nothing else makes them write
 /// again. They persist no entries, so the leader loses nothing while they are down.
 pub fn restart(situation: &Situation) -> RuleResult {
-    let mut servers = sealed(situation.view);
+    let mut servers = servers_with_sealed_log(situation.view);
     servers.retain(|server| can_restart(server) && !situation.is_declared_lost(server));
     if servers.is_empty() {
         return Ok(Vec::new());
@@ -53,7 +53,7 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
         })
         .filter(|server| server.state == PodState::Missing)
         .filter(|server| server.claim().is_some_and(|claim| claim.volume.is_some()))
-        .filter(|server| situation.data(server) == Data::Unknown)
+        .filter(|server| situation.data(server) == ServerData::Unknown)
         .map(|server| {
             Action::SaveStopped(server.name.clone()).because(format!(
                 "before {} starts, save its data, if a Pod can mount its disk",
@@ -98,7 +98,7 @@ pub fn repair(situation: &Situation) -> RuleResult {
     {
         // Consul refuses to start a server that was offline for too long, because its cluster may
         // have moved on. Override that only if it is still a voter.
-        let is_listed = view.best().is_none()
+        let is_listed = view.most_current().is_none()
             || view.voter_names().contains(&server.name)
             || situation.history.was_voter(server);
         let found = BLOCKING_FILES
@@ -260,14 +260,14 @@ pub fn scale(situation: &Situation) -> RuleResult {
     let (voters, others): (Vec<_>, Vec<_>) = above.partition(|extra| voting.contains(&extra.name));
     let needed: Vec<_> = voters
         .into_iter()
-        .filter(|voter| situation.data(voter) != Data::Lost)
+        .filter(|voter| situation.data(voter) != ServerData::Lost)
         .collect();
     let Some(last) = needed.last() else {
         return Ok(Vec::new());
     };
     // Only the newest log has the authoritative Raft configuration.
     situation.require_known(&view.servers)?;
-    situation.newest(&situation.present())?;
+    situation.newest(&situation.servers_with_present_data())?;
     let problem = format!(
         "the StatefulSet's replica count excludes the voters {}",
         names(needed.iter().copied())

@@ -8,10 +8,10 @@ type Setup = fn(&mut MonitorState);
 
 /// A scenario for each repair, in which that repair becomes due.
 const SCENARIOS: [(Repair, Case, Setup); 7] = [
-    (Repair::KillHungLeader, |s| IDLE.at(Leads).disk(s), |_| {}),
+    (Repair::KillHungLeader, |s| IDLE.at(Leader).disk(s), |_| {}),
     (
         Repair::ReplaceSlowLeader,
-        |_| IDLE.at(Leads).disk(6),
+        |_| IDLE.at(Leader).disk(6),
         |_| {},
     ),
     (
@@ -31,12 +31,12 @@ const SCENARIOS: [(Repair, Case, Setup); 7] = [
     ),
     (
         Repair::ReplaceStuckLeader,
-        |_| IDLE.at(Leads),
+        |_| IDLE.at(Leader),
         |state| _ = report_starvation(state, peer_disk(1, Some(0)), Some(1)),
     ),
     (
         Repair::MarkUnreachablePod,
-        |_| IDLE.at(Leads),
+        |_| IDLE.at(Leader),
         lose_third_pod,
     ),
 ];
@@ -45,7 +45,7 @@ fn lose_third_pod(state: &mut MonitorState) {
     if !state.failover.is_enabled() {
         state.failover = pods("RRR");
     }
-    state.record_leader(Answer::Leader(at(0)), None);
+    state.record_leader(LeaderStatus::Leader(at(0)), None);
     state
         .failover
         .record_round(&[0, 1, 2].map(|number| (at(number).ip(), number != 2)));
@@ -84,7 +84,7 @@ fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
     let report = Task::ReportSkipped(Repair::ReplaceSlowLeader);
     let reports = std::cell::RefCell::new(Vec::new());
     let transferred = first_second(
-        |_| IDLE.at(Leads).disk(6),
+        |_| IDLE.at(Leader).disk(6),
         TIMEOUT,
         |state| {
             state.auto_repair = AutoRepair::new(state.now() >= seconds(400));
@@ -132,10 +132,10 @@ fn skipped_repair_does_not_mask_a_config_change() {
 fn joins_readiness_and_peer_removal_continue() {
     let cases: [(Task, Setup); 2] = [
         (Task::Search, |state| {
-            state.record_leader(Answer::NoLeader, None)
+            state.record_leader(LeaderStatus::NoLeader, None)
         }),
         (Task::RecordReady, |state| {
-            state.record_leader(Answer::Leader(at(1)), None);
+            state.record_leader(LeaderStatus::Leader(at(1)), None);
             state.record_voter_check(Ok(String::new()));
         }),
     ];
@@ -165,10 +165,10 @@ fn joins_readiness_and_peer_removal_continue() {
 #[test]
 fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
     for (is_client, answer, is_forbidden, expected) in [
-        (false, Answer::Leader(at(1)), false, 12),
-        (false, Answer::Leader(at(1)), true, 2),
-        (true, Answer::Leader(at(1)), false, 0),
-        (true, Answer::NoServer, false, 12),
+        (false, LeaderStatus::Leader(at(1)), false, 12),
+        (false, LeaderStatus::Leader(at(1)), true, 2),
+        (true, LeaderStatus::Leader(at(1)), false, 0),
+        (true, LeaderStatus::NoServer, false, 12),
     ] {
         let mut state = if is_client {
             client()

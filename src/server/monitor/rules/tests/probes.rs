@@ -16,10 +16,10 @@ fn check(state: &mut MonitorState, result: CheckResult) {
     match result {
         Ready => state.record_voter_check(Ok(String::new())),
         NotReady => return state.record_voter_check(Err(VoterCheckError::Failed(failure()))),
-        Election => (view.answer, view.others) = (Answer::NoLeader, [].into()),
-        Isolated => view.answer = Answer::NoLeader,
+        Election => (view.leader_status, view.others) = (LeaderStatus::NoLeader, [].into()),
+        Isolated => view.leader_status = LeaderStatus::NoLeader,
     }
-    state.record_leader(view.answer, None);
+    state.record_leader(view.leader_status, None);
     state.record_cluster(view);
 }
 
@@ -110,7 +110,7 @@ fn inconclusive_voter_check_neither_grants_readiness_nor_releases_the_lock() {
     for (before, is_ready) in [(Election, false), (NotReady, false), (Ready, true)] {
         let mut state = MonitorState::default();
         check(&mut state, before);
-        state.record_leader(Answer::Leader(at(1)), None);
+        state.record_leader(LeaderStatus::Leader(at(1)), None);
         state.record_voter_check(Err(VoterCheckError::Inconclusive(failure())));
         assert_eq!(state.ready().is_ok(), is_ready);
         assert!(!decide(&state).tasks.contains(&Task::RecordReady));
@@ -125,9 +125,9 @@ fn server_that_cannot_be_queried_keeps_serving_for_30_s() {
     check(&mut state, Ready);
     let unready = (0..60).find(|second| {
         state.advance_to(seconds(*second));
-        state.record_leader(Answer::Unknown, Some(failure()));
+        state.record_leader(LeaderStatus::Unknown, Some(failure()));
         state.record_cluster(ClusterView {
-            answer: Answer::Unknown,
+            leader_status: LeaderStatus::Unknown,
             ..healthy(3, 0, 1)
         });
         state.serving().is_err()
@@ -138,7 +138,7 @@ fn server_that_cannot_be_queried_keeps_serving_for_30_s() {
 #[test]
 fn client_joins_or_restarts_only_if_that_can_help() {
     use AfterSearch::{Join, Restart, Wait};
-    use Answer::{Limited, NoLeader, NoServer, Silent, Unknown};
+    use LeaderStatus::{NoLeader, NoServer, RateLimited, TimedOut, Unknown};
     // The agent's response, whether the servers have a leader, and the seconds since the first
     // join.
     for (answer, have_leader, joined, expected) in [
@@ -151,10 +151,10 @@ fn client_joins_or_restarts_only_if_that_can_help() {
         (NoLeader, Some(true), Some(60), Restart),
         (NoServer, Some(false), Some(6000), Join),
         (NoServer, None, Some(6000), Join),
-        (Silent, Some(true), Some(60), Restart),
-        (Limited, Some(true), Some(60), Wait),
+        (TimedOut, Some(true), Some(60), Restart),
+        (RateLimited, Some(true), Some(60), Wait),
         (Unknown, Some(true), Some(60), Wait),
-        (Answer::Leader(at(0)), Some(true), Some(60), Wait),
+        (LeaderStatus::Leader(at(0)), Some(true), Some(60), Wait),
     ] {
         let [server, mut state] = [MonitorState::default(), client()].map(|mut state| {
             if let Some(ago) = joined {
@@ -172,7 +172,7 @@ fn client_joins_or_restarts_only_if_that_can_help() {
         );
         state.agent.record_catalog(Some(failure()));
         assert_eq!(
-            after_search(&state, Answer::Leader(at(0)), have_leader),
+            after_search(&state, LeaderStatus::Leader(at(0)), have_leader),
             Join
         );
     }
@@ -205,8 +205,8 @@ fn client_restart_timer_does_not_run_during_an_outage() {
                 HEALTHY
             };
             state.advance_to(seconds(*second));
-            state.record_leader(Answer::NoServer, None);
-            let next = after_search(&state, Answer::NoServer, have_leader);
+            state.record_leader(LeaderStatus::NoServer, None);
+            let next = after_search(&state, LeaderStatus::NoServer, have_leader);
             state.record_search(have_leader, can_join && next == AfterSearch::Join);
             next == AfterSearch::Restart
         });
@@ -216,7 +216,7 @@ fn client_restart_timer_does_not_run_during_an_outage() {
 
 #[test]
 fn idle_or_rate_limited_client_scans_members_once_a_minute_and_never_searches() {
-    for answer in [Answer::Leader(at(0)), Answer::Limited] {
+    for answer in [LeaderStatus::Leader(at(0)), LeaderStatus::RateLimited] {
         let (mut state, mut done) = (client(), Vec::new());
         for second in 0..300 {
             state.advance_to(seconds(second));
@@ -242,7 +242,7 @@ fn forwarding_error_is_cleared_only_by_a_success() {
     check(&mut state, Ready);
     state.record_voter_check(Err(VoterCheckError::Inconclusive(failure())));
     state.record_forwarding(Some(failure()), false);
-    for answer in [Answer::Silent, Answer::Leader(at(1))] {
+    for answer in [LeaderStatus::TimedOut, LeaderStatus::Leader(at(1))] {
         state.record_leader(answer, None);
         assert!(state.ready().is_err());
     }

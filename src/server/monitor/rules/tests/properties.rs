@@ -81,7 +81,7 @@ impl SimulatedCluster {
         )
     }
 
-    fn log_end(&self, server: u8) -> Option<LogEnd> {
+    fn log_end(&self, server: u8) -> Option<LogPosition> {
         let stores = |server| matches!(self.fault(server), None | Some(ServerFault::Slow));
         let index = if stores(server) && stores(self.leader) {
             self.second
@@ -102,27 +102,28 @@ impl SimulatedCluster {
         }
     }
 
-    fn answer(&self, own: u8) -> Answer {
+    fn answer(&self, own: u8) -> LeaderStatus {
         if !self.responds(own) {
-            Answer::Silent
+            LeaderStatus::TimedOut
         } else if self.can_observe(API) || self.can_observe(OWN_PORT) {
-            Answer::Leader(at(self.leader))
+            LeaderStatus::Leader(at(self.leader))
         } else {
-            Answer::Unknown
+            LeaderStatus::Unknown
         }
     }
 
     fn view(&self, own: u8) -> ClusterView {
         let mut view = healthy(self.size(), own, self.leader);
-        view.log_end = self
+        view.last_log = self
             .log_end(own)
             .filter(|_| self.can_observe(OWN_PORT) && self.responds(own));
-        view.answer = self.answer(own);
-        view.peers.take_if(|_| view.answer.leader().is_none());
+        view.leader_status = self.answer(own);
+        view.peers
+            .take_if(|_| view.leader_status.leader().is_none());
         for other in 0..self.size() {
             view.others
                 .entry(at(other))
-                .and_modify(|it| it.log_end = self.log_end(other));
+                .and_modify(|it| it.last_log = self.log_end(other));
             if !self.responds(other) || !self.can_observe(PORTS + other) {
                 view.others.remove(&at(other));
             }
@@ -211,7 +212,7 @@ impl SimulatedCluster {
             self.perform(own, task, state);
             state.finish_task(task);
         }
-        if served && !state.is_serving() && state.agent.answer() != Answer::Unknown {
+        if served && !state.is_serving() && state.agent.answer() != LeaderStatus::Unknown {
             self.effects.push((own, Effect::Unready));
         }
         self.effects

@@ -4,7 +4,7 @@ use super::*;
 
 const MB: u64 = 1_000_000;
 /// A leader whose fsync never returns and whose log is stalled.
-const BLOCKED: Case = |s| IDLE.at(Leads).disk(s);
+const BLOCKED: Case = |s| IDLE.at(Leader).disk(s);
 
 #[test]
 fn device_progress_vetoes_the_kill() {
@@ -41,7 +41,7 @@ fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
             let killed = first_second(case, TIMEOUT, |state| {
                 state.disk.view_mut().device_idle = has_counter.then_some(state.now());
                 state.disk.record_temp_snapshot(temp);
-                state.record_snapshots(Vec::from_iter(partial.map(|bytes| Snapshot {
+                state.record_snapshots(Vec::from_iter(partial.map(|bytes| SnapshotFile {
                     term: 1,
                     index: 1,
                     bytes,
@@ -58,7 +58,7 @@ fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
 #[test]
 fn only_a_scratch_file_postpones_the_transfer_and_device_progress_does_not() {
     for (scratch_file_until, expected) in [(0, 10), (40, 50)] {
-        let case: Case = |_| IDLE.at(Leads).disk(6).snapshot(None);
+        let case: Case = |_| IDLE.at(Leader).disk(6).snapshot(None);
         let transferred = first_second(case, TIMEOUT, |state| {
             state.disk.view_mut().device_idle = Some(Duration::ZERO);
             state

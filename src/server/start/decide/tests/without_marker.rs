@@ -14,8 +14,8 @@ fn with_peers(peers: Vec<Peer>) -> StartScenario {
     }
 }
 
-fn with_view(mut peer: Peer, change: impl FnOnce(&mut View)) -> Peer {
-    if let Status::InCluster(view) = &mut peer.status {
+fn with_view(mut peer: Peer, change: impl FnOnce(&mut PeerView)) -> Peer {
+    if let PeerStatus::InCluster(view) = &mut peer.status {
         change(view);
     }
     peer
@@ -41,7 +41,7 @@ fn with_acls(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
 fn empty(number: u8, address: u8) -> Peer {
     Peer {
         node_name: Some(format!("consul-server-{number}")),
-        ..peer(address, Status::Empty)
+        ..peer(address, PeerStatus::Empty)
     }
 }
 
@@ -74,15 +74,15 @@ fn with_acls_a_server_at_a_new_address_joins_despite_a_dead_peer() {
 #[test]
 fn at_its_old_address_a_server_votes_if_all_servers_with_data_are_there() {
     let last = |status| with_peers(vec![with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
-    last(Status::Empty).starts(Rule::Vote, None);
-    last(Status::Uninitialized).starts(Rule::Vote, None);
-    last(Status::Starting).waits(Reason::NoLeader);
-    last(Status::NotRunning("may have data".to_owned())).waits(Reason::NoLeader);
+    last(PeerStatus::Empty).starts(Rule::Vote, None);
+    last(PeerStatus::Uninitialized).starts(Rule::Vote, None);
+    last(PeerStatus::Starting).waits(Reason::NoLeader);
+    last(PeerStatus::NotRunning("may have data".to_owned())).waits(Reason::NoLeader);
     // Two of three servers have data, so they elect a leader without this server.
     last(in_cluster(1, None, &[0, 1, 2]).status).waits(Reason::NoLeader);
     StartScenario {
         marker: marker(true),
-        ..last(Status::Empty)
+        ..last(PeerStatus::Empty)
     }
     .waits(Reason::NoLeader);
 }
@@ -94,7 +94,7 @@ fn at_new_addresses_the_voters_are_found_by_their_names() {
     with_peers(vec![last(), empty(1, 1)]).starts(Rule::Vote, None);
     with_peers(vec![with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
     // Older versions of convene send no name in the greeting.
-    with_peers(vec![last(), peer(1, Status::Empty)]).waits(Reason::NoLeader);
+    with_peers(vec![last(), peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
     // A new server has reused the address of an absent voter.
     with_peers(vec![last(), empty(3, 1 + MOVED)]).waits(Reason::NoLeader);
 }
@@ -138,7 +138,7 @@ fn only_a_server_that_votes_inherits_a_node_id() {
 #[test]
 fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
     let listed = [0, 1, 2, 3, 4];
-    let second = |change: fn(&mut View)| {
+    let second = |change: fn(&mut PeerView)| {
         with_peers(vec![
             naming(0, None, &listed),
             with_view(naming(1, None, &listed), change),
@@ -170,9 +170,9 @@ fn servers_that_start_at_the_same_time_can_show_their_cluster_first() {
         waited,
         ..with_peers(vec![peer(0, status), gone(1)])
     };
-    for (status, limit) in [(gone(0).status, 15), (Status::Starting, 60)] {
+    for (status, limit) in [(gone(0).status, 15), (PeerStatus::Starting, 60)] {
         after(limit - 1, status.clone()).waits(Reason::PeerUnknown);
         after(limit, status).starts(Rule::Bootstrap, Some(3));
     }
-    after(0, Status::Uninitialized).starts(Rule::Bootstrap, Some(3));
+    after(0, PeerStatus::Uninitialized).starts(Rule::Bootstrap, Some(3));
 }

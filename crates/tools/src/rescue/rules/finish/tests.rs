@@ -99,8 +99,8 @@ fn healthy_only_if_applications_can_use_every_server() {
         health_problems(&changed(healthy(3), change), &RescueHistory::default()).len()
     };
     assert_eq!(count(|view| view.servers[1].is_ready = false), 1);
-    assert_eq!(count(|view| agent(view, 1).log_end = Some((2, 145))), 1);
-    assert_eq!(count(|view| agent(view, 1).log_end = Some((2, 55))), 0);
+    assert_eq!(count(|view| agent(view, 1).last_log = Some((2, 145))), 1);
+    assert_eq!(count(|view| agent(view, 1).last_log = Some((2, 55))), 0);
     assert_eq!(count(|view| disk(view, 1).used = Some(100)), 1);
     assert_eq!(
         count(|view| stop(view, 1, PodState::Unscheduled(String::new()))),

@@ -34,7 +34,7 @@ fn never_forces_leader_while_a_majority_may_exist() {
 fn forces_newest_log_after_fencing_older_ones() {
     let mut view = leaderless(5);
     (2..5).for_each(|number| lose(&mut view, number));
-    agent(&mut view, 1).log_end = Some((2, 101));
+    agent(&mut view, 1).last_log = Some((2, 101));
     let expected = vec![
         save(&[0, 1]),
         Action::MoveDataAside(name(0)),
@@ -46,10 +46,10 @@ fn forces_newest_log_after_fencing_older_ones() {
         peers.starts_with("exec consul-1 ") && peers.contains(&id(1)) && !peers.contains(&id(0))
     );
     // An unknown log must not be treated as stale.
-    agent(&mut view, 1).log_end = None;
+    agent(&mut view, 1).last_log = None;
     assert_eq!(outcome(&view), Err(Needs::Operator));
     // With convene, the cluster marker is the fence.
-    agent(&mut view, 1).log_end = Some((2, 100));
+    agent(&mut view, 1).last_log = Some((2, 100));
     (disk(&mut view, 0).has_convene, view.has_marker) = (true, Some(true));
     assert_eq!(
         outcome(&view),
@@ -76,7 +76,7 @@ fn data_declared_lost_is_fenced_first() {
     };
     let beside = fenced(PodState::Down("crashes".into()));
     assert!(beside[0].starts_with("create ") && beside[2].starts_with("delete pod consul-1 "));
-    let replaced = fenced(PodState::OutOfReach);
+    let replaced = fenced(PodState::NodeUnreachable);
     assert!(replaced[0].starts_with("patch pv pv-1 ") && replaced[0].contains("Retain"));
     assert!(replaced[1].starts_with("delete pvc data-consul-1 "));
 }
@@ -84,7 +84,7 @@ fn data_declared_lost_is_fenced_first() {
 #[test]
 fn never_forces_leader_if_other_data_cannot_be_fenced() {
     let mut view = changed(leaderless(3), |view| lose(view, 2));
-    stop(&mut view, 1, PodState::OutOfReach);
+    stop(&mut view, 1, PodState::NodeUnreachable);
     view.servers[1].storage = Storage::Volume;
     assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
     // Its Pod has started on another node.
@@ -110,7 +110,7 @@ fn never_empties_a_server_while_other_data_is_unknown() {
 #[test]
 fn waits_for_an_election_before_fencing_responsive_servers() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
-    agent(&mut view, 2).log_end = Some((2, 99));
+    agent(&mut view, 2).last_log = Some((2, 99));
     assert_eq!(TestRescue::with(&view, &request).wait().0, 30);
     let oldest_first = [2, 1].map(|number| Action::MoveDataAside(name(number)));
     assert_eq!(outcome_of(&view, &request).unwrap()[1..3], oldest_first);
@@ -233,7 +233,7 @@ fn dry_runs_recover_before_moving_intact_data_aside() {
         set_voters(agent(&mut view, number), &[0]);
         disk(&mut view, number).has_convene = true;
     }
-    agent(&mut view, 1).log_end = Some((2, 101));
+    agent(&mut view, 1).last_log = Some((2, 101));
     let check = Action::CheckRecovery {
         server: name(1),
         lost: names(&[0]),

@@ -21,11 +21,11 @@ fn the_newest_log_joins_just_enough_others_for_a_majority() {
         let all = Vec::from_iter(0..ends.len());
         let mut view = changed(leaderless(ends.len()), |view| isolate(view, &all));
         for (number, end) in ends.iter().enumerate() {
-            agent(&mut view, number).log_end = Some((2, *end));
+            agent(&mut view, number).last_log = Some((2, *end));
         }
         let expected = vec![save(&all), join(&joined, ends.len() - 1)];
         assert_eq!((outcome(&view), loss(&view)), (Ok(expected), Loss::Nothing));
-        assert!(show::picture(&view).contains("105"));
+        assert!(show::status(&view).contains("105"));
     }
 }
 
@@ -35,7 +35,7 @@ fn older_logs_join_an_election_only_after_the_loss_is_shown() {
     for number in [0, 2] {
         agent(&mut view, number).members.as_mut().unwrap().remove(1);
     }
-    agent(&mut view, 2).log_end = Some((2, 105));
+    agent(&mut view, 2).last_log = Some((2, 105));
     assert_eq!(gives_up(view.clone()), (32, Needs::Operator));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[1], 2)]));
     assert!(matches!(loss(&view), Loss::Entries(_)));
@@ -46,7 +46,7 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
     let loss_of = |end| {
         let mut view = changed(healthy(3), |view| isolate(view, &[2]));
         let last = agent(&mut view, 2);
-        (last.leader, last.commits, last.log_end) = (None, Some(false), end);
+        (last.leader, last.commits, last.last_log) = (None, Some(false), end);
         loss(&view)
     };
     assert_eq!(loss_of(Some((2, 90))), Loss::Nothing);

@@ -1,10 +1,10 @@
 //! Tests the preparation for a forced leader's log replay.
 
 use crate::rescue::fixtures::*;
-use convene_consul::raft_files::{ELECT_INSTEAD, Replay};
-use convene_consul::survivors::Memory;
+use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
+use convene_consul::survivors::ContainerMemory;
 
-const SMALL_POD: Option<Memory> = Some(Memory {
+const SMALL_POD: Option<ContainerMemory> = Some(ContainerMemory {
     limit: 200 * MB,
     used: 90 * MB,
 });
@@ -19,7 +19,7 @@ fn saved(view: &ClusterView, last_split: u64) -> TestRescue {
     let mut rescue = TestRescue::with(view, &allowing(Some(Consent::LoseWrites)));
     let log = Replay {
         snapshot: 10,
-        last_split,
+        last_chunk: last_split,
         last_droppable: Some(90),
         size: MB,
     };
@@ -110,5 +110,5 @@ fn saves_log_again_if_it_predates_the_last_leader() {
 fn advises_an_election_for_a_server_crashing_on_peers_json() {
     let panic = "panic: failed to decode request: unexpected EOF";
     let view = changed(two_disks_lost(), |view| crash(view, 0, panic));
-    assert!(advice(&view).contains(ELECT_INSTEAD));
+    assert!(advice(&view).contains(ELECTION_ADVICE));
 }

@@ -205,7 +205,7 @@ fn does_not_bind_pod_while_an_autoscaler_adds_a_node() {
     assert!(matches!(actions.last(), Some(Action::BindPod { .. })));
     let event = json!([{"metadata": {}, "involvedObject": {}, "reason": "TriggeredScaleUp"}]);
     for server in &mut view.servers {
-        server.notices = typed(event.clone());
+        server.normal_events = typed(event.clone());
     }
     assert_eq!(outcome(&view), Err(Needs::Time));
 }
