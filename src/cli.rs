@@ -11,8 +11,8 @@ pub mod tools;
 pub use help::example;
 pub use mistake::UsageError;
 
-use crate::server::monitor::observer::Probe;
-use crate::server::run::probes::ProbePort;
+use crate::lifecycle::monitor::observer::Probe;
+use crate::lifecycle::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs, duration};
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::parser::ValueSource;

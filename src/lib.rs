@@ -5,7 +5,7 @@
 //!
 //! # Theory of operation
 //!
-//! `settings` parses the arguments and the agent's config. `server` starts, supervises and stops
+//! `settings` parses the arguments and the agent's config. `lifecycle` starts, supervises and stops
 //! the agent, and is all you need to read to understand startup and shutdown.
 //!
 //! The commands that operators run are in the `convene-tools` crate, and the long-running
@@ -28,7 +28,7 @@ pub mod volume;
 mod settings;
 
 #[doc(hidden)]
-pub mod server;
+pub mod lifecycle;
 
 mod recover;
 

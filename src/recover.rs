@@ -14,9 +14,9 @@ mod this_server;
 
 pub use adopt::adopt;
 
-use crate::server::cluster::marker::{MarkerStatus, new_id};
-use crate::server::cluster::record::{read_marker, read_volume, record_on, update_volume};
-use crate::server::context::Context;
+use crate::lifecycle::cluster::marker::{MarkerStatus, new_id};
+use crate::lifecycle::cluster::record::{read_marker, read_volume, record_on, update_volume};
+use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
 use convene_report::Failure;
 use facts::{RecoveryFacts, gather_facts};

@@ -2,21 +2,21 @@
 //! one line, and exits with 0 if the check passes or 1 if it fails.
 //!
 //! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock
-//! and records readiness (`server::cluster::confirm`), after each start and then every five
-//! minutes. If a server reports no leader, `check ready` joins it to its peers (`server::rejoin`)
-//! and logs any wiring mistake (`server::wiring`).
+//! and records readiness (`lifecycle::cluster::confirm`), after each start and then every five
+//! minutes. If a server reports no leader, `check ready` joins it to its peers (`lifecycle::rejoin`)
+//! and logs any wiring mistake (`lifecycle::wiring`).
 
 use super::started;
 use crate::cli::CheckArgs;
-use crate::server::cluster::confirm::confirm_ready;
-use crate::server::context::Context;
-use crate::server::monitor::observer::{AgentObserver, Probe};
-use crate::server::monitor::state::{UNREADY_AFTER, not_storing};
-use crate::server::observe::disk::DiskWatcher;
-use crate::server::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
-use crate::server::rejoin::join_running_servers;
-use crate::server::view::{DiskView, ReplicationStatus, ServerAddrs};
-use crate::server::wiring;
+use crate::lifecycle::cluster::confirm::confirm_ready;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::monitor::observer::{AgentObserver, Probe};
+use crate::lifecycle::monitor::state::{UNREADY_AFTER, not_storing};
+use crate::lifecycle::observe::disk::DiskWatcher;
+use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
+use crate::lifecycle::rejoin::join_running_servers;
+use crate::lifecycle::view::{DiskView, ReplicationStatus, ServerAddrs};
+use crate::lifecycle::wiring;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, PersistedState};
 use convene_kubernetes::pod;

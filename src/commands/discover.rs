@@ -4,9 +4,9 @@
 
 use super::{find_agent, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
-use crate::server::kubernetes::KubeApi;
-use crate::server::peers::{self, Discovery, Peer};
-use crate::server::wiring;
+use crate::lifecycle::kubernetes::KubeApi;
+use crate::lifecycle::peers::{self, Discovery, Peer};
+use crate::lifecycle::wiring;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, PersistedState};
 use convene_kubernetes::Kube;

@@ -7,9 +7,9 @@
 //! `convene run` also re-executes this binary under another name. That child process execs the
 //! agent here, before any flags are parsed (see [`Process::start`]).
 //!
-//! [`Process::start`]: crate::server::run::process::Process::start
+//! [`Process::start`]: crate::lifecycle::run::process::Process::start
 
-use crate::server::run::process::{AGENT_ARGV0, Launch, PREPARED, become_agent, exec};
+use crate::lifecycle::run::process::{AGENT_ARGV0, Launch, PREPARED, become_agent, exec};
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::entrypoint::ENTRYPOINT;
 use convene_consul::env_var;

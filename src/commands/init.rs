@@ -3,12 +3,12 @@
 
 use super::{install, log_config_warnings, variables};
 use crate::cli::InitArgs;
-use crate::server::cluster::pending_recovery::archive_log_if_at_risk;
-use crate::server::context::Context;
-use crate::server::run::process::SignalReceiver;
-use crate::server::run::{stand_in, until_stopped};
-use crate::server::start::overrides::add_bootstrap_flag_of_pod;
-use crate::server::start::prepare;
+use crate::lifecycle::cluster::pending_recovery::archive_log_if_at_risk;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::run::process::SignalReceiver;
+use crate::lifecycle::run::{stand_in, until_stopped};
+use crate::lifecycle::start::overrides::add_bootstrap_flag_of_pod;
+use crate::lifecycle::start::prepare;
 use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::{AgentCommand, RENDERED_CONFIG, check_pod};
 use convene_report::{Failure, Reason};

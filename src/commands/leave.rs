@@ -3,8 +3,8 @@
 
 use super::started;
 use crate::cli::LeaveArgs;
-use crate::server::context::Context;
-use crate::server::stop::{Trigger, shut_down};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::stop::{Trigger, shut_down};
 use convene_report::Failure;
 use std::process::ExitCode;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@
 use super::started;
 use crate::cli::RecoverArgs;
 use crate::recover::{accept_move, adopt, recover as recover_cluster};
-use crate::server::context::Context;
+use crate::lifecycle::context::Context;
 use crate::settings::Config;
 use crate::volume::PersistedState;
 use convene_report::{Code, Failure};

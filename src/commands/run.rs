@@ -3,14 +3,14 @@
 
 use super::{log_config_warnings, variables};
 use crate::cli::RunArgs;
-use crate::server::context::Context;
-use crate::server::executor::SerialExecutor;
-use crate::server::monitor::auto_repair::AutoRepair;
-use crate::server::monitor::observer::AgentObserver;
-use crate::server::observe::disk::DiskWatcher;
-use crate::server::run::probes::{ProbePort, Probes};
-use crate::server::run::process::{Launch, SignalReceiver, exec, find};
-use crate::server::run::{Preparation, prepare_start, run as run_agent, run_unprepared, stand_in};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::executor::SerialExecutor;
+use crate::lifecycle::monitor::auto_repair::AutoRepair;
+use crate::lifecycle::monitor::observer::AgentObserver;
+use crate::lifecycle::observe::disk::DiskWatcher;
+use crate::lifecycle::run::probes::{ProbePort, Probes};
+use crate::lifecycle::run::process::{Launch, SignalReceiver, exec, find};
+use crate::lifecycle::run::{Preparation, prepare_start, run as run_agent, run_unprepared, stand_in};
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::AgentCommand;

@@ -3,8 +3,8 @@
 //! ConfigMap needs manual intervention.
 
 use crate::cli::secrets::SecretsArgs;
-use crate::server::run::process::SignalReceiver;
-use crate::server::run::until_stopped;
+use crate::lifecycle::run::process::SignalReceiver;
+use crate::lifecycle::run::until_stopped;
 use convene_consul::access::Endpoint;
 use convene_consul::env_var;
 use convene_controllers::secrets::{SecretsConfig, SecretsController};

@@ -2,8 +2,8 @@
 //! own Pod is not found, and 69 if it has no access to the Kubernetes API.
 
 use crate::cli::DataDirArg;
-use crate::server::run::process::SignalReceiver;
-use crate::server::run::until_stopped;
+use crate::lifecycle::run::process::SignalReceiver;
+use crate::lifecycle::run::until_stopped;
 use crate::settings::Config;
 use crate::volume::DataDir;
 use convene_consul::access::{AgentClient, Endpoint};

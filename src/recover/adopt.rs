@@ -5,10 +5,10 @@ use super::facts::discover_peers;
 use super::log_snapshot::{LogSnapshot, ReplayProtection};
 use super::preconditions::{PreconditionResult, others_found, print_preconditions};
 use super::replay::{self, ReplayBlocker};
-use crate::server::cluster::marker::{Marker, MarkerStatus, new_id};
-use crate::server::cluster::record::{RecordOutcome, read_marker, try_record};
-use crate::server::context::Context;
-use crate::server::start::decide::is_another_server;
+use crate::lifecycle::cluster::marker::{Marker, MarkerStatus, new_id};
+use crate::lifecycle::cluster::record::{RecordOutcome, read_marker, try_record};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::start::decide::is_another_server;
 use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
 

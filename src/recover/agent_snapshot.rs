@@ -4,8 +4,8 @@
 //! contains only committed entries, so it is safe to keep if the recovery is cancelled.
 
 use super::this_server::ThisServer;
-use crate::server::context::Context;
-use crate::server::run::process::HAS_STAND_IN;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::run::process::HAS_STAND_IN;
 use crate::volume::RecoverySpace;
 use convene_consul as consul;
 use convene_consul::agent_command::RunningAgent;

@@ -2,8 +2,8 @@
 
 use super::others::{OtherServer, PeerInspector};
 use super::this_server::{ThisServer, this_server};
-use crate::server::context::Context;
-use crate::server::peers::{Discovery, discover};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::peers::{Discovery, discover};
 use convene_consul::rpc::Connection;
 use convene_consul::source::{Host, Source};
 use convene_consul::survivors::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};

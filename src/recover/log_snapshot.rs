@@ -9,9 +9,9 @@
 //! steps run on an archive, on a workstation that may not be Linux. This version needs no shell,
 //! and its stand-in API saves the memory of a third agent.
 
-use crate::server::cluster::peers_json::{self, SNAPSHOTS};
-use crate::server::context::Context;
-use crate::server::run::recovery_agent::{RecoveryOutcome, apply_peers_json};
+use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::run::recovery_agent::{RecoveryOutcome, apply_peers_json};
 use crate::volume::{DataDir, LOG_COPY, PersistedState, RaftPeer};
 use convene_consul::agent_command::RunningAgent;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};

@@ -1,10 +1,10 @@
 //! Determines whether each of the other servers still has its data.
 
 use super::this_server::ThisServer;
-use crate::server::cluster::marker::Marker;
-use crate::server::context::Context;
-use crate::server::kubernetes::if_allowed;
-use crate::server::peers::{Discovery, GREETING, Peer, PeerStatus, PeerView, greeting};
+use crate::lifecycle::cluster::marker::Marker;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::if_allowed;
+use crate::lifecycle::peers::{Discovery, GREETING, Peer, PeerStatus, PeerView, greeting};
 use convene_consul::rpc::{Connection, LogPosition};
 use convene_consul::survivors::{KnownMembers, OldVolume, is_lost, name_of_peer};
 use convene_consul::{Member, RaftPeer};

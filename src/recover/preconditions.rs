@@ -2,7 +2,7 @@
 
 use super::facts::{OtherLeader, RecoveryFacts};
 use super::others::{DataStatus, OtherServer};
-use crate::server::peers::Discovery;
+use crate::lifecycle::peers::Discovery;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 

@@ -3,7 +3,7 @@
 use super::agent_snapshot;
 use super::log_snapshot::{ReplayProtection, lacks_memory};
 use super::this_server::ThisServer;
-use crate::server::context::Context;
+use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_report::{Failure, Reason};

@@ -1,8 +1,8 @@
 //! Reads the Raft state of the server in whose container the recovery runs.
 
-use crate::server::context::Context;
-use crate::server::observe::vote::check_name;
-use crate::server::peers::PeerView;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::vote::check_name;
+use crate::lifecycle::peers::PeerView;
 use convene_consul::raft_files::RaftFiles;
 use convene_consul::rpc::{Connection, LogPosition};
 use convene_consul::survivors::Membership;

@@ -9,24 +9,24 @@ use std::path::Path;
 fn the_rules_only_compute() {
     let sources = sources();
     for file in [
-        "server/view",
-        "server/quorum",
-        "server/monitor/rules",
-        "server/monitor/polling",
-        "server/monitor/state",
-        "server/monitor/state/address",
-        "server/monitor/state/agent",
-        "server/monitor/state/disk",
-        "server/monitor/state/probes",
-        "server/monitor/state/replication",
-        "server/monitor/state/restart",
-        "server/monitor/state/serving",
-        "server/monitor/state/voter",
-        "server/monitor/schedule",
-        "server/monitor/failover",
-        "server/start/decide",
-        "server/stop/rules",
-        "server/stop/progress",
+        "lifecycle/view",
+        "lifecycle/quorum",
+        "lifecycle/monitor/rules",
+        "lifecycle/monitor/polling",
+        "lifecycle/monitor/state",
+        "lifecycle/monitor/state/address",
+        "lifecycle/monitor/state/agent",
+        "lifecycle/monitor/state/disk",
+        "lifecycle/monitor/state/probes",
+        "lifecycle/monitor/state/replication",
+        "lifecycle/monitor/state/restart",
+        "lifecycle/monitor/state/serving",
+        "lifecycle/monitor/state/voter",
+        "lifecycle/monitor/schedule",
+        "lifecycle/monitor/failover",
+        "lifecycle/start/decide",
+        "lifecycle/stop/rules",
+        "lifecycle/stop/progress",
     ] {
         for word in ["tokio", "Context", "async", "Instant", "AgentClient"] {
             assert!(!sources[file].contains(word), "{file}: {word}");
@@ -36,7 +36,7 @@ fn the_rules_only_compute() {
 
 #[test]
 fn the_reference_has_the_table_of_the_monitors_rules() {
-    let table: Vec<_> = include_str!("../../src/server/monitor/rules.rs")
+    let table: Vec<_> = include_str!("../../src/lifecycle/monitor/rules.rs")
         .lines()
         .filter_map(|line| line.strip_prefix("//! "))
         .filter(|line| line.starts_with('|'))
@@ -49,19 +49,19 @@ fn the_reference_has_the_table_of_the_monitors_rules() {
 fn one_module_asks_server_ports_and_one_counts_majorities() {
     let using = |word: &str| {
         let mut sources = sources();
-        sources.retain(|file, code| file.starts_with("server/") && code.contains(word));
+        sources.retain(|file, code| file.starts_with("lifecycle/") && code.contains(word));
         Vec::from_iter(sources.into_keys())
     };
     assert_eq!(
         using("Connection::"),
-        ["server/observe/port", "server/observe/query"]
+        ["lifecycle/observe/port", "lifecycle/observe/query"]
     );
     assert_eq!(
         using("TcpStream::connect"),
-        ["server/gossip", "server/observe/port"]
+        ["lifecycle/gossip", "lifecycle/observe/port"]
     );
     for count in ["is_majority(", "needed("] {
-        assert_eq!(using(count), ["server/quorum"]);
+        assert_eq!(using(count), ["lifecycle/quorum"]);
     }
 }
 

@@ -1,11 +1,11 @@
 //! Builds the inputs of convene's rules from the state of a model.
 
 use crate::raft::{self, Raft, ip};
-use convene::server::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
-use convene::server::cluster::marker::MarkerStatus;
-use convene::server::peers::{Discovery, Peer, PeerStatus};
-use convene::server::start::decide::{Expect, Identity, Rule, Start, StartFacts};
-use convene::server::view::{ClusterView, ServerStatus};
+use convene::lifecycle::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
+use convene::lifecycle::cluster::marker::MarkerStatus;
+use convene::lifecycle::peers::{Discovery, Peer, PeerStatus};
+use convene::lifecycle::start::decide::{Expect, Identity, Rule, Start, StartFacts};
+use convene::lifecycle::view::{ClusterView, ServerStatus};
 use convene::volume::PersistedState;
 use std::time::Duration;
 

@@ -4,9 +4,9 @@
 use crate::facts::{name, peer, start_facts};
 use crate::raft::{self, socket};
 use crate::world::ModelServer;
-use convene::server::cluster::marker::{Marker, MarkerStatus};
-use convene::server::peers::{Discovery, Peer, PeerStatus, PeerView};
-use convene::server::start::decide::{Decision, Rule, Start, StartFacts, decide};
+use convene::lifecycle::cluster::marker::{Marker, MarkerStatus};
+use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
+use convene::lifecycle::start::decide::{Decision, Rule, Start, StartFacts, decide};
 use convene_consul::RaftServer;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -4,17 +4,17 @@
 use super::world::{GRACE_PERIOD, Phase, PodRules, PodWorld, Stage, Stop};
 use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
 use crate::raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
-use convene::server::cluster::ledger::{Ledger, VolumeRecord};
-use convene::server::cluster::marker::MarkerStatus;
-use convene::server::peers::{Discovery, Peer, PeerStatus, PeerView};
-use convene::server::start::decide::{
+use convene::lifecycle::cluster::ledger::{Ledger, VolumeRecord};
+use convene::lifecycle::cluster::marker::MarkerStatus;
+use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
+use convene::lifecycle::start::decide::{
     Decision, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
 };
-use convene::server::stop::cause::ShutdownMode;
-use convene::server::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
-use convene::server::stop::progress::{ShutdownParams, ShutdownProgress};
-use convene::server::stop::rules::{NextLeader, ShutdownStep, StayReason, Verdict, next_step};
-use convene::server::view::ServerStatus;
+use convene::lifecycle::stop::cause::ShutdownMode;
+use convene::lifecycle::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
+use convene::lifecycle::stop::progress::{ShutdownParams, ShutdownProgress};
+use convene::lifecycle::stop::rules::{NextLeader, ShutdownStep, StayReason, Verdict, next_step};
+use convene::lifecycle::view::ServerStatus;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The Pods and their events. An [`PodEvent`] whose preconditions do not hold is a no-op.
 
 use crate::raft::{ConfigPeer, Raft, RaftCluster, RaftNode};
-use convene::server::stop::progress::ShutdownProgress;
+use convene::lifecycle::stop::progress::ShutdownProgress;
 use std::collections::BTreeSet;
 
 /// Seconds from a Pod's deletion until Kubernetes kills it.

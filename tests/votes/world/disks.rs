@@ -3,7 +3,7 @@
 use super::records::{is_stale, owner};
 use super::{Backup, DiskWorld, ModelDisk, ModelServer};
 use crate::raft::RaftCluster;
-use convene::server::cluster::ledger::VolumeRecord;
+use convene::lifecycle::cluster::ledger::VolumeRecord;
 use std::collections::BTreeSet;
 
 impl DiskWorld {

@@ -1,0 +1,31 @@
+//! Tracks which servers belong to the cluster, and which volume holds each server's latest data.
+//!
+//! Raft is only safe if every server retains its log and its votes. A server that returns with an
+//! empty or stale volume violates that assumption. The cluster marker ([`marker`]) detects such
+//! servers.
+//!
+//! [`ledger`] defines the state transitions of the marker and the volume, and [`record`] persists
+//! them. The other modules detect the events that trigger a transition: a server became ready
+//! ([`confirm`]), was removed ([`remove`]) or lost its PVC ([`claims`]), or a recovery became
+//! obsolete ([`pending_recovery`]).
+
+pub mod claims;
+pub mod ledger;
+pub mod marker;
+pub mod peers_json;
+
+pub mod confirm;
+pub mod pending_recovery;
+pub mod record;
+pub mod remove;
+
+use crate::lifecycle::context::Context;
+use convene_kubernetes::restart_lock::RestartLock;
+
+/// Returns the restart lock, which lets only one server restart at a time. `None` without access to
+/// the Kubernetes API.
+pub fn restart_lock(context: &Context) -> Option<RestartLock> {
+    let (kube, stateful_set) = context.stateful_set_api().ok()?;
+    let server = &context.config.pod_name;
+    Some(RestartLock::new(kube.clone(), stateful_set, server))
+}

@@ -1,0 +1,73 @@
+//! Inspects the servers' PersistentVolumeClaims (PVCs) to detect lost data and copied volumes.
+
+use super::marker::Marker;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::if_allowed;
+use crate::volume::PersistedState;
+use convene_kubernetes::Error;
+use convene_kubernetes::pod::{mounts_pvc, pvc_at};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+
+/// Returns the UID of the PVC that held a server's latest data, if that PVC has been deleted. UIDs
+/// are never reused, so the result cannot become stale.
+pub async fn deleted_claim(
+    context: &Context,
+    marker: &Marker,
+    server: &str,
+) -> Result<Option<String>, Error> {
+    let Some(claim) = marker.claim_of(server) else {
+        return Ok(None);
+    };
+    let found = if_allowed(context.kube.get::<PersistentVolumeClaim>(&claim.name).await)?;
+    let exists = match found {
+        Some(Some(found)) => found.metadata.uid.as_ref() == Some(&claim.uid),
+        Some(None) => false,
+        // Without permission to read PVCs, assume that it still exists.
+        None => true,
+    };
+    Ok((!exists).then(|| claim.uid.clone()))
+}
+
+/// If this server's data has moved to a new PVC, returns the name of a peer that still uses its
+/// original PVC, in which case this volume may be a stale copy.
+///
+/// Returns `None` if the PVC is unchanged, or if all servers have new PVCs. The latter means that
+/// all volumes were migrated or restored together, so none is behind the others.
+pub async fn peer_on_old_claim(
+    context: &Context,
+    state: &PersistedState,
+) -> Result<Option<String>, Error> {
+    let Some(claim) = if_allowed(context.try_pvc().await)?.flatten() else {
+        return Ok(None);
+    };
+    let (kube, stateful_set) = context.stateful_set_api()?;
+    if state.claim_uid.as_ref().is_none_or(|uid| *uid == claim.uid) {
+        return Ok(None);
+    }
+    let found = if_allowed(context.stateful_set().await)?.flatten();
+    let spec = found.and_then(|found| found.spec).unwrap_or_default();
+    for (name, uid) in &state.claims {
+        // A PVC's name ends with its Pod's name.
+        let pod = name.rfind(stateful_set).and_then(|at| name.get(at..));
+        let Some(pod) = pod.filter(|pod| *pod != context.config.pod_name) else {
+            continue;
+        };
+        let other = if_allowed(kube.get::<PersistentVolumeClaim>(name).await)?.flatten();
+        if other.is_none_or(|other| other.metadata.uid.as_ref() != Some(uid)) {
+            continue;
+        }
+        // After the volume claim template is renamed, the old PVCs still exist but are unused.
+        let running = if_allowed(kube.get::<Pod>(pod).await)?.flatten();
+        let is_used = match running
+            .and_then(|pod| pod.spec)
+            .filter(|pod| pod.volumes.is_some())
+        {
+            Some(spec) => mounts_pvc(&spec, name),
+            None => pvc_at(&spec, pod, &context.data.path).is_none_or(|used| used == *name),
+        };
+        if is_used {
+            return Ok(Some(pod.to_owned()));
+        }
+    }
+    Ok(None)
+}

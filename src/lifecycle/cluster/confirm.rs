@@ -1,0 +1,105 @@
+//! Records that a server has become ready. From then on the cluster marker shows that a cluster
+//! exists, and the next server may restart.
+//!
+//! `convene run` does this while it supervises the agent. For an unsupervised agent, `convene check
+//! ready` does it instead.
+
+use super::ledger::ReadyView;
+use super::marker::new_id;
+use super::record::{Error, record};
+use super::remove::{can_remove_peers, remove_scaled_down_peers};
+use super::{pending_recovery, restart_lock};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::if_allowed;
+use crate::lifecycle::observe::LocalAgent;
+use convene_consul::{self as consul, AgentClient, AgentSelf};
+use convene_report::Reason;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tracing::info;
+
+/// Releases the restart lock, and records that this server is part of a cluster.
+pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
+    if let Some(lock) = restart_lock(context) {
+        if_allowed(lock.release().await).map_err(|error| Error::Kubernetes(error.to_string()))?;
+    }
+    save_cluster(context).await
+}
+
+/// Persists this server's view of the cluster to its volume and to the cluster marker. Also cancels
+/// an obsolete recovery, disables autopilot's dead server cleanup, and removes scaled-down servers.
+/// Runs periodically while the server is ready, and only writes what has changed.
+pub async fn save_cluster(context: &Context) -> Result<(), Error> {
+    pending_recovery::cancel_if_leader_exists(context).await?;
+    let state = context.data.state()?.unwrap_or_default();
+    let agent_client = &context.agent_client().await;
+    let _ = disable_autopilot_cleanup(context, agent_client).await;
+    remove_scaled_down_peers(context, agent_client).await;
+    warn_if_pvc_terminating(context).await;
+    let agent = agent_client.agent_self().await.ok();
+    let ready = ReadyView {
+        is_committed: agent.as_ref().is_some_and(has_committed_peers),
+        raft_peers: agent.map(|agent| agent.raft_peers()),
+        is_leader: state.recovery.is_some_and(|recovery| recovery.unrecorded)
+            && LocalAgent::new(&context.config, state.advertise)
+                .own_view()
+                .await
+                .is_leader(),
+        cluster_id: new_id(),
+    };
+    record(context, |ledger| ledger.ready(&ready)).await?;
+    Ok(())
+}
+
+/// Disables autopilot's dead server cleanup, so that servers remain voters while they are down.
+///
+/// Cleanup stays enabled if convene cannot remove Raft peers itself, because autopilot must then
+/// remove the old peer of a server that lost its volume. For the same reason, callers may ignore
+/// errors such as a missing ACL permission.
+pub async fn disable_autopilot_cleanup(
+    context: &Context,
+    agent_client: &AgentClient,
+) -> Result<(), consul::Error> {
+    if !context.state().keeps_dead_servers {
+        return Ok(());
+    }
+    let agent = agent_client.agent_self().await;
+    if can_remove_peers(agent_client, agent.as_ref().ok())
+        && agent_client.disable_dead_server_cleanup().await?
+    {
+        info!("disabled autopilot's cleanup_dead_servers");
+    }
+    Ok(())
+}
+
+/// Whether the agent's latest Raft configuration is committed.
+pub fn has_committed_peers(agent: &AgentSelf) -> bool {
+    let latest = agent.raft("latest_configuration_index");
+    latest.is_some() && latest <= agent.raft("commit_index")
+}
+
+/// Warns once if this server's PVC is being deleted. Kubernetes only removes the PVC and its data
+/// once the Pod stops.
+async fn warn_if_pvc_terminating(context: &Context) {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    let Some(claim) = context.pvc().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
+        return;
+    };
+    let found = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
+    let Ok(Some(found)) = found else { return };
+    if found.metadata.deletion_timestamp.is_none() || HAS_WARNED.swap(true, Relaxed) {
+        return;
+    }
+    let volume = found.spec.and_then(|spec| spec.volume_name);
+    let message = format!(
+        "PersistentVolumeClaim {} is being deleted, so this server will lose its data when its \
+         Pod stops. To keep the volume, run: kubectl patch pv {} --patch='{{\"spec\": \
+         {{\"persistentVolumeReclaimPolicy\": \"Retain\"}}}}'",
+        claim.name,
+        volume.unwrap_or_default()
+    );
+    context
+        .events
+        .warn(Reason::ClaimTerminating, &message)
+        .await;
+}

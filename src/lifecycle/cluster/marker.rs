@@ -1,0 +1,318 @@
+//! The cluster marker: the ConfigMap `<statefulset>-cluster`. It records that a cluster exists, the
+//! cluster's ID, and which volume holds each server's latest data.
+//!
+//! The servers' PersistentVolumeClaims (PVCs) own the marker, so Kubernetes garbage-collects it
+//! when the last PVC is deleted.
+//!
+//! [`super::ledger`] computes changes to the marker, and [`super::record`] persists them.
+
+mod config_map;
+
+use crate::volume::PersistedState;
+use convene_consul::RaftServer;
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use uuid::Uuid;
+
+/// The placeholder node ID for a server that was removed from the cluster while it was down. It
+/// matches no volume, so all of that server's data is stale.
+const REMOVED: &str = "removed";
+
+/// The result of reading the cluster marker.
+#[derive(Debug, Clone, PartialEq)]
+pub enum MarkerStatus {
+    /// This server does not use a marker, because it has no PVC or no Kubernetes API access.
+    Unused,
+    /// Reading the marker failed with this error.
+    Unreadable(String),
+    /// The marker's contents. A missing ConfigMap is represented as an empty marker.
+    Present(Marker),
+}
+
+/// The location of a server's latest data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LatestData {
+    /// The data is on this PVC.
+    On(ClaimId),
+    /// The server started on this PVC without data, in order to vote in the next election, and has
+    /// not become ready since. Any data that it has was replicated from its peers.
+    Votes(ClaimId),
+    /// The data is permanently lost.
+    Lost,
+}
+
+/// The identity of a PVC. A recreated PVC has the same name but a different UID.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimId {
+    pub name: String,
+    pub uid: String,
+}
+
+/// The contents of the cluster marker. The maps are keyed by Pod name.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Marker {
+    /// Whether a cluster has formed. If false, the servers are still bootstrapping it.
+    pub formed: bool,
+    /// The cluster ID, which `convene recover` replaces. There can be several, if two servers each
+    /// wrote one. A volume belongs to the cluster if it has any of them.
+    pub ids: BTreeSet<String>,
+    /// The node ID on the volume that holds each server's latest data.
+    pub node_ids: BTreeMap<String, String>,
+    /// The location of each server's latest data.
+    pub latest_data: BTreeMap<String, LatestData>,
+    /// Each server's advertised address as of when it was last ready. Only recorded for servers
+    /// whose address survives Pod replacement.
+    pub addresses: BTreeMap<String, IpAddr>,
+    /// Additional node IDs whose data is stale.
+    pub outdated_ids: BTreeSet<String>,
+    /// The servers that may have been removed from the cluster without knowing it, each with its
+    /// node ID. Their data remains valid until a peer confirms that they are no longer in the Raft
+    /// configuration.
+    pub leaving: BTreeMap<String, String>,
+    /// The PVCs that own the marker. Kubernetes deletes the marker with its last owner.
+    pub owners: Vec<OwnerReference>,
+    /// The ConfigMap as it was read, which preserves fields unknown to this version of convene.
+    pub object: Box<ConfigMap>,
+}
+
+/// Generates a random cluster ID or node ID.
+pub fn new_id() -> String {
+    Uuid::new_v4().to_string()
+}
+
+/// Whether `owner` is the PVC of `server`. A StatefulSet names its PVCs `TEMPLATE-POD`.
+pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
+    owner
+        .name
+        .strip_suffix(server)
+        .is_some_and(|template| template.ends_with('-'))
+}
+
+impl Marker {
+    /// Records that this volume holds a server's latest data, which makes all of its other volumes
+    /// stale. Preserves the [`LatestData::Votes`] state.
+    pub(in crate::lifecycle) fn record_data(
+        &mut self,
+        server: &str,
+        node_id: Option<&str>,
+        claim: Option<&OwnerReference>,
+    ) {
+        match node_id {
+            Some(id) => self.node_ids.insert(server.to_owned(), id.to_owned()),
+            None => self.node_ids.remove(server),
+        };
+        let latest = if self.started_to_vote(server) {
+            LatestData::Votes
+        } else {
+            LatestData::On
+        };
+        match claim.map(ClaimId::from) {
+            Some(claim) => self.latest_data.insert(server.to_owned(), latest(claim)),
+            None => self.latest_data.remove(server),
+        };
+        self.add_owner(claim);
+    }
+
+    /// Clears a server's data location and pending removal, before a new location is recorded.
+    pub(super) fn forget_data(&mut self, server: &str) {
+        self.latest_data.remove(server);
+        self.leaving.remove(server);
+    }
+
+    /// Records that a server is starting without data, either to bootstrap or to vote for the only
+    /// server that has data.
+    pub fn record_vote(&mut self, server: &str, claim: Option<&OwnerReference>) {
+        if let Some(claim) = claim {
+            let votes = LatestData::Votes(claim.into());
+            self.latest_data.insert(server.to_owned(), votes);
+            self.add_owner(Some(claim));
+        }
+    }
+
+    /// Whether a server started without data in order to vote, and has not become ready since.
+    pub fn started_to_vote(&self, server: &str) -> bool {
+        matches!(self.latest_data.get(server), Some(LatestData::Votes(_)))
+    }
+
+    /// Restores the other servers' PVCs from `claims`, the copy kept in this server's state file.
+    /// Without them, a recreated marker would make empty servers wait for data that is lost, and
+    /// would be garbage-collected with this server's PVC.
+    pub(super) fn restore_peer_claims(
+        &mut self,
+        server: &str,
+        claim: Option<&OwnerReference>,
+        claims: &BTreeMap<String, String>,
+    ) {
+        let Some(claim) = claim else { return };
+        let Some(template) = claim.name.strip_suffix(server) else {
+            return;
+        };
+        for (name, uid) in claims {
+            let Some(other) = name.strip_prefix(template).filter(|other| *other != server) else {
+                continue;
+            };
+            if self.latest_data.contains_key(other) {
+                continue;
+            }
+            let claim = OwnerReference {
+                name: name.clone(),
+                uid: uid.clone(),
+                ..claim.clone()
+            };
+            let latest = LatestData::On(ClaimId::from(&claim));
+            self.latest_data.insert(other.to_owned(), latest);
+            self.add_owner(Some(&claim));
+        }
+    }
+
+    /// Records that a server was removed from the cluster, possibly without knowing it, which makes
+    /// its data stale.
+    pub fn record_removal(&mut self, server: &str) {
+        self.node_ids.insert(server.to_owned(), REMOVED.to_owned());
+        self.leaving.remove(server);
+        self.release_claim(server);
+    }
+
+    /// Records that a server's data is permanently lost. Its new, empty PVC does not own the
+    /// marker.
+    pub fn record_loss(&mut self, server: &str) {
+        self.latest_data.insert(server.to_owned(), LatestData::Lost);
+        self.release_claim(server);
+    }
+
+    /// Whether a server's data is recorded as permanently lost. If not, it may still reappear: an
+    /// empty directory could be a volume that has not been mounted yet.
+    pub fn has_lost(&self, server: &str) -> bool {
+        self.latest_data.get(server) == Some(&LatestData::Lost)
+    }
+
+    /// Returns the PVC that holds a server's latest data. `None` if the data is lost or the PVC is
+    /// unknown.
+    pub fn claim_of(&self, server: &str) -> Option<&ClaimId> {
+        match self.latest_data.get(server)? {
+            LatestData::On(claim) | LatestData::Votes(claim) => Some(claim),
+            LatestData::Lost => None,
+        }
+    }
+
+    /// Returns the node ID that a server can reuse after losing its data, so that it can vote
+    /// immediately under its existing Raft membership. `None` if it needs a new node ID.
+    pub(super) fn reusable_node_id(&self, server: &str) -> Option<&str> {
+        let id = self.node_ids.get(server)?;
+        (id != REMOVED).then_some(id)
+    }
+
+    /// Records that `convene recover` restarts the cluster from one server's data. The new cluster
+    /// ID makes all other data stale.
+    pub fn record_recovery(&mut self, id: &str, claim: Option<&OwnerReference>) {
+        self.formed = true;
+        self.ids = BTreeSet::from([id.to_owned()]);
+        self.add_owner(claim);
+    }
+
+    /// Removes a server's PVC from the marker's owners. The last owner is kept, because Kubernetes
+    /// never garbage-collects an object without owners.
+    pub(super) fn release_claim(&mut self, server: &str) {
+        if self.owners.iter().any(|owner| !is_claim_of(owner, server)) {
+            self.owners.retain(|owner| !is_claim_of(owner, server));
+        }
+    }
+
+    /// Adds a PVC to the owners, replacing any earlier PVC with the same name.
+    fn add_owner(&mut self, claim: Option<&OwnerReference>) {
+        if let Some(claim) =
+            claim.filter(|claim| self.owners.iter().all(|owner| owner.uid != claim.uid))
+        {
+            self.owners.retain(|owner| owner.name != claim.name);
+            self.owners.push(claim.clone());
+        }
+    }
+
+    /// Whether the data on a server's volume is stale, because the cluster has moved on without it.
+    /// That is the case if:
+    ///
+    /// - The marker has a different cluster ID: the cluster was deleted and bootstrapped again, or
+    ///   `convene recover` restarted it from another server's data.
+    /// - The marker has a different node ID for this server: it was removed while down, or it
+    ///   restarted with an empty volume.
+    /// - The marker or the state file explicitly flags the data as stale.
+    ///
+    /// Missing information never makes data stale. In particular, a volume without a state file was
+    /// written by Consul without convene.
+    pub fn is_stale(
+        &self,
+        server: &str,
+        node_id: Option<&str>,
+        state: Option<&PersistedState>,
+    ) -> bool {
+        let Some(state) = state.filter(|_| self.formed) else {
+            return false;
+        };
+        let latest = self.node_ids.get(server).map(String::as_str);
+        let has_new_node_id = node_id.is_some() && latest.is_some() && node_id != latest;
+        let is_outdated =
+            state.is_outdated || node_id.is_some_and(|id| self.outdated_ids.contains(id));
+        self.is_of_another_cluster(state) || has_new_node_id || is_outdated
+    }
+
+    /// Whether the volume's cluster ID differs from the marker's. Between `convene recover` and the
+    /// next start a volume has two IDs, because the recovery can still be cancelled, and either may
+    /// match.
+    pub fn is_of_another_cluster(&self, state: &PersistedState) -> bool {
+        let recovery = state.recovery.iter().map(|recovery| &recovery.id);
+        let mut ids = state.marker_id.iter().chain(recovery).peekable();
+        !self.ids.is_empty() && ids.peek().is_some() && !ids.any(|id| self.ids.contains(id))
+    }
+
+    /// Returns the Pod name of a Raft peer, or `None` if the peer is not in this StatefulSet. The
+    /// node name alone is not enough, because a VM or a server in another namespace can have a name
+    /// of the same form.
+    pub fn pod_of<'a>(&'a self, peer: &'a RaftServer) -> Option<&'a str> {
+        if let Some((pod, _)) = self.node_ids.iter().find(|(_, id)| **id == peer.id) {
+            return Some(pod);
+        }
+        let is_sibling = match self.node_ids.get(&peer.node) {
+            Some(id) => id == REMOVED,
+            // The marker may lack a server's node ID, so fall back to the owning PVCs.
+            None => self
+                .owners
+                .iter()
+                .any(|owner| is_claim_of(owner, &peer.node)),
+        };
+        is_sibling.then_some(&peer.node)
+    }
+
+    /// Returns the UIDs of the PVCs that own the marker, by PVC name.
+    pub fn owner_uids(&self) -> BTreeMap<String, String> {
+        let owners = self.owners.iter();
+        owners
+            .map(|owner| (owner.name.clone(), owner.uid.clone()))
+            .collect()
+    }
+}
+
+impl MarkerStatus {
+    pub fn marker(&self) -> Option<&Marker> {
+        if let Self::Present(marker) = self {
+            Some(marker)
+        } else {
+            None
+        }
+    }
+
+    /// Whether the marker records that a cluster has formed.
+    pub fn has_cluster(&self) -> bool {
+        self.marker().is_some_and(|marker| marker.formed)
+    }
+}
+
+impl From<&OwnerReference> for ClaimId {
+    fn from(owner: &OwnerReference) -> Self {
+        Self {
+            name: owner.name.clone(),
+            uid: owner.uid.clone(),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Serializes the cluster marker to and from its ConfigMap.
+
+use super::{ClaimId, LatestData, Marker};
+use crate::formats;
+use crate::lifecycle::context::Context;
+use convene_kubernetes::Error;
+use convene_kubernetes::stateful_set::marker_name;
+use k8s_openapi::api::core::v1::ConfigMap;
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::str::FromStr;
+
+const FORMED: &str = "formed";
+const ID: &str = "id";
+const NODE_IDS: &str = "node_ids";
+const CLAIMS: &str = "claims";
+const ADDRESSES: &str = "addresses";
+const OUTDATED_IDS: &str = "outdated_ids";
+const LEAVING: &str = "leaving";
+/// The value stored in place of a PVC for a server whose data is permanently lost.
+const LOST: &str = "lost";
+/// The suffix on the PVC of a server that started without data to vote, until it becomes ready.
+const VOTES_SUFFIX: &str = "/votes";
+
+impl Marker {
+    /// Reads the marker of this server's StatefulSet. A missing ConfigMap yields an empty marker,
+    /// whereas an error leaves it unknown whether a cluster exists.
+    ///
+    /// Returns `None` without access to the Kubernetes API, or if the server has no PVC, because
+    /// its data is then deleted with its Pod.
+    pub async fn read(context: &Context) -> Result<Option<Self>, Error> {
+        if let Ok(None) = context.try_pvc().await {
+            return Ok(None);
+        }
+        let (kube, stateful_set) = context.stateful_set_api()?;
+        let found = kube.get::<ConfigMap>(&marker_name(stateful_set)).await?;
+        Ok(Some(found.map(Self::from).unwrap_or_default()))
+    }
+
+    /// Writes the marker. Returns false on a conflict with another server's write.
+    pub(in crate::lifecycle::cluster) async fn write(&self, context: &Context) -> Result<bool, Error> {
+        let (kube, stateful_set) = context.stateful_set_api()?;
+        let mut object = (*self.object).clone();
+        let data = object.data.get_or_insert_default();
+        formats::write_marker(data);
+        for (key, value) in [
+            (FORMED, self.formed.to_string()),
+            (ID, Vec::from_iter(self.ids.clone()).join(" ")),
+            (NODE_IDS, format_pairs(&self.node_ids)),
+            (CLAIMS, format_pairs(&self.latest_data)),
+            (ADDRESSES, format_pairs(&self.addresses)),
+            (LEAVING, format_pairs(&self.leaving)),
+        ] {
+            data.insert(key.to_owned(), value);
+        }
+        object.metadata.name = Some(marker_name(stateful_set));
+        object.metadata.namespace = Some(kube.namespace.clone());
+        object.metadata.owner_references = Some(self.owners.clone());
+        kube.write(&object).await
+    }
+}
+
+impl Display for LatestData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::On(ClaimId { name, uid }) => write!(f, "{name}/{uid}"),
+            Self::Votes(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES_SUFFIX}"),
+            Self::Lost => f.write_str(LOST),
+        }
+    }
+}
+
+impl FromStr for LatestData {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        if text == LOST {
+            return Ok(Self::Lost);
+        }
+        let (path, votes) = match text.strip_suffix(VOTES_SUFFIX) {
+            Some(path) => (path, true),
+            None => (text, false),
+        };
+        let (name, uid) = path.split_once('/').ok_or(())?;
+        let claim = ClaimId {
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+        };
+        Ok(if votes {
+            Self::Votes(claim)
+        } else {
+            Self::On(claim)
+        })
+    }
+}
+
+impl From<ConfigMap> for Marker {
+    fn from(object: ConfigMap) -> Self {
+        let data = formats::read_marker(object.data.clone().unwrap_or_default());
+        let text = |key: &str| data.get(key).map_or("", String::as_str);
+        let words = |key: &str| text(key).split_whitespace().map(str::to_owned).collect();
+        Self {
+            // Fail safe: only the exact value "false" allows a new cluster to bootstrap.
+            formed: text(FORMED) != "false",
+            ids: words(ID),
+            node_ids: parse_pairs(text(NODE_IDS)),
+            latest_data: parse_pairs(text(CLAIMS)),
+            addresses: parse_pairs(text(ADDRESSES)),
+            outdated_ids: words(OUTDATED_IDS),
+            leaving: parse_pairs(text(LEAVING)),
+            owners: object.metadata.owner_references.clone().unwrap_or_default(),
+            object: Box::new(object),
+        }
+    }
+}
+
+/// Formats a map as `NAME=VALUE NAME=VALUE …`.
+fn format_pairs<V: Display>(map: &BTreeMap<String, V>) -> String {
+    let pairs: Vec<_> = map
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    pairs.join(" ")
+}
+
+/// Parses the output of [`format_pairs`], skipping malformed pairs.
+fn parse_pairs<V: FromStr>(text: &str) -> BTreeMap<String, V> {
+    text.split_whitespace()
+        .filter_map(|word| word.split_once('='))
+        .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
+        .collect()
+}

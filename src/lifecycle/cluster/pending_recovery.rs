@@ -1,0 +1,121 @@
+//! Decides whether a prepared recovery is still valid, and cancels it if not.
+//!
+//! `convene recover` writes `peers.json`. The recovery takes effect when the cluster marker gets a
+//! new cluster ID, which makes all other data stale. The command writes that ID itself if the agent
+//! is stopped. Otherwise it is written on the next start or, if the Kubernetes API is unavailable
+//! then, once the server is ready.
+//!
+//! A recovery is cancelled if the cluster has a leader, both at startup and while the agent runs.
+//! As long as there is no leader, a `peers.json` written by the operator is applied too.
+
+use super::ledger::VolumeRecord;
+use super::marker::Marker;
+use super::peers_json;
+use super::record::{Error, update_volume};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::peers::Discovery;
+use crate::volume::{PersistedState, RecoverySpace};
+use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
+use convene_report::{Failure, Reason, error_chain};
+use tracing::warn;
+
+/// Returns the reason why applying `peers.json` would make this server lead a second cluster, or
+/// `None` if the recovery may proceed.
+pub fn cancellation_reason(
+    volume: &VolumeRecord,
+    marker: Option<&Marker>,
+    discovery: &Discovery,
+) -> Option<String> {
+    let mut views = discovery.in_cluster();
+    if let Some((peer, leader)) = views.find_map(|(peer, view)| Some((&peer.name, view.leader?))) {
+        return Some(format!("{peer} reports leader {leader}"));
+    }
+    // Only a leader cancels a `peers.json` that the operator wrote.
+    let state = volume
+        .state
+        .as_ref()
+        .filter(|state| state.recovery.is_some())?;
+    if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
+        return Some("a later recovery was run on another server".to_owned());
+    }
+    // Quorum cannot be evaluated if the voters are unknown.
+    let can_elect = !is_recorded(state, marker)
+        && discovery.can_elect(state.raft_peers.as_ref()?, volume.node_id.as_deref());
+    can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
+}
+
+/// Cancels a prepared recovery if the running agent reports a leader. Otherwise the recovery would
+/// be applied on some much later start, and discard everything the cluster has written since.
+pub async fn cancel_if_leader_exists(context: &Context) -> Result<(), Error> {
+    // An adopted volume must never start without its `peers.json`.
+    if !peers_json::exists(&context.data)? || context.state().adopted {
+        return Ok(());
+    }
+    // Query the leader after checking for the file: `convene recover` only runs without a leader,
+    // so this one was elected afterwards.
+    if let Ok(Some(leader)) = context.config.agent_client.leader().await {
+        cancel(context, &format!("this server reports leader {leader}"))?;
+    }
+    Ok(())
+}
+
+/// Cancels the recovery by renaming `peers.json`, so that Consul ignores it.
+pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
+    update_volume(context, |volume| volume.has_peers_json = false)?;
+    warn!(
+        reason = %Reason::RecoveryVoid,
+        "cancelled the last `convene recover` on this volume, because {why}"
+    );
+    Ok(())
+}
+
+/// Returns a failure if starting with this volume's `peers.json` would crash the agent. An
+/// unreadable log is left for Consul to handle.
+pub fn predicted_crash(context: &Context) -> Option<Failure> {
+    let data = &context.data;
+    let crashes = peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.would_crash();
+    crashes.then(|| {
+        let message = format!(
+            "waiting until you remove raft/peers.json, because this server {CHUNKED_ENTRY_PROBLEM}. \
+             {ELECTION_ADVICE}"
+        );
+        Failure::new(Reason::RecoveryWouldCrash, message)
+    })
+}
+
+/// Archives a copy of the log if the agent is about to replay it for a `peers.json`, and may drop
+/// entries in doing so. An init container cannot build a snapshot to prevent that, because it has
+/// no Consul binary.
+pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
+    let data = &context.data;
+    if !peers_json::exists(data)?
+        || peers_json::has_snapshot(data)?
+        || Replay::read(&data.path).is_ok_and(|log| log.has_droppable() == Some(false))
+    {
+        return Ok(());
+    }
+    let copy = if RecoverySpace::of(data).is_some_and(|space| !space.has_room_for_copy()) {
+        "The volume has no space for a copy of the log".to_owned()
+    } else {
+        match data.archive_copy() {
+            Ok(directory) => format!("{} has a copy of the log", directory.display()),
+            Err(error) => format!("Could not copy the log: {}", error_chain(&error)),
+        }
+    };
+    let message = format!(
+        "the agent is about to apply peers.json. Consul 1.22 and later then drops the intentions, \
+         proxies and config entries written since its last snapshot. {copy}. To restore them, see \
+         docs/runbook.md#intentions-are-missing-after-a-recovery"
+    );
+    let reason = Reason::RecoveryDropsEntries;
+    context.events.warn(reason, &message).await;
+    Ok(())
+}
+
+/// Whether the marker already has the recovery's cluster ID, which makes all peers' data stale.
+fn is_recorded(state: &PersistedState, marker: Option<&Marker>) -> bool {
+    let recovery = state.recovery.as_ref();
+    marker
+        .zip(recovery)
+        .is_some_and(|(marker, recovery)| marker.ids.contains(&recovery.id))
+}

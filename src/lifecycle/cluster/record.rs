@@ -1,0 +1,211 @@
+//! Applies [`Ledger`] transitions: reads the cluster marker and the volume, and persists what has
+//! changed. No other module writes the marker or the state file.
+
+use super::ledger::{Ledger, VolumeRecord, WriteFirst};
+use super::marker::{Marker, MarkerStatus};
+use super::peers_json;
+use crate::lifecycle::context::Context;
+use crate::volume::{self, CANCELLED_PEERS_JSON, DataDir, NODE_ID, PEERS_JSON};
+use convene_report::{Failure, Reason};
+use std::sync::Once;
+use tracing::{info, warn};
+
+/// A failure to persist a transition.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Volume(#[from] volume::Error),
+    /// Stale data could not be moved to the archive.
+    #[error(transparent)]
+    Archive(volume::Error),
+    /// A Kubernetes API request failed with this message.
+    #[error("{0}")]
+    Kubernetes(String),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let reason = match error {
+            Error::Volume(_) => Reason::DataDirUnusable,
+            Error::Archive(_) => Reason::VolumeNotWritable,
+            Error::Kubernetes(_) => Reason::KubernetesUnavailable,
+        };
+        Self::from_error(reason, &error)
+    }
+}
+
+/// Applies `change` to the marker and to this server's volume. If the marker cannot be written,
+/// persists only the volume's part and returns an error.
+pub async fn record(
+    context: &Context,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
+) -> Result<MarkerStatus, Error> {
+    record_on(context, read_marker(context).await, change).await
+}
+
+/// Like [`record`], but starts from a previously read marker. On a conflict, applies `change` again
+/// to the latest version.
+pub async fn record_on(
+    context: &Context,
+    mut marker: MarkerStatus,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
+) -> Result<MarkerStatus, Error> {
+    loop {
+        marker = match try_record(context, marker, &change).await? {
+            RecordOutcome::Done(marker) => return Ok(marker),
+            RecordOutcome::Retry(marker) => marker,
+            RecordOutcome::Forbidden(_) => MarkerStatus::Unused,
+        };
+    }
+}
+
+/// The outcome of [`try_record`], with the current marker.
+#[must_use]
+pub enum RecordOutcome {
+    Done(MarkerStatus),
+    /// The marker was not written, because of a conflict or a Kubernetes API error.
+    Retry(MarkerStatus),
+    /// Writing the marker was forbidden, with this message.
+    Forbidden(String),
+}
+
+/// Applies `change` unless the marker has been modified since it was read. If the marker is
+/// unreadable, persists only the volume's part and returns an error.
+pub async fn try_record(
+    context: &Context,
+    mut marker: MarkerStatus,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
+) -> Result<RecordOutcome, Error> {
+    let claim = context.pvc().await;
+    loop {
+        let volume = read_volume(&context.data)?;
+        let mut ledger = Ledger {
+            server: &context.config.pod_name,
+            claim,
+            marker: marker.clone(),
+            volume: volume.clone(),
+        };
+        let first = change(&mut ledger);
+        if first == WriteFirst::Volume {
+            write_volume(context, &volume, &ledger.volume)?;
+        }
+        if ledger.marker != marker
+            && let MarkerStatus::Present(new) = &ledger.marker
+        {
+            match new.write(context).await {
+                Ok(true) => {}
+                Ok(false) => return Ok(RecordOutcome::Retry(read_marker(context).await)),
+                Err(error) => return Ok(handle_write_error(context, &volume, &error)),
+            }
+        }
+        marker = ledger.marker;
+        if first == WriteFirst::Marker {
+            // Another process, such as `convene recover`, may have modified the volume meanwhile.
+            if read_volume(&context.data)? != volume {
+                continue;
+            }
+            write_volume(context, &volume, &ledger.volume)?;
+        }
+        return match marker {
+            MarkerStatus::Unreadable(why) => Err(Error::Kubernetes(why)),
+            marker => Ok(RecordOutcome::Done(marker)),
+        };
+    }
+}
+
+fn handle_write_error(
+    context: &Context,
+    volume: &VolumeRecord,
+    error: &convene_kubernetes::Error,
+) -> RecordOutcome {
+    if !error.is_forbidden() {
+        return RecordOutcome::Retry(MarkerStatus::Unreadable(error.to_string()));
+    }
+    let refusal = format!("could not write the cluster marker: {error}");
+    // An empty server logs this itself, as the reason that it is waiting.
+    if volume.has_data && context.may_log() {
+        warn!(reason = %Reason::ClusterMarkerRefused, "{refusal}");
+    }
+    RecordOutcome::Forbidden(refusal)
+}
+
+/// Applies a change that only affects this server's volume.
+pub fn update_volume(
+    context: &Context,
+    change: impl FnOnce(&mut VolumeRecord),
+) -> Result<(), Error> {
+    let old = read_volume(&context.data)?;
+    let mut new = old.clone();
+    change(&mut new);
+    write_volume(context, &old, &new)
+}
+
+pub async fn read_marker(context: &Context) -> MarkerStatus {
+    match Marker::read(context).await {
+        Ok(marker) => marker.map_or(MarkerStatus::Unused, MarkerStatus::Present),
+        // Without convene's Role, the service account can read neither the marker nor the
+        // StatefulSet. That is a supported setup, in which convene falls back to DNS. Permission to
+        // read Pods would not prove that the Role exists, because Consul's go-discover needs it
+        // too.
+        Err(error)
+            if error.is_forbidden()
+                && context
+                    .stateful_set()
+                    .await
+                    .is_err_and(|error| error.is_forbidden()) =>
+        {
+            static LOG_ONCE: Once = Once::new();
+            LOG_ONCE.call_once(|| {
+                info!(
+                    reason = %Reason::KubernetesForbidden, %error,
+                    "continuing without the cluster marker"
+                );
+            });
+            MarkerStatus::Unused
+        }
+        Err(error) => MarkerStatus::Unreadable(error.to_string()),
+    }
+}
+
+pub fn read_volume(data: &DataDir) -> Result<VolumeRecord, volume::Error> {
+    Ok(VolumeRecord {
+        has_data: data.has_raft_data()?,
+        node_id: data.node_id()?,
+        has_peers_json: peers_json::exists(data)?,
+        state: data.state()?,
+    })
+}
+
+/// Persists the difference between `old` and `new`. The writes are ordered so that a crash never
+/// leaves `peers.json` without its matching state file.
+fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Result<(), Error> {
+    let data = &context.data;
+    if old.has_data && !new.has_data {
+        archive(data)?;
+    }
+    if let Some(id) = &new.node_id {
+        data.write(NODE_ID, id)?;
+    }
+    if let Some(state) = new.state.as_ref().filter(|_| new.state != old.state) {
+        data.write_state(state)?;
+    }
+    match (old.has_peers_json, new.has_peers_json) {
+        (false, true) => {
+            let node_id = new.node_id.as_deref().unwrap_or_default();
+            peers_json::write(data, node_id, &context.config)?;
+        }
+        (true, false) => {
+            peers_json::delete_snapshots(data)?;
+            data.rename(PEERS_JSON, CANCELLED_PEERS_JSON)?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Moves all of a server's data to the archive, so that it starts empty.
+pub fn archive(data: &DataDir) -> Result<(), Error> {
+    let directory = data.archive().map_err(Error::Archive)?;
+    info!(reason = %Reason::DataArchived, directory = %directory.display(), "archived stale data");
+    Ok(())
+}

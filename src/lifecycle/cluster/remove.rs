@@ -1,0 +1,302 @@
+//! Removes Raft peers that are no longer running: the old peer of a server that lost its volume,
+//! and servers that were scaled down.
+//!
+//! Such a server never learns of its removal, and could vote if it returned with its data. convene
+//! therefore first records the pending removal in the cluster marker. The next server to record its
+//! readiness confirms whether the removal took place.
+
+use super::marker::Marker;
+use super::record::record;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::if_allowed;
+use crate::lifecycle::observe::port;
+use crate::lifecycle::quorum::leave_lowers_quorum;
+use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
+use convene_report::{Failure, Reason};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+/// How long to wait for the leader to remove a server.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether convene can ask the leader to remove a Raft peer, as [`remove_predecessor`] does. With
+/// ACLs this requires a token, which is only sent to peers over verified TLS.
+pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -> bool {
+    let sends_token = agent_client.token.is_some()
+        && agent_client
+            .servers_tls
+            .as_ref()
+            .is_some_and(|tls| !tls.unverified);
+    sends_token || agent.is_some_and(|agent| agent.debug_config.acls_enabled == Some(false))
+}
+
+/// Has the leader remove this server's old Raft peer, so that the server can join with an empty
+/// volume. The peer is removed by node ID, because its address may have been reassigned.
+pub async fn remove_predecessor(context: &Context, own: &BTreeSet<IpAddr>, leader: IpAddr) {
+    match try_remove_predecessor(context, own, leader).await {
+        Ok(true) => {
+            let message = "the leader removed this server's old Raft peer";
+            context
+                .events
+                .info(Reason::PredecessorRemoved, message)
+                .await;
+        }
+        Err(failure) if context.may_log() => {
+            info!("could not remove this server's old Raft peer: {failure}");
+        }
+        _ => {}
+    }
+}
+
+async fn try_remove_predecessor(
+    context: &Context,
+    own: &BTreeSet<IpAddr>,
+    leader: IpAddr,
+) -> Result<bool, Failure> {
+    let name = &context.config.node_name;
+    let agent = &context.config.agent_client;
+    let leader = SocketAddr::new(leader, context.config.server_port);
+    // Wait until gossip has detected that the old server is gone. If this server joined before
+    // that, the leader could take up to 60 s to notice it, and the catalog would keep the name
+    // bound to the old node ID (Consul 1.22.6).
+    let Some(servers) = port::raft_peers_unless_alive(agent, leader, name).await? else {
+        return Ok(false);
+    };
+    let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
+    // If all peers have restarted since, they cannot resolve the old peer's name, so match it by
+    // address instead.
+    let by_name = servers.iter().find(|server| server.node == *name);
+    let predecessor = by_name.or_else(|| {
+        servers
+            .iter()
+            .find(|server| server.is_nameless() && has_own_address(server))
+    });
+    let Some(predecessor) = predecessor else {
+        return Ok(false);
+    };
+    // Consul may report this name for another server that now has the old peer's address.
+    if !has_own_address(predecessor) && reports_leader(agent, predecessor).await {
+        return Ok(false);
+    }
+    let (name, id) = (&context.config.pod_name, &predecessor.id);
+    record(context, |ledger| ledger.remove(name, id)).await?;
+    port::remove_peer(agent, leader, id).await?;
+    Ok(true)
+}
+
+/// The Raft peers, partitioned into this StatefulSet's servers and external voters.
+struct PartitionedPeers {
+    siblings: Vec<Sibling>,
+    external_voters: Vec<RaftServer>,
+}
+
+/// A Raft peer that belongs to this StatefulSet.
+#[derive(Debug)]
+pub struct Sibling {
+    /// The peer's Pod, whose name may differ from the node name.
+    pod: Ordinal,
+    peer: RaftServer,
+}
+
+impl PartitionedPeers {
+    /// Partitions `peers` using the cluster marker, or by node name if there is no marker.
+    fn new(stateful_set: &str, marker: Option<&Marker>, peers: Vec<RaftServer>) -> Self {
+        let pod = |peer: &RaftServer| {
+            let pod = match marker {
+                Some(marker) => marker.pod_of(peer),
+                None => Some(peer.node.as_str()),
+            };
+            Ordinal::of_pod(pod?).filter(|pod| pod.stateful_set == stateful_set)
+        };
+        let (mut siblings, mut external_voters) = (Vec::new(), Vec::new());
+        for peer in peers {
+            match pod(&peer) {
+                Some(pod) => siblings.push(Sibling { pod, peer }),
+                // A nameless peer has been down since before the other servers restarted.
+                None if peer.is_nameless() || !peer.voter => {}
+                None => external_voters.push(peer),
+            }
+        }
+        Self {
+            siblings,
+            external_voters,
+        }
+    }
+
+    /// Whether this StatefulSet's servers must leave, because doing so lowers the quorum for the
+    /// external voters. That is not the case with one single-server StatefulSet per zone, where all
+    /// servers may stop at once and return together.
+    fn leaving_lowers_quorum(&self) -> bool {
+        let own = self.siblings.iter().filter(|server| server.peer.voter);
+        leave_lowers_quorum(own.count(), self.external_voters.len())
+    }
+
+    /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas, all
+    /// servers remain voters so that they can return, unless external voters need them to leave.
+    fn scaled_away(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
+        let all_return = replicas == 0 && !self.leaving_lowers_quorum();
+        let remaining = start..start + replicas;
+        self.siblings
+            .retain(|server| !all_return && !remaining.contains(&server.pod.number));
+        self.siblings
+    }
+}
+
+/// Returns the Raft peers that were scaled out of the StatefulSet. Returns an empty list if convene
+/// lacks the permissions to check, and `None` if Kubernetes or the leader is unavailable.
+pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
+    let Some(found) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
+        return Some(Vec::new());
+    };
+    let (marker, servers) = tokio::join!(Marker::read(context), agent.raft_configuration());
+    if servers.as_ref().is_err_and(Error::is_denied) {
+        return Some(Vec::new());
+    }
+    let marker = if_allowed(marker).ok()?.flatten();
+    let peers = PartitionedPeers::new(
+        found.metadata.name.as_ref()?,
+        marker.as_ref(),
+        servers.ok()?,
+    );
+    Some(peers.scaled_away(start_and_replicas(&found)))
+}
+
+/// Returns the voters outside this StatefulSet, if their quorum shrinks when this StatefulSet's
+/// servers leave. Returns an empty list otherwise, or if that cannot be determined.
+pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
+    let Some(ordinal) = &context.config.ordinal else {
+        return Vec::new();
+    };
+    let (marker, servers) = tokio::join!(Marker::read(context), agent.stale_raft_configuration());
+    // The marker may already be unreadable during an uninstall.
+    let marker = marker.ok().flatten();
+    let peers = PartitionedPeers::new(
+        &ordinal.stateful_set,
+        marker.as_ref(),
+        servers.unwrap_or_default(),
+    );
+    let mut siblings = peers.siblings.iter();
+    // If this server was not recognized, its siblings were misclassified as external too.
+    if !siblings.any(|server| server.pod.number == ordinal.number) || !peers.leaving_lowers_quorum()
+    {
+        return Vec::new();
+    }
+    peers.external_voters
+}
+
+/// Has the leader remove scaled-down servers that are unresponsive. They cannot leave on their own,
+/// and would still count toward the quorum. A server that is in fact alive refutes its removal
+/// through gossip, and stays.
+pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
+    let servers = scaled_down_peers(context, agent).await.unwrap_or_default();
+    for Sibling { pod, peer } in servers {
+        let pod = format!("{}-{}", pod.stateful_set, pod.number);
+        if pod == context.config.pod_name || reports_leader(agent, &peer).await {
+            continue;
+        }
+        let removed = async {
+            record(context, |ledger| ledger.remove(&pod, &peer.id)).await?;
+            if peer.is_nameless() {
+                agent.remove_raft_peer(&peer.id).await?;
+            } else {
+                agent.force_leave(&peer.node).await?;
+            }
+            // The leader removes the Raft peer shortly after the member leaves the gossip pool.
+            let _ = timeout(REMOVAL_TIMEOUT, wait_until_removed(agent, &peer.id)).await;
+            Ok::<(), Failure>(())
+        };
+        match removed.await {
+            Ok(()) => info!(
+                server = pod,
+                "removed an unresponsive server that was scaled down"
+            ),
+            Err(failure) => info!(
+                server = pod,
+                "could not remove an unresponsive server that was scaled down: {failure}"
+            ),
+        }
+    }
+}
+
+/// Waits until the leader no longer lists the Raft peer `id`, or a request fails.
+async fn wait_until_removed(agent: &AgentClient, id: &str) {
+    while let Ok(servers) = agent.raft_configuration().await
+        && servers.iter().any(|server| server.id == id)
+    {
+        sleep(REMOVAL_TIMEOUT / 20).await;
+    }
+}
+
+/// Whether `server` responds on its RPC port and reports a leader.
+async fn reports_leader(agent: &AgentClient, server: &RaftServer) -> bool {
+    let Some(address) = server.socket() else {
+        return false;
+    };
+    port::report(agent, address, port::RESPONSE_TIMEOUT)
+        .await
+        .is_some_and(|report| report.leader.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer(node: &str, id: &str) -> RaftServer {
+        RaftServer {
+            id: id.to_owned(),
+            node: node.to_owned(),
+            address: "10.0.0.1:8300".to_owned(),
+            leader: false,
+            voter: true,
+        }
+    }
+
+    fn scaled_away(marker: Option<&Marker>, peers: &[RaftServer], replicas: u32) -> Vec<String> {
+        let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
+        let gone = peers.scaled_away((0, replicas)).into_iter();
+        gone.map(|server| server.peer.node).collect()
+    }
+
+    #[test]
+    fn scale_down_only_removes_servers_of_this_stateful_set() {
+        let mut marker = Marker::default();
+        for number in [0, 1, 2, 3] {
+            let server = format!("consul-server-{number}");
+            marker.record_data(&server, Some(&number.to_string()), None);
+        }
+        let own = [0, 1, 2, 3]
+            .map(|number| peer(&format!("consul-server-{number}"), &number.to_string()));
+        assert_eq!(scaled_away(Some(&marker), &own, 3), ["consul-server-3"]);
+        assert_eq!(scaled_away(None, &own, 3), ["consul-server-3"]);
+        // At 0 replicas, all servers are expected to return.
+        assert!(scaled_away(Some(&marker), &own, 0).is_empty());
+
+        // A VM, or a server in another namespace.
+        let other = peer("consul-server-3", "other");
+        let peers = [&own[..3], &[other]].concat();
+        assert!(scaled_away(Some(&marker), &peers, 3).is_empty());
+        assert_eq!(scaled_away(Some(&marker), &peers, 0).len(), 3);
+        // Quorum is two for both three and two voters, so this server remains a voter.
+        let zones = [&own[..1], &[peer("a", "a"), peer("b", "b")]].concat();
+        assert!(scaled_away(Some(&marker), &zones, 0).is_empty());
+        // Quorum drops from three to two when one of four voters leaves, so this server leaves.
+        let moved = [&zones[..], &[peer("c", "c")]].concat();
+        assert_eq!(scaled_away(Some(&marker), &moved, 0).len(), 1);
+
+        // A removal that was recorded but did not take place is retried.
+        marker.record_removal("consul-server-3");
+        assert_eq!(scaled_away(Some(&marker), &own, 3), ["consul-server-3"]);
+
+        // Gossip has no name for a server that has been down since the others restarted.
+        let nameless = [peer("(unknown)", "2"), peer("(unknown)", "other")];
+        assert_eq!(scaled_away(Some(&marker), &nameless, 1), ["(unknown)"]);
+
+        // Node names may differ from Pod names.
+        let renamed = [peer("a", "0"), peer("b", "2")];
+        assert_eq!(scaled_away(Some(&marker), &renamed, 1), ["b"]);
+    }
+}

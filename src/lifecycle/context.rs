@@ -1,0 +1,236 @@
+//! The state shared by startup, monitor and shutdown: the agent's config, its data directory, and
+//! access to its Kubernetes objects.
+//!
+//! Kubernetes objects are read on demand, so an API outage at startup is not permanent.
+
+use crate::lifecycle::kubernetes::{KubeApi, if_allowed};
+use crate::settings::{Advertise, Config, Role};
+use crate::volume::{DataDir, PersistedState, create};
+use convene_consul::access::{self, AgentClient, TokenSource};
+use convene_consul::agent_command::RunningAgent;
+use convene_kubernetes::events::Events;
+use convene_kubernetes::{Error, Kube, pod};
+use convene_report::log::LogRateLimiter;
+use convene_report::{Failure, Reason, error_chain};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::Resource as _;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tokio::sync::{OnceCell, watch};
+use tracing::info;
+
+pub struct Context {
+    pub config: Config,
+    pub data: DataDir,
+    pub kube: KubeApi,
+    pub events: Events,
+    /// What currently blocks the agent's start. Set during startup, and reported by the probes.
+    pub start_blocker: watch::Sender<Option<Failure>>,
+    /// The PVC that holds the agent's data. `None` for any other volume, such as an emptyDir, whose
+    /// data is meant to be deleted with the Pod.
+    pvc: OnceCell<Option<OwnerReference>>,
+    /// Whether the Pod is known to have the label that its per-Pod Service selects.
+    in_service: AtomicBool,
+    /// Whether this process started the agent with an address that outlives the Pod.
+    has_stable_address: AtomicBool,
+    /// Rate-limits the log messages about retried calls.
+    log: Mutex<LogRateLimiter>,
+}
+
+impl Context {
+    /// Opens the agent's data directory, and creates a Kubernetes client if credentials exist.
+    pub async fn new(mut config: Config) -> Result<Self, Failure> {
+        let created = if config.create_data_dir {
+            create(&config.data_dir, config.has_wrapper)
+        } else {
+            Ok(())
+        };
+        let data = created
+            .and_then(|()| DataDir::open(&config.data_dir))
+            .map_err(|error| {
+                let fix = "mount a volume there, or set --create-data-dir";
+                Failure::new(
+                    Reason::DataDirUnusable,
+                    format!("{}; {fix}", error_chain(&error)),
+                )
+            })?;
+        // Only StatefulSet Pods keep their names. Any other server reuses the node name from its
+        // state file.
+        if config.ordinal.is_none()
+            && config.namespace.is_some()
+            && config.node_name == config.pod_name
+            && let Ok(Some(state)) = data.state()
+            && let Some(name) = state.node_name
+        {
+            config.node_name = name;
+        }
+        let kube = match &config.namespace {
+            Some(namespace) => Kube::new(Some(namespace), true).await.ok(),
+            None => None,
+        };
+        // Clients have no RBAC permissions, so they publish no Events.
+        let server = kube.as_ref().filter(|_| config.role == Role::Server);
+        let events = server
+            .map(|kube| Events::new(kube, &config.pod_name))
+            .unwrap_or_default();
+        let mut this = Self {
+            config,
+            data,
+            kube: KubeApi(kube),
+            events,
+            start_blocker: watch::Sender::new(None),
+            pvc: OnceCell::new(),
+            in_service: AtomicBool::new(false),
+            has_stable_address: AtomicBool::new(false),
+            log: Mutex::default(),
+        };
+        this.config.agent_client = this.agent_client().await;
+        Ok(this)
+    }
+
+    /// Returns the contents of the state file. If it was corrupted or deleted after startup, the
+    /// address is recovered from the running agent's command line.
+    pub fn state(&self) -> PersistedState {
+        let state = self.data.state().ok().flatten().unwrap_or_default();
+        if state.node_name.is_some() {
+            return state;
+        }
+        let settings = RunningAgent::find(&self.data.path)
+            .and_then(|agent| agent.all_settings())
+            .unwrap_or_default();
+        let advertised = settings
+            .text("advertise_addr")
+            .and_then(|ip| ip.parse().ok());
+        PersistedState {
+            node_name: Some(self.config.node_name.clone()),
+            advertise: state.advertise.or(advertised),
+            outlives_pod: state.outlives_pod
+                || self.config.namespace.is_none()
+                || self.has_stable_address.load(Relaxed)
+                || advertised.is_some_and(|ip| self.is_service_address(ip)),
+            ..state
+        }
+    }
+
+    /// Remembers whether the advertised address outlives the Pod, in case the state file is lost.
+    pub fn set_stable_address(&self, is_stable: bool) {
+        self.has_stable_address.store(is_stable, Relaxed);
+    }
+
+    /// Whether the `advertised` address can be inferred to be that of the per-Pod Service: convene
+    /// chose it, and it is not a Pod IP.
+    fn is_service_address(&self, advertised: IpAddr) -> bool {
+        self.config.advertise == Advertise::Auto && !self.config.pod_ips.contains(&advertised)
+    }
+
+    /// This server's addresses, including the one it advertised at its last start.
+    pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
+        let mut own = self.config.own_addresses();
+        own.extend(self.state().advertise);
+        own
+    }
+
+    /// Returns the PVC that holds this server's data. `None` if there is none or it is unreadable.
+    pub async fn pvc(&self) -> Option<&OwnerReference> {
+        self.try_pvc().await.ok()?
+    }
+
+    /// Like [`Self::pvc_created_at`], but fails if the Kubernetes API is unavailable or denies the request.
+    /// Failures are not cached, because the permission may be granted later.
+    pub async fn try_pvc(&self) -> Result<Option<&OwnerReference>, Error> {
+        self.pvc
+            .get_or_try_init(|| self.find_claim())
+            .await
+            .map(Option::as_ref)
+    }
+
+    async fn find_claim(&self) -> Result<Option<OwnerReference>, Error> {
+        if self.stateful_set_api().is_err() {
+            return Ok(None);
+        }
+        let found = self.stateful_set().await?;
+        let spec = found.and_then(|found| found.spec).unwrap_or_default();
+        if let Some(name) = pod::pvc_at(&spec, &self.config.pod_name, &self.data.path) {
+            let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
+            let owner = claim.and_then(|claim| claim.owner_ref(&()));
+            return owner.map(Some).ok_or(Error::Missing { name });
+        }
+        if let Some((template, path)) = pod::first_templated_volume(&spec) {
+            let directory = self.data.path.display();
+            let message = format!(
+                "{directory} is not on a persistent volume, so its data is lost with this Pod. \
+                 Save the data with `consul snapshot save`. Then mount the volume {template} \
+                 there, instead of at {path}"
+            );
+            self.events.warn(Reason::DataNotPersistent, &message).await;
+        }
+        Ok(None)
+    }
+
+    /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
+    /// Does nothing once it has succeeded.
+    pub async fn add_to_service(&self) {
+        if self.in_service.load(Relaxed) {
+            return;
+        }
+        match if_allowed(self.set_reachable(true).await) {
+            Ok(_) => self.in_service.store(true, Relaxed),
+            Err(error) if self.may_log() => {
+                info!(%error, "could not set this Pod's label {}; retrying", pod::REACHABLE);
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Sets the label that the per-Pod Service selects.
+    pub async fn set_reachable(&self, is_reachable: bool) -> Result<(), Error> {
+        self.in_service.store(false, Relaxed);
+        let change = json!({"metadata": {"labels": {pod::REACHABLE: is_reachable.to_string()}}});
+        self.kube
+            .client()?
+            .patch::<Pod>(&self.config.pod_name, &change)
+            .await
+    }
+
+    /// Whether a failed retry may be logged now. All callers share a limit of one message per 10 s.
+    pub fn may_log(&self) -> bool {
+        self.log.lock().is_ok_and(|mut limit| limit.allows())
+    }
+
+    /// Returns the Kubernetes client and the StatefulSet's name, which prefixes the names of the
+    /// cluster marker and the restart lock.
+    pub fn stateful_set_api(&self) -> Result<(&Kube, &str), Error> {
+        let Some(ordinal) = &self.config.ordinal else {
+            return Err(Error::NoAccess(
+                "this Pod does not belong to a StatefulSet".to_owned(),
+            ));
+        };
+        Ok((self.kube.client()?, &ordinal.stateful_set))
+    }
+
+    /// Reads this server's StatefulSet. Fails as forbidden if the Pod does not belong to one.
+    pub async fn stateful_set(&self) -> Result<Option<StatefulSet>, Error> {
+        let (kube, name) = self.stateful_set_api()?;
+        kube.get(name).await
+    }
+
+    /// Returns the client for Consul's APIs. If the user configured no token, it uses the bootstrap
+    /// token of HashiCorp's Helm chart.
+    pub async fn agent_client(&self) -> AgentClient {
+        let mut agent_client = self.config.agent_client.clone();
+        if let Some(name) = self.config.chart_secret()
+            && let Ok(Some(secret)) = self.kube.get::<Secret>(&name).await
+        {
+            let token = secret
+                .data
+                .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
+            agent_client.token = token.map(|token| TokenSource::Inline(access::Secret(token)));
+        }
+        agent_client
+    }
+}

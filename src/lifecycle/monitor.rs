@@ -1,0 +1,105 @@
+//! Monitors the running agent and repairs it when necessary.
+//!
+//! One loop evaluates the rules and runs the tasks that are due. Tasks run concurrently, so a slow
+//! one blocks nothing else. Each layer depends only on those above it:
+//!
+//! | layer | modules | job |
+//! |---|---|---|
+//! | observations | [`super::observe`] | query the agent, the disk, the peers and Kubernetes |
+//! | state | [`state`] | remember the latest results, and how long each condition has held |
+//! | rules | `polling`, [`rules`] | decide, without I/O, which queries and actions are due |
+//! | actions | [`observer`], `tasks`, `search`, [`disk_status`] | run them and record the results |
+//!
+//! The HTTP probes and `convene check` read the same state through the [`observer`].
+
+pub mod auto_repair;
+pub mod disk_status;
+mod failover;
+pub mod observer;
+mod polling;
+pub mod restart_cause;
+pub mod rules;
+pub mod schedule;
+mod search;
+pub mod state;
+mod tasks;
+
+use crate::lifecycle::context::Context;
+use crate::lifecycle::executor::SerialExecutor;
+use convene_report::{Failure, Reason};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use observer::AgentObserver;
+use restart_cause::RestartCause;
+use state::MonitorState;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+use tokio::time::sleep;
+use tracing::warn;
+
+/// The rules are evaluated whenever a task finishes, and at least this often.
+const TICK: Duration = Duration::from_millis(250);
+
+/// The monitor for one run of the agent.
+#[derive(Clone)]
+pub struct Monitor {
+    pub context: Arc<Context>,
+    pub observer: Arc<AgentObserver>,
+    /// Shared with startup and shutdown, so that their writes never overlap with the monitor's.
+    pub executor: SerialExecutor,
+    /// The port on which peers serve `/disk`, assumed to be the same as this server's.
+    pub probe_port: Option<u16>,
+}
+
+impl Monitor {
+    /// Runs until the agent must be restarted, and returns the cause.
+    pub async fn run(&self) -> RestartCause {
+        self.state().agent.record_process_start();
+        let mut running = FuturesUnordered::new();
+        let mut reported = Vec::new();
+        loop {
+            let due = {
+                let mut state = self.state();
+                let due = rules::decide(&state);
+                // A request that is skipped now must not fire when auto-repair is enabled again.
+                state.restart.clear_request();
+                due
+            };
+            if let Some(restart) = due.restart {
+                return restart;
+            }
+            for task in due.tasks {
+                running.push(self.observer.track(task, self.perform(task)));
+            }
+            let http_answer = self.state().agent.http_answer();
+            for warning in &due.warnings {
+                // The HTTP API can fail in several ways, each with its own fix, so report each one.
+                let variant = (warning.reason == Reason::AgentUnavailable).then_some(http_answer);
+                let key = (warning.reason, variant);
+                if !reported.contains(&key) {
+                    self.warn(warning.clone());
+                    reported.push(key);
+                }
+            }
+            reported.retain(|(reason, _)| due.warnings.iter().any(|it| it.reason == *reason));
+            tokio::select! {
+                Some(()) = running.next() => {}
+                () = sleep(TICK) => {}
+            }
+        }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, MonitorState> {
+        self.observer.state()
+    }
+
+    /// Logs a warning and publishes it as an Event in the background.
+    fn warn(&self, Failure { reason, message }: Failure) {
+        // The agent may just be starting slowly, which does not merit an Event.
+        if reason == Reason::AgentUnavailable {
+            return warn!(%reason, "{message}");
+        }
+        let events = self.context.events.clone();
+        tokio::spawn(async move { events.warn(reason, &message).await });
+    }
+}

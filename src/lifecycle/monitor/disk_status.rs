@@ -1,0 +1,73 @@
+//! Produces this server's response for `/disk`, and collects those of its peers.
+
+use super::observer::AgentObserver;
+use super::{Monitor, rules};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::peer_disk::{self, FSYNC_TIMEOUT, PeerDiskStatus};
+use crate::lifecycle::peers::discover_with_timeout;
+use convene_report::{Failure, Reason};
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Waits for this server's next fsync, and returns its status if that succeeds in time.
+pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Failure> {
+    let local = observer.local();
+    let fsync = timeout(FSYNC_TIMEOUT, observer.disk.next_fsync());
+    let (fsync, report) = tokio::join!(fsync, local.report());
+    let state = observer.state();
+    let starved_at = rules::starved_at(&state);
+    if fsync.is_err()
+        || state.disk.view().error.is_some()
+        || state.replication.is_not_storing() && starved_at.is_none()
+    {
+        return Err(Failure::new(
+            Reason::NotStoring,
+            "writes to the volume fail or time out",
+        ));
+    }
+    Ok(PeerDiskStatus {
+        addresses: local.own,
+        leader: report.and_then(|report| report.leader),
+        starved_at,
+        busy: Some(state.disk.view().busy),
+    })
+}
+
+impl Monitor {
+    /// Queries the Raft peers and all other discovered servers, assuming that they use the same
+    /// probe port as this one.
+    pub(super) async fn query_peer_disks(&self) {
+        let Some(port) = self.probe_port else { return };
+        let Context { config, kube, .. } = &*self.context;
+        let own = self
+            .observer
+            .local()
+            .own
+            .iter()
+            .map(SocketAddr::ip)
+            .collect();
+        let mut ips: BTreeSet<_> = self
+            .state()
+            .replication
+            .peers()
+            .iter()
+            .map(SocketAddr::ip)
+            .collect();
+        // A per-Pod Service does not expose the probe port, so use the Pod's address instead.
+        for peer in discover_with_timeout(config, kube, &own, Duration::ZERO)
+            .await
+            .peers
+        {
+            ips.retain(|ip| !peer.is_at(*ip));
+            ips.extend(peer.addresses);
+        }
+        let requests = ips
+            .difference(&own)
+            .map(|ip| peer_disk::fetch(SocketAddr::new(*ip, port)));
+        let responses = join_all(requests).await.into_iter().flatten().collect();
+        self.state().disk.record_peers(responses);
+    }
+}

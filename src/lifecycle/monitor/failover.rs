@@ -1,0 +1,127 @@
+//! Fast failover: decides when to remove a server on a dead node from the applications' Service.
+//! Kubernetes does that only once it marks the node NotReady, after 50 s by default. This module
+//! does no I/O.
+//!
+//! Each server connects to its StatefulSet's Pods twice a second. If one stays unreachable, the
+//! leader sets that Pod's `Ready` condition to false, as the node controller eventually would. If
+//! the node is alive after all, its kubelet reverts the change. Followers track reachability too,
+//! so that a newly elected leader can act immediately.
+//!
+//! The feature is enabled by the RBAC permission to patch `pods/status`.
+
+use crate::lifecycle::view::Replicas;
+use convene_kubernetes::pod;
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// How often to connect to each Pod. This is also the connect timeout.
+pub const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of failed rounds after which a Pod is marked, three seconds in total.
+const FAILURE_THRESHOLD: u32 = 6;
+
+#[derive(Clone, Default)]
+pub struct Failover {
+    /// Empty while convene lacks the permission.
+    replicas: Replicas,
+    /// The addresses that were unreachable in the last round.
+    unreachable: BTreeMap<IpAddr, UnreachablePod>,
+}
+
+#[derive(Clone, Default)]
+struct UnreachablePod {
+    failed_rounds: u32,
+    is_marked: bool,
+}
+
+fn address_of(pod: &Pod) -> Option<IpAddr> {
+    pod::addresses(pod).first().copied()
+}
+
+/// Returns the Pod's address if it is ready and not terminating.
+fn serving_address(pod: &Pod) -> Option<IpAddr> {
+    address_of(pod).filter(|_| pod::is_ready(pod) && !pod::is_terminating(pod))
+}
+
+impl Failover {
+    pub fn is_enabled(&self) -> bool {
+        !self.replicas.pods.is_empty()
+    }
+
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        self.replicas.pods.iter().filter_map(address_of).collect()
+    }
+
+    pub fn record_replicas(&mut self, replicas: Replicas) {
+        self.replicas = replicas;
+    }
+
+    /// Records which addresses were reachable in one round. A failure counts only if a majority was
+    /// reachable, because otherwise this server may be the one that is partitioned.
+    pub fn record_round(&mut self, results: &[(IpAddr, bool)]) {
+        let reaches_majority = self
+            .replicas
+            .majority(|pod| address_of(pod).is_some_and(|ip| results.contains(&(ip, true))));
+        self.unreachable
+            .retain(|address, _| results.contains(&(*address, false)));
+        for (address, _) in results.iter().filter(|(_, is_reachable)| !is_reachable) {
+            self.unreachable.entry(*address).or_default().failed_rounds +=
+                u32::from(reaches_majority);
+        }
+    }
+
+    pub fn record_marked(&mut self, address: IpAddr) {
+        self.unreachable.entry(address).or_default().is_marked = true;
+    }
+
+    /// Returns a Pod to mark as not ready, with its address, provided that a majority stays ready.
+    /// Ready Pods stand in for voters, because convene's readiness probe requires voter status
+    /// whenever its token may read the Raft configuration.
+    pub fn pod_to_mark(&self) -> Option<(Pod, IpAddr)> {
+        if !self.replicas.majority(|pod| {
+            serving_address(pod).is_some_and(|ip| !self.unreachable.contains_key(&ip))
+        }) {
+            return None;
+        }
+        self.replicas.pods.iter().find_map(|pod| {
+            let address = serving_address(pod)?;
+            let entry = self.unreachable.get(&address)?;
+            let is_due = entry.failed_rounds >= FAILURE_THRESHOLD && !entry.is_marked;
+            (is_due && !self.would_replace(pod)).then(|| (pod.clone(), address))
+        })
+    }
+
+    /// Whether Kubernetes 1.37 would delete a Pod as soon as it is not ready
+    /// (`stateful_set_control.go`). A false alarm would then restart a server out of order.
+    fn would_replace(&self, pod: &Pod) -> bool {
+        let StatefulSet {
+            metadata,
+            spec,
+            status,
+        } = &self.replicas.stateful_set;
+        let (Some(spec), Some(status)) = (spec, status) else {
+            return true;
+        };
+        let strategy = spec.update_strategy.clone().unwrap_or_default();
+        let partition = strategy
+            .rolling_update
+            .and_then(|update| u32::try_from(update.partition?).ok())
+            .unwrap_or_default();
+        let (first, _) = start_and_replicas(&self.replicas.stateful_set);
+        let first_replaced = first.saturating_add(partition);
+        let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
+            || Ordinal::of_pod(&pod.name_any())
+                .is_some_and(|ordinal| ordinal.number < first_replaced);
+        // A generation that the StatefulSet controller has not observed yet may be a rollout.
+        let is_outdated = status.observed_generation != metadata.generation
+            || pod::revision(pod) != status.update_revision.as_deref();
+        spec.pod_management_policy.as_deref() == Some("Parallel") && is_outdated && !is_held_back
+    }
+}
+
+#[cfg(test)]
+pub mod tests;

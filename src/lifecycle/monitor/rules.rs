@@ -1,0 +1,409 @@
+//! Decides what convene does to a running agent. This module does no I/O.
+//!
+//! Missing information is never evidence. A request that is denied, rate-limited, or impossible
+//! because a file is unreadable triggers none of these actions, and a server that does not respond
+//! never counts toward a majority.
+//!
+//! | convene | when | but not | `--auto-repair=false` |
+//! |---|---|---|---|
+//! | takes a server out of its Services | `/ready` has failed for 30 s | for a request that is denied, rate-limited or slow, while the HTTP API or the server port reports a leader | no effect |
+//! | takes it out sooner | the agent reports no leader or is unresponsive for a second, while a majority has a leader | | no effect |
+//! | makes a server unready and takes it out (`NotStoring`) | its Raft log has been stalled behind the leader's for 30 s | while a snapshot grows, or if no majority is caught up without this server | no effect |
+//! | marks another server's Pod as not ready (`ServerSilent`) | this server is the leader, and that Pod has been unreachable for 3 s | without the RBAC permission, if no majority is reachable and ready, or if Kubernetes would replace the Pod | disables it |
+//! | turns autopilot's `cleanup_dead_servers` off | a server with a stable address is ready, every 30 s | if you have set that option, or if convene could not remove a Raft peer itself | no effect |
+//! | removes a Raft peer that was scaled down | a server is ready, every 30 s | if that peer reports a leader, or if the StatefulSet's replica count is unknown | no effect |
+//! | makes a server join the others | it has had no leader for 5 s (15 s if it is the only Raft peer), or is not a voter after its start | while the agent is leaving | no effect |
+//! | makes a client join the servers | it has lost the leader or its servers for 5 to 25 s, or the catalog does not list it | if neither the client nor any server reports a leader; only once if the servers' state is unknown | no effect |
+//! | transfers leadership (`DiskSlow`) | the leader has waited for fsync during 5 of the last 10 s | if no majority is caught up on fast disks; during a snapshot save or restore and for 10 s afterwards; within 5 minutes of the last attempt; with `--disk-timeout=0` | disables it |
+//! | transfers leadership *, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted after a full volume in this term, and has received no entries for 15 s | while the leader's own volume is full or slow | disables it |
+//! | restarts a server * | its volume was full and has space again, but the server stays behind or leaderless for 15 s | if its log has grown since, its disk is slow, a snapshot grows, or the last log indexes are unknown | disables it |
+//! | restarts a server * | it has returned "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority is caught up without this server | disables it |
+//! | restarts a server under the restart lock (`AddressChanged`) | its per-Pod Service has a new address in two reads, 10 s apart | if the Service is missing | no effect |
+//! | restarts the container * (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | | no effect |
+//! | restarts a client * | its gossip has shut down, or it has no leader or no live server 60 s after joining servers that have a leader | while it only rate-limits requests; within 60 s of an outage; if the servers reject its certificate, unless a restart gets it a new one (`auto_encrypt`, or valid new files) | disables it |
+//! | kills the leader, and starts it again when the disk responds | an fsync has been pending for `--disk-timeout`; a restore adds 1 s per MB, up to 15 minutes | if its log or a snapshot has grown in that time, its block device has completed a write in the last 5 s, its last log index is unknown, or no majority has just completed an fsync | disables it |
+//!
+//! Actions marked with * back off after each restart, exponentially from a minute up to an hour.
+
+use super::auto_repair::Repair;
+use super::polling::observations;
+use super::restart_cause::RestartCause;
+use super::schedule::{Query, Task};
+use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, not_storing};
+use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
+use crate::lifecycle::view::{DiskView, LeaderStatus, ReplicationStatus, ServerAddrs};
+use convene_consul::rpc::LogPosition;
+use convene_report::{Failure, Reason};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long the agent may be leaderless or unresponsive before convene reacts. An election takes
+/// about 2 s.
+const REACT_AFTER: Duration = Duration::from_secs(5);
+/// How long a single server may take to elect itself. With Consul's defaults it needs about 7 s.
+const SINGLE_SERVER_ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a log may stay stalled after space was freed, before its WAL segment is assumed to be
+/// sealed and the agent is restarted. With Consul's default timing, an election takes up to 10 s,
+/// and so does the leader's backoff after a failed write.
+const SEALED_AFTER: Duration = Duration::from_secs(15);
+/// How long an agent may fail to reach a healthy cluster before it is restarted. Gossip can take
+/// almost this long to accept a server at a new address.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// An fsync that has been pending for this long is explanation enough for a stalled log.
+const SLOW_FSYNC: Duration = Duration::from_secs(2);
+/// The slowest snapshot write that is worth waiting for, in bytes per second.
+const MIN_SNAPSHOT_RATE: u64 = 1_000_000;
+const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(900);
+/// The maximum age of the peers' responses when an action depends on them.
+const MAX_RESPONSE_AGE: Duration = Duration::from_secs(3);
+
+/// How often to retry an action that has not taken effect yet.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const SAVE_STATE_INTERVAL: Duration = Duration::from_secs(30);
+const MIN_JOIN_INTERVAL: Duration = Duration::from_secs(5);
+/// Short, because the cluster may have no quorum without this server.
+const MAX_SERVER_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_CLIENT_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
+/// A transfer briefly rejects writes, so leadership must not keep rotating between slow disks.
+const SLOW_DISK_TRANSFER_INTERVAL: Duration = Duration::from_secs(300);
+const STUCK_LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
+/// How often to repeat the report of a skipped repair that is still due.
+const SKIPPED_REPORT_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The result of one evaluation of the rules.
+pub struct DueWork {
+    /// The observations and actions to start now.
+    pub tasks: Vec<Task>,
+    pub restart: Option<RestartCause>,
+    /// The current problems. The monitor reports each one once per occurrence.
+    pub warnings: Vec<Failure>,
+}
+
+/// What to do with the result of a search for servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AfterSearch {
+    Wait,
+    Join,
+    Restart,
+}
+
+/// Evaluates all rules. While auto-repair is disabled, each repair is replaced by a report.
+pub fn decide(state: &MonitorState) -> DueWork {
+    let skipped = |repair: Option<Repair>| repair.filter(|_| !state.auto_repair.is_enabled());
+    let report = |repair| (Task::ReportSkipped(repair), SKIPPED_REPORT_INTERVAL);
+    let restarts = restarts(state);
+    let skipped_restarts = restarts.iter().filter_map(|cause| skipped(cause.repair()));
+    let tasks = observations(state)
+        .into_iter()
+        .chain(actions(state))
+        .filter_map(|(task, interval)| Some((task, interval?)))
+        .map(|(task, interval)| skipped(task.repair()).map_or((task, interval), report))
+        .chain(skipped_restarts.map(report))
+        .filter_map(|(task, interval)| state.is_due(task, interval).then_some(task))
+        .collect();
+    DueWork {
+        tasks,
+        restart: restarts
+            .into_iter()
+            .find(|cause| skipped(cause.repair()).is_none()),
+        warnings: warnings(state),
+    }
+}
+
+/// Returns each action with the minimum interval between its runs. `None` means it does not apply.
+fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
+    let MonitorState { agent, voter, .. } = state;
+    let search = (Task::Search, search_interval(state));
+    if agent.is_client() {
+        return vec![search];
+    }
+    let is_ready = voter.is_verified() && state.ready().is_ok();
+    let record_interval = if voter.is_readiness_recorded() {
+        SAVE_STATE_INTERVAL
+    } else {
+        RETRY_INTERVAL
+    };
+    // In a new cluster, the token is created only once there is a leader. The retries back off,
+    // because a wrong token stays unknown forever.
+    let awaits_token = voter.is_readiness_recorded() && !voter.is_autopilot_attempted();
+    let token_backoff = RETRY_INTERVAL.max(state.now() / 20);
+    let is_leader = agent
+        .answer()
+        .leader()
+        .is_some_and(|leader| state.replication.view().own.contains(&leader));
+    let must_mark = is_leader && state.failover.pod_to_mark().is_some();
+    vec![
+        search,
+        (Task::AddToService, Some(RETRY_INTERVAL)),
+        (Task::RecordReady, is_ready.then_some(record_interval)),
+        (
+            Task::DisableAutopilotCleanup,
+            awaits_token.then_some(token_backoff),
+        ),
+        (
+            Task::AnnounceAddress,
+            must_announce_address(state).then_some(MIN_JOIN_INTERVAL),
+        ),
+        (
+            Task::MarkUnreachablePod,
+            must_mark.then_some(RETRY_INTERVAL),
+        ),
+        (
+            Task::ReplaceSlowLeader,
+            is_slow_leader(state).then_some(SLOW_DISK_TRANSFER_INTERVAL),
+        ),
+        (
+            Task::ReplaceStuckLeader,
+            starved_follower(state).and(Some(STUCK_LEADER_TRANSFER_INTERVAL)),
+        ),
+    ]
+}
+
+/// Returns every cause for a restart that currently applies, the most urgent first.
+fn restarts(state: &MonitorState) -> Vec<RestartCause> {
+    let fsync_wait = state.disk.view().waited;
+    let mut causes = Vec::new();
+    if is_hung_leader(state) {
+        causes.push(RestartCause::DiskHung(fsync_wait.as_secs()));
+    }
+    causes.extend(
+        state
+            .address
+            .confirmed_change()
+            .map(RestartCause::AddressChanged),
+    );
+    if !state.may_restart() {
+        return causes;
+    }
+    // Consul never retries creating a WAL segment after that has failed once (raft-wal 0.4.1).
+    if state.replication.sealed_for() >= SEALED_AFTER
+        && state.replication.view().replication_status() != ReplicationStatus::Unknown
+        && fsync_wait < SLOW_FSYNC
+    {
+        causes.push(RestartCause::LogSealed);
+    }
+    // Consul drops the leader from its server lookup when another member with the same address
+    // fails (hashicorp/consul#23533).
+    if state.voter.leader_untracked_for() >= STUCK_AFTER && is_majority_caught_up(state) {
+        causes.push(RestartCause::LeaderUntracked);
+    }
+    // Requested by a search for servers, or by a stuck leader whose transfer failed.
+    causes.extend(state.restart.requested());
+    causes
+}
+
+fn is_view_fresh(state: &MonitorState) -> bool {
+    state.finished_within(Task::Query(Query::Cluster), MAX_RESPONSE_AGE)
+}
+
+/// Whether a fresh view shows that a majority is caught up without this server.
+fn is_majority_caught_up(state: &MonitorState) -> bool {
+    is_view_fresh(state) && state.replication.view().is_majority_caught_up()
+}
+
+/// Returns this cluster's voters that have just completed an fsync and match `filter`. They may
+/// already follow another leader, because a leader with a hung disk cannot even step down.
+fn voters_with_working_disk(
+    state: &MonitorState,
+    filter: impl Fn(&PeerDiskStatus) -> bool,
+) -> ServerAddrs {
+    if !state.finished_within(Task::QueryPeerDisks, MAX_RESPONSE_AGE) {
+        return ServerAddrs::new();
+    }
+    let voters = state.replication.view().voters();
+    state
+        .disk
+        .peers()
+        .iter()
+        .filter(|peer| filter(peer))
+        .filter(|peer| peer.leader.is_some_and(|leader| voters.contains(&leader)))
+        .filter_map(|peer| peer.addresses.intersection(&voters).next().copied())
+        .collect()
+}
+
+/// Whether this server is a leader with a hung disk that the others could replace.
+///
+/// Such a leader keeps sending heartbeats, so no election starts (hashicorp/consul#22064). If the
+/// other disks are hung too, no server could be elected, and a kill would only take down reads as
+/// well.
+fn is_hung_leader(state: &MonitorState) -> bool {
+    let (cluster, disk) = (state.replication.view(), state.disk.view());
+    let hung_for = disk.waited.min(state.replication.unchanged_for());
+    disk.timeout
+        .is_some_and(|timeout| hung_for >= timeout + snapshot_delay(state))
+        && !disk.is_device_progressing()
+        && is_view_fresh(state)
+        && cluster.is_leader()
+        && cluster.last_log.is_some()
+        && cluster.are_majority(&voters_with_working_disk(state, |_| true))
+}
+
+/// How much longer than `--disk-timeout` an fsync may take because of a snapshot.
+///
+/// A snapshot file reaches its full size immediately and then shows no progress during its fsync.
+/// Without a device counter, only its size hints at how long that may take. A restore gets the
+/// delay in any case, because a kill would abort it.
+fn snapshot_delay(state: &MonitorState) -> Duration {
+    let log_end = state.replication.log_end();
+    let bytes = match state.disk.view().device_idle {
+        Some(_) => state.disk.restore_size(log_end),
+        None => state.disk.active_snapshot_size(log_end),
+    };
+    Duration::from_secs(bytes.unwrap_or_default() / MIN_SNAPSHOT_RATE).min(MAX_SNAPSHOT_DELAY)
+}
+
+/// Returns the voters that have just reported a fast disk.
+pub fn fast_voters(state: &MonitorState) -> ServerAddrs {
+    voters_with_working_disk(state, |peer| {
+        peer.busy.is_some_and(|busy| busy < FAST_DISK_MAX_WAIT)
+    })
+}
+
+/// Whether this server is a leader whose slow disk holds back a majority with fast disks.
+fn is_slow_leader(state: &MonitorState) -> bool {
+    let cluster = state.replication.view();
+    state.disk.is_slow()
+        && cluster.is_leader()
+        && state.disk.snapshot_idle_for() >= DiskView::WINDOW
+        && is_majority_caught_up(state)
+        && cluster.are_majority(&fast_voters(state))
+}
+
+/// If this follower is starved, returns the leader's term and the follower's last log index.
+///
+/// After a follower has failed to persist an entry, the leader can stop replicating to it until the
+/// next election (hashicorp/raft#612). The follower is starved if it was restarted after a full
+/// volume and has received nothing since.
+pub fn starved_at(state: &MonitorState) -> Option<LogPosition> {
+    let MonitorState {
+        replication, disk, ..
+    } = state;
+    let is_starved = replication.stall_point() == replication.previous_stall()
+        && disk.has_no_snapshots()
+        && disk.space() == DiskSpace::Ok
+        && replication.stalled_for() >= SEALED_AFTER;
+    replication.previous_stall().filter(|_| is_starved)
+}
+
+/// If this server is the leader, returns a voter that it [starves](starved_at). Only reports from
+/// the current term count, so one full volume causes at most one election.
+pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
+    let (cluster, disk) = (state.replication.view(), &state.disk);
+    let term = cluster.term()?;
+    let would_survive_restart = disk.space() != DiskSpace::Full && disk.view().waited < SLOW_FSYNC;
+    if disk.peers().is_empty()
+        || !cluster.is_leader()
+        || !would_survive_restart
+        || !state.may_restart()
+    {
+        return None;
+    }
+    let starved = voters_with_working_disk(state, |peer| {
+        peer.leader == cluster.leader_status.leader()
+            && peer.starved_at.is_some_and(|(at, _)| at == term)
+    });
+    starved
+        .intersection(&cluster.lagging_voters())
+        .next()
+        .copied()
+}
+
+/// Whether this server has started at an address that the leader does not list yet.
+///
+/// Unless the old address has left, peers accept a new one only 30 s after the failure. From then
+/// on a join updates them immediately, whereas gossip can take another minute.
+fn must_announce_address(state: &MonitorState) -> bool {
+    state.voter.may_be_unlisted()
+        && state.agent.has_leader()
+        && !state.voter.is_readiness_recorded()
+        && state.now() >= REACT_AFTER
+}
+
+/// The interval between searches for servers, with exponential backoff. `None` until the agent has
+/// been disconnected for longer than an election takes.
+fn search_interval(state: &MonitorState) -> Option<Duration> {
+    let MonitorState {
+        agent, replication, ..
+    } = state;
+    let peers = replication.peers();
+    let is_only_peer = peers.len() == 1 && peers.is_subset(&replication.view().own);
+    let initial_delay = if is_only_peer {
+        SINGLE_SERVER_ELECTION_TIMEOUT
+    } else {
+        REACT_AFTER
+    };
+    let max_interval = if agent.is_client() {
+        MAX_CLIENT_SEARCH_INTERVAL
+    } else {
+        MAX_SERVER_SEARCH_INTERVAL
+    };
+    let elapsed = agent
+        .disconnected_for()
+        .saturating_sub(agent.search_jitter());
+    (elapsed >= initial_delay).then(|| (elapsed / 2).clamp(MIN_JOIN_INTERVAL, max_interval))
+}
+
+/// Decides what follows a search. `answer` is the result of a leader query made after the search.
+/// `servers_have_leader` is `None` if none of the discovered servers responded.
+pub fn after_search(
+    state: &MonitorState,
+    answer: LeaderStatus,
+    servers_have_leader: Option<bool>,
+) -> AfterSearch {
+    let agent = &state.agent;
+    if !agent.is_client() {
+        return AfterSearch::Join;
+    }
+    // A client's gossip can keep rejecting a server that returned at another address until the
+    // client restarts.
+    let is_stuck = agent
+        .joined_at()
+        .is_some_and(|at| at + STUCK_AFTER <= state.now());
+    match (answer, servers_have_leader) {
+        (LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown, _) => {
+            AfterSearch::Wait
+        }
+        (LeaderStatus::Leader(_), _) if agent.not_in_catalog().is_some() => AfterSearch::Join,
+        (LeaderStatus::Leader(_), _) if agent.no_server_alive().is_none() => AfterSearch::Wait,
+        (_, Some(true)) if is_stuck && state.may_restart() => AfterSearch::Restart,
+        // The client already reaches a server, and each join exchanges the full member list.
+        (LeaderStatus::NoLeader, Some(false)) => AfterSearch::Wait,
+        (LeaderStatus::NoLeader, None) if agent.has_joined() => AfterSearch::Wait,
+        _ => AfterSearch::Join,
+    }
+}
+
+fn warnings(state: &MonitorState) -> Vec<Failure> {
+    let MonitorState {
+        replication, disk, ..
+    } = state;
+    let mut warnings = Vec::new();
+    if state.agent.http_unavailable_for() >= REACT_AFTER
+        || state.voter.inconclusive_for() >= REACT_AFTER
+    {
+        warnings.push(state.unavailable());
+    }
+    if disk.space() == DiskSpace::Full {
+        let message = "the volume is almost full, so Consul may be unable to write its Raft log";
+        warnings.push(Failure::new(Reason::VolumeNotWritable, message));
+    }
+    if disk.view().is_hung() {
+        let seconds = disk.view().waited.as_secs();
+        let message = format!("an fsync on the volume has been pending for {seconds} s");
+        warnings.push(Failure::new(Reason::DiskHangs, message));
+    }
+    let is_disk_healthy =
+        disk.is_fast() && disk.view().error.is_none() && disk.space() == DiskSpace::Ok;
+    if replication.is_not_storing() {
+        warnings.push(not_storing(disk.view()));
+    } else if replication.is_stall_overdue() && is_disk_healthy && disk.is_snapshot_idle() {
+        let message = "the leader's heartbeats arrive, but its log entries reach neither this \
+                       server nor a majority. This server's disk is healthy: check whether the \
+                       network drops large packets (MTU)";
+        warnings.push(Failure::new(Reason::NotReplicated, message));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,194 @@
+//! What the rules do, and no longer do, while auto-repair is disabled.
+
+use super::*;
+use crate::lifecycle::monitor::auto_repair::AutoRepair;
+use crate::lifecycle::monitor::failover::tests::servers as pods;
+
+type Setup = fn(&mut MonitorState);
+
+/// A scenario for each repair, in which that repair becomes due.
+const SCENARIOS: [(Repair, Case, Setup); 7] = [
+    (Repair::KillHungLeader, |s| IDLE.at(Leader).disk(s), |_| {}),
+    (
+        Repair::ReplaceSlowLeader,
+        |_| IDLE.at(Leader).disk(6),
+        |_| {},
+    ),
+    (
+        Repair::RestartAfterFullVolume,
+        |s| IDLE.full(s == 0).at(Behind),
+        |_| {},
+    ),
+    (
+        Repair::RestartForUntrackedLeader,
+        |_| IDLE,
+        |state| state.record_forwarding(Some(failure()), true),
+    ),
+    (
+        Repair::RestartClient,
+        |_| IDLE,
+        |state| state.request_restart(RestartCause::GossipShutDown),
+    ),
+    (
+        Repair::ReplaceStuckLeader,
+        |_| IDLE.at(Leader),
+        |state| _ = report_starvation(state, peer_disk(1, Some(0)), Some(1)),
+    ),
+    (
+        Repair::MarkUnreachablePod,
+        |_| IDLE.at(Leader),
+        lose_third_pod,
+    ),
+];
+
+fn lose_third_pod(state: &mut MonitorState) {
+    if !state.failover.is_enabled() {
+        state.failover = pods("RRR");
+    }
+    state.record_leader(LeaderStatus::Leader(at(0)), None);
+    state
+        .failover
+        .record_round(&[0, 1, 2].map(|number| (at(number).ip(), number != 2)));
+}
+
+fn repairs(due: &DueWork) -> Vec<Repair> {
+    let tasks = due.tasks.iter().filter_map(|task| task.repair());
+    tasks
+        .chain(due.restart.and_then(RestartCause::repair))
+        .collect()
+}
+
+#[test]
+fn each_repair_is_reported_when_it_would_have_run() {
+    for (repair, case, setup) in SCENARIOS {
+        let performed = first_second(case, TIMEOUT, |state| {
+            setup(state);
+            let due = decide(state);
+            assert!(!due.tasks.contains(&Task::ReportSkipped(repair)));
+            repairs(&due).contains(&repair)
+        });
+        let reported = first_second(case, TIMEOUT, |state| {
+            state.auto_repair = AutoRepair::new(false);
+            setup(state);
+            let due = decide(state);
+            assert_eq!(repairs(&due), [], "{repair:?}");
+            due.tasks.contains(&Task::ReportSkipped(repair))
+        });
+        assert!(performed.is_some(), "{repair:?}");
+        assert_eq!(reported, performed, "{repair:?}");
+    }
+}
+
+#[test]
+fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
+    let report = Task::ReportSkipped(Repair::ReplaceSlowLeader);
+    let reports = std::cell::RefCell::new(Vec::new());
+    let transferred = first_second(
+        |_| IDLE.at(Leader).disk(6),
+        TIMEOUT,
+        |state| {
+            state.auto_repair = AutoRepair::new(state.now() >= seconds(400));
+            if decide(state).tasks.contains(&report) {
+                state.start_task(report);
+                state.finish_task(report);
+                reports.borrow_mut().push(state.now().as_secs());
+            }
+            transfers(state)
+        },
+    );
+    assert_eq!((reports.take(), transferred), (vec![10, 310], Some(400)));
+}
+
+#[test]
+fn skipped_repair_does_not_mask_a_config_change() {
+    const EXPECT_CHANGED: RestartCause = RestartCause::ExpectChanged { old: 3, new: 5 };
+    let changes: [(RestartCause, Setup); 2] = [
+        (RestartCause::AddressChanged(at(9).ip()), |state| {
+            state.record_new_address(Some(at(9).ip()))
+        }),
+        (EXPECT_CHANGED, |state| {
+            state.request_restart(EXPECT_CHANGED)
+        }),
+    ];
+    for (repair, case, setup) in SCENARIOS {
+        for (cause, change) in changes {
+            let restarted = first_second(case, TIMEOUT, |state| {
+                state.auto_repair = AutoRepair::new(false);
+                setup(state);
+                if state.now() >= seconds(100) {
+                    change(state);
+                }
+                decide(state).restart == Some(cause)
+            });
+            assert!(
+                restarted.is_some_and(|at| at <= 101),
+                "{repair:?}: {cause:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn joins_readiness_and_peer_removal_continue() {
+    let cases: [(Task, Setup); 2] = [
+        (Task::Search, |state| {
+            state.record_leader(LeaderStatus::NoLeader, None)
+        }),
+        (Task::RecordReady, |state| {
+            state.record_leader(LeaderStatus::Leader(at(1)), None);
+            state.record_voter_check(Ok(String::new()));
+        }),
+    ];
+    for (task, setup) in cases {
+        let due = first_second(
+            |_| IDLE,
+            TIMEOUT,
+            |state| {
+                state.auto_repair = AutoRepair::new(false);
+                setup(state);
+                decide(state).tasks.contains(&task)
+            },
+        );
+        assert!(due.is_some(), "{task:?}");
+    }
+    let unready = first_second(
+        |_| IDLE.at(Behind),
+        TIMEOUT,
+        |state| {
+            state.auto_repair = AutoRepair::new(false);
+            reports_not_storing(state)
+        },
+    );
+    assert_eq!(unready, Some(30));
+}
+
+#[test]
+fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
+    for (is_client, answer, is_forbidden, expected) in [
+        (false, LeaderStatus::Leader(at(1)), false, 12),
+        (false, LeaderStatus::Leader(at(1)), true, 2),
+        (true, LeaderStatus::Leader(at(1)), false, 0),
+        (true, LeaderStatus::NoServer, false, 12),
+    ] {
+        let mut state = if is_client {
+            client()
+        } else {
+            MonitorState::default()
+        };
+        let task = Task::ReadAutoRepairAnnotation;
+        if is_forbidden {
+            state.auto_repair.record_forbidden();
+        }
+        let polls = (0..120).filter(|second| {
+            state.advance_to(seconds(*second));
+            state.record_leader(answer, None);
+            let is_due = decide(&state).tasks.contains(&task);
+            if is_due {
+                state.start_task(task);
+                state.finish_task(task);
+            }
+            is_due
+        });
+        assert_eq!(polls.count(), expected, "{is_client}, {answer:?}");
+    }
+}

@@ -1,0 +1,314 @@
+//! Seeded property tests. Each server in a small simulated cluster runs the monitor's rules in
+//! steps of one second. To show that the tests can fail, each is also run with a mutation that
+//! misinterprets some response.
+
+use super::*;
+use crate::lifecycle::monitor::failover::tests::servers as pods;
+use fastrand::Rng;
+
+const SECONDS: u64 = 90;
+const FAULT_START: u64 = 15;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum ServerFault {
+    Hangs,
+    Slow,
+    /// The disk is slow only under a leader's load.
+    SlowAsLeader,
+    /// The volume is full for ten seconds, and the log stays sealed.
+    WasFull,
+    Frozen,
+    Dead,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Mutation {
+    None,
+    UnknownMeansNoVote,
+    UnknownMeansUnreachable,
+    EachDiskIsFast,
+    ForgetsTransfers,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Effect {
+    Restarted,
+    Transferred,
+    Marked,
+    Unready,
+}
+
+struct SimulatedCluster {
+    mutation: Mutation,
+    faults: Vec<Option<ServerFault>>,
+    leader: u8,
+    second: u64,
+    /// A bit set of the facts that are currently unobservable. The constants below are its indexes.
+    hidden: u32,
+    effects: Vec<(u8, Effect)>,
+}
+
+const API: u8 = 0;
+const OWN_PORT: u8 = 1;
+const VOTE: u8 = 2;
+const VOLUME: u8 = 3;
+/// Each of these is the first in a range with one bit per server.
+const PORTS: u8 = 4;
+const DISKS: u8 = 9;
+const PODS: u8 = 14;
+
+impl SimulatedCluster {
+    fn size(&self) -> u8 {
+        self.faults.len() as u8
+    }
+
+    fn can_observe(&self, fact: u8) -> bool {
+        self.hidden & (1 << fact) == 0
+    }
+
+    fn fault(&self, server: u8) -> Option<ServerFault> {
+        let fault = self.faults.get(usize::from(server)).copied().flatten();
+        match fault.filter(|_| self.second >= FAULT_START) {
+            Some(ServerFault::SlowAsLeader) => (server == self.leader).then_some(ServerFault::Slow),
+            fault => fault,
+        }
+    }
+
+    fn responds(&self, server: u8) -> bool {
+        !matches!(
+            self.fault(server),
+            Some(ServerFault::Frozen | ServerFault::Dead)
+        )
+    }
+
+    fn log_end(&self, server: u8) -> Option<LogPosition> {
+        let stores = |server| matches!(self.fault(server), None | Some(ServerFault::Slow));
+        let index = if stores(server) && stores(self.leader) {
+            self.second
+        } else {
+            FAULT_START
+        };
+        Some((1, 1 + index))
+    }
+
+    fn disk(&self, server: u8) -> DiskView {
+        match self.fault(server) {
+            Some(ServerFault::Hangs) => disk(self.second - FAULT_START, TIMEOUT),
+            Some(ServerFault::Slow) => DiskView {
+                busy: seconds(7),
+                ..disk(1, TIMEOUT)
+            },
+            _ => disk(0, TIMEOUT),
+        }
+    }
+
+    fn answer(&self, own: u8) -> LeaderStatus {
+        if !self.responds(own) {
+            LeaderStatus::TimedOut
+        } else if self.can_observe(API) || self.can_observe(OWN_PORT) {
+            LeaderStatus::Leader(at(self.leader))
+        } else {
+            LeaderStatus::Unknown
+        }
+    }
+
+    fn view(&self, own: u8) -> ClusterView {
+        let mut view = healthy(self.size(), own, self.leader);
+        view.last_log = self
+            .log_end(own)
+            .filter(|_| self.can_observe(OWN_PORT) && self.responds(own));
+        view.leader_status = self.answer(own);
+        view.peers
+            .take_if(|_| view.leader_status.leader().is_none());
+        for other in 0..self.size() {
+            view.others
+                .entry(at(other))
+                .and_modify(|it| it.last_log = self.log_end(other));
+            if !self.responds(other) || !self.can_observe(PORTS + other) {
+                view.others.remove(&at(other));
+            }
+        }
+        view
+    }
+
+    fn perform(&mut self, own: u8, task: Task, state: &mut MonitorState) {
+        let all = 0..self.size();
+        match task {
+            Task::Query(Query::Leader) => state.record_leader(self.answer(own), None),
+            Task::Query(Query::Voter) => state.record_voter_check(match self.mutation {
+                _ if self.can_observe(API) && self.can_observe(VOTE) => Ok(String::new()),
+                Mutation::UnknownMeansNoVote => Err(VoterCheckError::Failed(failure())),
+                _ => Err(VoterCheckError::Inconclusive(failure())),
+            }),
+            Task::Query(Query::Cluster) => state.record_cluster(self.view(own)),
+            Task::ReadVolume if self.can_observe(VOLUME) => {
+                state.record_space(
+                    self.fault(own) == Some(ServerFault::WasFull) && self.second < 25,
+                );
+                state.record_snapshots(Vec::new());
+            }
+            Task::QueryPeerDisks => {
+                state.disk.record_peers(
+                    all.filter(|it| self.responds(*it) && self.can_observe(DISKS + it))
+                        .filter(|it| self.fault(*it) != Some(ServerFault::Hangs))
+                        .map(|it| match self.mutation {
+                            Mutation::EachDiskIsFast => peer_disk(it, Some(self.leader)),
+                            _ => PeerDiskStatus {
+                                busy: Some(self.disk(it).busy),
+                                ..peer_disk(it, Some(self.leader))
+                            },
+                        })
+                        .collect(),
+                );
+            }
+            Task::ConnectToPods => {
+                let results: Vec<_> = all
+                    .filter(|it| {
+                        self.can_observe(PODS + it)
+                            || self.mutation == Mutation::UnknownMeansUnreachable
+                    })
+                    .map(|it| {
+                        (
+                            at(it).ip(),
+                            self.can_observe(PODS + it)
+                                && self.fault(it) != Some(ServerFault::Dead),
+                        )
+                    })
+                    .collect();
+                state.failover.record_round(&results);
+            }
+            Task::MarkUnreachablePod => {
+                let ip = state.failover.pod_to_mark().map(|(_, ip)| ip);
+                for marked in all.filter(|it| Some(at(*it).ip()) == ip) {
+                    state.failover.record_marked(at(marked).ip());
+                    self.effects.push((marked, Effect::Marked));
+                }
+            }
+            Task::ReplaceSlowLeader | Task::ReplaceStuckLeader if own == self.leader => {
+                self.effects.push((own, Effect::Transferred));
+                // A leader with a hung disk cannot even step down.
+                if self.fault(own) != Some(ServerFault::Hangs) {
+                    self.replace_leader();
+                }
+                if self.mutation == Mutation::ForgetsTransfers {
+                    state.expedite(task);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn replace_leader(&mut self) {
+        self.leader = (self.leader + 1) % self.size();
+    }
+
+    /// Simulates one second of a server. Returns whether its agent is still running.
+    fn step(&mut self, own: u8, state: &mut MonitorState) -> bool {
+        state.advance_to(seconds(self.second));
+        state.disk.record_view(self.disk(own));
+        let (due, served) = (decide(state), state.is_serving());
+        for task in due.tasks {
+            state.start_task(task);
+            self.perform(own, task, state);
+            state.finish_task(task);
+        }
+        if served && !state.is_serving() && state.agent.answer() != LeaderStatus::Unknown {
+            self.effects.push((own, Effect::Unready));
+        }
+        self.effects
+            .extend(due.restart.map(|_| (own, Effect::Restarted)));
+        if own == self.leader && (due.restart.is_some() || !self.responds(own)) {
+            self.replace_leader();
+        }
+        due.restart.is_none() && self.fault(own) != Some(ServerFault::Dead)
+    }
+}
+
+/// Simulates several seeds, with three and five servers. `fault` assigns each server its fault.
+fn simulate(
+    mutation: Mutation,
+    fault: impl Fn(u8) -> Option<ServerFault>,
+) -> impl Iterator<Item = SimulatedCluster> {
+    (0..10).map(move |seed| {
+        let (mut random, size) = (Rng::with_seed(seed), 3 + 2 * (seed % 2) as u8);
+        let mut cluster = SimulatedCluster {
+            mutation,
+            faults: (0..size).map(&fault).collect(),
+            leader: random.u8(..2),
+            second: 0,
+            hidden: 0,
+            effects: Vec::new(),
+        };
+        let mut agents: Vec<_> = (0..size)
+            .map(|own| (own, MonitorState::default()))
+            .collect();
+        for (_, state) in &mut agents {
+            state.failover = pods(&"R".repeat(size.into()));
+        }
+        for second in 0..SECONDS {
+            cluster.second = second;
+            if second > 2 && random.u8(..25) == 0 {
+                // A half, a quarter or an eighth of the facts.
+                cluster.hidden =
+                    (0..random.u8(1..4)).fold(u32::MAX, |bits, _| bits & random.u32(..));
+            }
+            agents.retain_mut(|(own, state)| cluster.step(*own, state));
+        }
+        cluster
+    })
+}
+
+fn effects(mutation: Mutation, fault: impl Fn(u8) -> Option<ServerFault>) -> Vec<(u8, Effect)> {
+    simulate(mutation, fault)
+        .flat_map(|cluster| cluster.effects)
+        .collect()
+}
+
+#[test]
+fn healthy_cluster_is_left_alone_whatever_becomes_unobservable() {
+    assert_eq!(effects(Mutation::None, |_| None), []);
+    for mutated in [
+        Mutation::UnknownMeansNoVote,
+        Mutation::UnknownMeansUnreachable,
+    ] {
+        assert_ne!(effects(mutated, |_| None), [], "{mutated:?}");
+    }
+}
+
+#[test]
+fn fault_of_one_server_affects_only_that_server() {
+    for (fault, repair) in [
+        (ServerFault::Hangs, Effect::Restarted),
+        (ServerFault::Slow, Effect::Transferred),
+        (ServerFault::WasFull, Effect::Restarted),
+        (ServerFault::Frozen, Effect::Unready),
+        (ServerFault::Dead, Effect::Marked),
+    ] {
+        let found = effects(Mutation::None, |server| (server == 0).then_some(fault));
+        assert!(
+            found.iter().all(|(server, _)| *server == 0),
+            "{fault:?}: {found:?}"
+        );
+        assert!(found.contains(&(0, repair)), "{fault:?}: {found:?}");
+    }
+    let mutated = effects(Mutation::UnknownMeansUnreachable, |server| {
+        (server == 0).then_some(ServerFault::Dead)
+    });
+    assert!(mutated.iter().any(|(server, _)| *server != 0));
+}
+
+#[test]
+fn leadership_does_not_rotate_if_all_disks_are_slow() {
+    assert_eq!(effects(Mutation::None, |_| Some(ServerFault::Slow)), []);
+    assert_eq!(effects(Mutation::None, |_| Some(ServerFault::Hangs)), []);
+    assert_ne!(
+        effects(Mutation::EachDiskIsFast, |_| Some(ServerFault::Slow)),
+        []
+    );
+    // If the slowness follows the leader, each server transfers at most once.
+    let repeats = |mutation| {
+        simulate(mutation, |_| Some(ServerFault::SlowAsLeader))
+            .any(|cluster| cluster.effects.len() > cluster.faults.len())
+    };
+    assert!(!repeats(Mutation::None) && repeats(Mutation::ForgetsTransfers));
+}

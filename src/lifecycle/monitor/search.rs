@@ -1,0 +1,165 @@
+//! Discovers and joins servers while the agent is disconnected from the cluster.
+//!
+//! Consul resolves `retry_join` only at startup (hashicorp/consul#3902). Without this search, a
+//! client would stay disconnected after all servers change their addresses, and so would a server
+//! that found no peers when it started.
+
+use super::Monitor;
+use super::restart_cause::RestartCause;
+use super::rules::{self, AfterSearch};
+use crate::lifecycle::cluster::marker::Marker;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::{classify_leader_result, is_leaving};
+use crate::lifecycle::peers::discover;
+use crate::lifecycle::rejoin::join;
+use crate::lifecycle::wiring;
+use crate::settings::Role;
+use convene_consul::Error;
+use convene_consul::agent_config::AgentConfig;
+use convene_consul::quorum::bootstrap_expect;
+use convene_kubernetes::stateful_set::start_and_replicas;
+use convene_report::Reason;
+use convene_report::metrics::METRICS;
+use futures_util::future::join_all;
+use tracing::warn;
+
+impl Monitor {
+    pub(super) async fn search(&self) {
+        let Context { config, kube, .. } = &*self.context;
+        if let Some(restart) = bootstrap_expect_changed(&self.context).await {
+            return self.state().request_restart(restart);
+        }
+        let not_joined = self.state().joined().err();
+        let Some(failure) = not_joined.or(self.state().agent.not_in_catalog().cloned()) else {
+            return;
+        };
+        let waited_s = self.state().agent.disconnected_for().as_secs();
+        warn!(reason = %failure.reason, waited_s, "{failure}; searching for servers");
+        let discovery = discover(config, kube, &self.context.own_addresses()).await;
+        // Query again, with a long timeout: an election may have finished in the meantime, and a
+        // client whose servers are merely slow is not disconnected.
+        let leader = config.agent_client.leader_with_long_timeout().await;
+        let discovered = discovery
+            .in_cluster()
+            .map(|(_, view)| view.leader.is_some())
+            .max();
+        let have_leader = servers_have_leader(&config.agent, leader.as_ref().err(), discovered);
+        let next = rules::after_search(&self.state(), classify_leader_result(&leader), have_leader);
+        if next == AfterSearch::Restart {
+            self.state()
+                .request_restart(RestartCause::ClientDisconnected);
+            // Without auto-repair, the agent keeps running and another join is its only chance.
+            if self.state().auto_repair.is_enabled() {
+                return;
+            }
+        }
+        if next == AfterSearch::Wait || is_leaving(&config.agent_client).await {
+            return self.state().record_search(have_leader, false);
+        }
+        let addresses = discovery.join_addresses(config);
+        let mut has_joined = false;
+        // Join every address, because one of them may be a Service that routes back to this server.
+        for result in join_all(addresses.iter().map(|it| join(&config.agent_client, it))).await {
+            match result {
+                Some(Ok(())) => {
+                    METRICS.joins.inc();
+                    has_joined = true;
+                }
+                Some(Err(error)) if config.role == Role::Client && error.is_serf_shut_down() => {
+                    self.state().request_restart(RestartCause::GossipShutDown);
+                }
+                _ => {}
+            }
+        }
+        self.state().record_search(have_leader, has_joined);
+        let cause = match leader {
+            Ok(Some(_)) => None,
+            _ => wiring::diagnose(config, &discovery, self.context.state().in_cluster).await,
+        };
+        let failures = [discovery.hints(config), discovery.failures].concat();
+        let failures = failures.join("; ");
+        if let Some(cause) = cause {
+            // Log the `failures` field for `NoServerFound` only, to match the message below.
+            let failures = (cause.reason == Reason::NoServerFound).then_some(failures);
+            warn!(reason = %cause.reason, failures, "{cause}");
+        } else if addresses.is_empty() {
+            warn!(
+                reason = %Reason::NoServerFound, failures,
+                "found no server to join; will retry"
+            );
+        }
+    }
+}
+
+/// Whether the servers have a leader that a restarted client could reach. `error` is the result of
+/// the agent's own leader query, and `discovered` is what the servers reported to convene.
+///
+/// Servers that reject a client's certificate close its connections. Gossip keeps working, so its
+/// services stay in the catalog, and a restart that reuses the certificate would only remove them.
+/// A restart helps in two cases:
+///
+/// - With `auto_encrypt`, the agent requests a new certificate at each start. convene has no
+///   certificate to query the servers with, so it assumes a leader. (`auto_config` reuses the
+///   certificate that it has persisted.)
+/// - The certificate files were replaced by valid ones. Discovery reads the current files, so it
+///   then finds the leader.
+fn servers_have_leader(
+    agent: &AgentConfig,
+    error: Option<&Error>,
+    discovered: Option<bool>,
+) -> Option<bool> {
+    let is_rejected = error.is_some_and(Error::is_closed_by_servers);
+    if is_rejected && agent.boolean("auto_encrypt.tls") == Some(true) {
+        return Some(true);
+    }
+    discovered
+}
+
+/// Returns a restart cause if the StatefulSet was scaled before a cluster had formed, in which case
+/// the agent needs a new `bootstrap_expect`.
+async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
+    let state = context.state();
+    let old = state.bootstrap_expect.filter(|_| !state.in_cluster)?;
+    if Marker::read(context)
+        .await
+        .ok()?
+        .is_some_and(|marker| marker.formed)
+    {
+        return None;
+    }
+    let (_, replicas) = start_and_replicas(&context.stateful_set().await.ok()??);
+    let new = bootstrap_expect(context.config.expect, Some(replicas))?;
+    (new != old).then_some(RestartCause::ExpectChanged { old, new })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use convene_consul::agent_config::Format;
+
+    #[test]
+    fn rejected_certificate_leads_to_a_restart_only_if_that_renews_it() {
+        const REJECTED: &str = "rpc error making call: EOF";
+        const AUTO_ENCRYPT: &str = "auto_encrypt { tls = true }";
+        for (config, message, discovered, expected) in [
+            ("", REJECTED, None, None),
+            ("auto_encrypt { tls = false }", REJECTED, None, None),
+            ("auto_config { enabled = true }", REJECTED, None, None),
+            (AUTO_ENCRYPT, REJECTED, None, Some(true)),
+            (AUTO_ENCRYPT, "No known Consul servers", None, None),
+            // The servers accept the files on disk, which the agent has not reloaded.
+            ("", REJECTED, Some(true), Some(true)),
+            ("", REJECTED, Some(false), Some(false)),
+        ] {
+            let mut agent = AgentConfig::default();
+            agent.merge(config.as_bytes(), Format::Hcl).unwrap();
+            let error = Error::Status {
+                url: String::new(),
+                status: 500,
+                message: message.to_owned(),
+            };
+            let found = servers_have_leader(&agent, Some(&error), discovered);
+            assert_eq!(found, expected, "{config:?}, {message}, {discovered:?}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! What the monitor has observed during one run of the agent.
+//!
+//! Each component keeps its fields private and owns its transitions. An observation that affects
+//! several components, or needs the current time, goes through a `record_*` method of
+//! [`MonitorState`]. All times are relative to the moment convene began to prepare this run.
+
+mod address;
+mod agent;
+mod disk;
+mod probes;
+mod replication;
+mod restart;
+mod serving;
+mod streak;
+mod voter;
+
+pub use address::AdvertisedAddress;
+pub use agent::AgentHealth;
+pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
+pub use probes::not_storing;
+pub use replication::{Replication, UNREADY_AFTER};
+pub use restart::RestartGate;
+pub use voter::VoterHealth;
+
+use super::auto_repair::AutoRepair;
+use super::failover::Failover;
+use super::restart_cause::RestartCause;
+use super::schedule::{Query, Schedule, Task};
+use crate::lifecycle::observe::check_error::VoterCheckError;
+use crate::lifecycle::view::{ClusterView, LeaderStatus};
+use crate::volume::SnapshotFile;
+use convene_report::Failure;
+use serving::Serving;
+use std::net::IpAddr;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct MonitorState {
+    pub agent: AgentHealth,
+    pub voter: VoterHealth,
+    pub replication: Replication,
+    pub disk: DiskHealth,
+    pub address: AdvertisedAddress,
+    pub failover: Failover,
+    pub restart: RestartGate,
+    pub auto_repair: AutoRepair,
+    serving: Serving,
+    schedule: Schedule,
+    now: Duration,
+}
+
+impl MonitorState {
+    /// The initial state for a client. [`Default`] gives that for a server.
+    pub fn for_client(search_jitter: Duration) -> Self {
+        Self {
+            agent: AgentHealth::for_client(search_jitter),
+            ..Self::default()
+        }
+    }
+
+    pub fn now(&self) -> Duration {
+        self.now
+    }
+
+    /// Sets the clock. The state never reads the time itself, so tests can simulate it.
+    pub fn advance_to(&mut self, now: Duration) {
+        self.now = now;
+    }
+
+    pub fn start_task(&mut self, task: Task) {
+        self.schedule.start(task, self.now);
+    }
+
+    pub fn finish_task(&mut self, task: Task) {
+        self.schedule.finish(task, self.now);
+    }
+
+    /// Makes `task` due regardless of its interval.
+    pub fn expedite(&mut self, task: Task) {
+        self.schedule.expedite(task);
+    }
+
+    pub fn is_due(&self, task: Task, interval: Duration) -> bool {
+        self.schedule.is_due(task, interval, self.now)
+    }
+
+    pub fn finished_within(&self, task: Task, max_age: Duration) -> bool {
+        self.schedule.finished_within(task, max_age, self.now)
+    }
+
+    /// Records the result of a leader query. `http_failure` is set if the HTTP API failed, in which
+    /// case `answer` may have come from the server port.
+    pub fn record_leader(&mut self, answer: LeaderStatus, http_failure: Option<Failure>) {
+        if answer != self.agent.answer() {
+            self.expedite(Task::Query(Query::Voter));
+            self.voter.record_leader_change();
+        }
+        self.agent.record_leader(self.now, answer, http_failure);
+        if self.agent.has_leader() {
+            self.replication.record_leader_contact();
+        }
+        self.update_serving();
+    }
+
+    pub fn record_voter_check(&mut self, result: Result<String, VoterCheckError>) {
+        self.voter.record_check(self.now, result);
+        self.update_serving();
+    }
+
+    /// Records whether requests reach the leader. `is_leader_untracked` means that they fail
+    /// because Consul has dropped a live leader from its server lookup.
+    pub fn record_forwarding(&mut self, failure: Option<Failure>, is_leader_untracked: bool) {
+        self.voter
+            .record_forwarding(self.now, failure, is_leader_untracked);
+    }
+
+    pub fn record_cluster(&mut self, view: ClusterView) {
+        self.disk.record_log_end(view.last_log);
+        self.replication
+            .record_view(self.now, view, self.disk.is_space_freed());
+        self.update_serving();
+    }
+
+    pub fn record_space(&mut self, is_full: bool) {
+        self.disk.record_space(is_full);
+        if is_full {
+            self.replication.record_volume_full();
+        }
+    }
+
+    /// Records the snapshots in `raft/snapshots` that the running agent has started.
+    pub fn record_snapshots(&mut self, snapshots: Vec<SnapshotFile>) {
+        let log_end = self.replication.log_end();
+        if self.disk.record_snapshots(self.now, snapshots, log_end) {
+            self.replication.record_snapshot_progress();
+        }
+    }
+
+    /// Records the per-Pod Service's address if it differs from the advertised one.
+    pub fn record_new_address(&mut self, new: Option<IpAddr>) {
+        self.address.record_new(self.now, new);
+    }
+
+    /// Records the result of a search. `servers_have_leader` is `None` if no server responded, and
+    /// `has_joined` is whether the search ended with a successful join.
+    pub fn record_search(&mut self, servers_have_leader: Option<bool>, has_joined: bool) {
+        self.agent
+            .record_search(self.now, servers_have_leader, has_joined);
+    }
+
+    /// Requests a restart. Ignored during backoff, because the cause may have cleared by the time a
+    /// restart is allowed.
+    pub fn request_restart(&mut self, cause: RestartCause) {
+        self.restart.request(self.now, cause);
+    }
+
+    pub fn may_restart(&self) -> bool {
+        self.restart.is_backoff_over(self.now)
+    }
+
+    fn update_serving(&mut self) {
+        let is_ready = self.ready().is_ok();
+        self.serving
+            .update(self.now, is_ready, self.replication.must_leave_services());
+    }
+}

@@ -1,0 +1,175 @@
+//! Whether the local agent responds and is connected to a cluster. Applies to servers and clients.
+
+use super::streak::Streak;
+use crate::lifecycle::view::LeaderStatus;
+use convene_report::Failure;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct AgentHealth {
+    is_client: bool,
+    /// A random delay before a client's search, because all clients may lose the servers together.
+    search_jitter: Duration,
+
+    /// The result of the last leader query, from the HTTP API or else from the server port.
+    answer: LeaderStatus,
+    /// The same from the HTTP API alone.
+    http_answer: LeaderStatus,
+    http_failure: Option<Failure>,
+    liveness: Option<Result<String, Failure>>,
+    no_server_alive: Option<Failure>,
+    not_in_catalog: Option<Failure>,
+
+    /// The HTTP API refuses connections.
+    http_refused: Streak,
+    /// The HTTP API fails in some other way that implies nothing about the cluster.
+    http_failing: Streak,
+    /// The agent has no leader, or a client has lost its servers.
+    disconnected: Streak,
+    /// Whether a join has succeeded during the current `disconnected` streak.
+    has_joined: bool,
+    /// See [`Self::joined_at`].
+    joined_at: Option<Duration>,
+}
+
+impl AgentHealth {
+    pub(super) fn for_client(search_jitter: Duration) -> Self {
+        Self {
+            is_client: true,
+            search_jitter,
+            ..Self::default()
+        }
+    }
+
+    pub fn is_client(&self) -> bool {
+        self.is_client
+    }
+
+    pub fn search_jitter(&self) -> Duration {
+        self.search_jitter
+    }
+
+    pub fn answer(&self) -> LeaderStatus {
+        self.answer
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.answer.leader().is_some()
+    }
+
+    pub fn http_answer(&self) -> LeaderStatus {
+        self.http_answer
+    }
+
+    /// Why the last leader query to the HTTP API failed.
+    pub fn http_failure(&self) -> Option<&Failure> {
+        self.http_failure.as_ref()
+    }
+
+    /// How long the HTTP API has been refusing connections or failing.
+    pub fn http_unavailable_for(&self) -> Duration {
+        self.http_refused
+            .duration()
+            .max(self.http_failing.duration())
+    }
+
+    /// The result of the last liveness check. `None` before the first one.
+    pub fn liveness(&self) -> Option<&Result<String, Failure>> {
+        self.liveness.as_ref()
+    }
+
+    /// Set if the agent's member list has servers, but none of them is alive.
+    pub fn no_server_alive(&self) -> Option<&Failure> {
+        self.no_server_alive.as_ref()
+    }
+
+    /// Set if the catalog does not list this client as alive.
+    pub fn not_in_catalog(&self) -> Option<&Failure> {
+        self.not_in_catalog.as_ref()
+    }
+
+    pub fn is_disconnected(&self) -> bool {
+        self.disconnected.is_active()
+    }
+
+    pub fn disconnected_for(&self) -> Duration {
+        self.disconnected.duration()
+    }
+
+    /// Whether a join has succeeded since the agent became disconnected.
+    pub fn has_joined(&self) -> bool {
+        self.has_joined
+    }
+
+    /// When the agent first joined a server, if it is still disconnected and no search since has
+    /// found the cluster down or leaderless.
+    pub fn joined_at(&self) -> Option<Duration> {
+        self.joined_at
+    }
+
+    /// Discards the refused connections that probes ran into before the agent was started.
+    pub fn record_process_start(&mut self) {
+        self.http_refused.reset();
+    }
+
+    pub fn record_http_answer(&mut self, answer: LeaderStatus) {
+        self.http_answer = answer;
+    }
+
+    pub fn record_liveness(&mut self, result: Result<String, Failure>) {
+        self.liveness = Some(result);
+    }
+
+    pub fn record_members(&mut self, no_server_alive: Option<Failure>) {
+        self.no_server_alive = no_server_alive;
+    }
+
+    pub fn record_catalog(&mut self, not_in_catalog: Option<Failure>) {
+        self.not_in_catalog = not_in_catalog;
+    }
+
+    pub(super) fn record_search(
+        &mut self,
+        now: Duration,
+        servers_have_leader: Option<bool>,
+        has_joined: bool,
+    ) {
+        self.has_joined |= has_joined;
+        // Time spent in an outage must not count against the client. If the servers could not be
+        // queried, as with a rejected certificate, a successful join at least shows that they run.
+        let is_cluster_up = servers_have_leader.unwrap_or(has_joined);
+        if !is_cluster_up {
+            self.joined_at = None;
+        } else if has_joined {
+            self.joined_at.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn record_leader(
+        &mut self,
+        now: Duration,
+        answer: LeaderStatus,
+        http_failure: Option<Failure>,
+    ) {
+        let is_disconnected = match answer {
+            LeaderStatus::Leader(_) => {
+                self.no_server_alive.is_some() || self.not_in_catalog.is_some()
+            }
+            LeaderStatus::NoLeader | LeaderStatus::NoServer => true,
+            // A client forwards the query, so it may be waiting for servers that no longer exist.
+            LeaderStatus::TimedOut => self.is_client,
+            LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown => false,
+        };
+        let is_refused = answer == LeaderStatus::Refused;
+        let is_failing = http_failure.is_some() && !is_refused && !is_disconnected;
+        self.disconnected.observe(now, is_disconnected);
+        self.http_refused.observe(now, is_refused);
+        self.http_failing.observe(now, is_failing);
+        if !is_disconnected {
+            self.has_joined = false;
+            self.joined_at = None;
+        }
+        self.answer = answer;
+        self.http_failure = http_failure;
+    }
+}

@@ -1,0 +1,147 @@
+//! The state of this server's disk (fsync latency, free space, snapshots) and of its peers' disks.
+
+use super::streak::{Streak, update_known};
+use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
+use crate::lifecycle::view::DiskView;
+use crate::volume::SnapshotFile;
+use convene_consul::rpc::LogPosition;
+use std::time::Duration;
+
+/// A disk is fast if its total fsync wait within [`DiskView::WINDOW`] stays below this.
+pub const FAST_DISK_MAX_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum DiskSpace {
+    /// The volume was never full, or the log has grown since.
+    #[default]
+    Ok,
+    Full,
+    /// The volume was full and has space again, but the log has not grown yet. Holds the log
+    /// position that was observed since, as the baseline for growth.
+    Freed(Option<LogPosition>),
+}
+
+#[derive(Default)]
+pub struct DiskHealth {
+    view: DiskView,
+    space: DiskSpace,
+    /// The snapshots that the running agent has started. Earlier ones are excluded, because Raft
+    /// never deletes a partial snapshot after a crash. `None` until they could be listed.
+    snapshots: Option<Vec<SnapshotFile>>,
+    /// The size of the snapshot in Consul's temporary directory, if there is one.
+    temp_snapshot: Option<u64>,
+    /// Consul is not saving, installing or restoring a snapshot.
+    snapshot_idle: Streak,
+    peers: Vec<PeerDiskStatus>,
+}
+
+impl DiskHealth {
+    pub fn view(&self) -> &DiskView {
+        &self.view
+    }
+
+    #[cfg(test)]
+    pub fn view_mut(&mut self) -> &mut DiskView {
+        &mut self.view
+    }
+
+    pub fn is_fast(&self) -> bool {
+        self.view.busy < FAST_DISK_MAX_WAIT
+    }
+
+    /// Whether fsync was pending for most of the last [`DiskView::WINDOW`]. Always false with
+    /// `--disk-timeout=0`.
+    pub fn is_slow(&self) -> bool {
+        self.view.timeout.is_some() && self.view.busy > DiskView::WINDOW / 2
+    }
+
+    pub fn space(&self) -> DiskSpace {
+        self.space
+    }
+
+    pub fn is_space_freed(&self) -> bool {
+        matches!(self.space, DiskSpace::Freed(_))
+    }
+
+    /// Whether the running agent is known not to have started any snapshot.
+    pub fn has_no_snapshots(&self) -> bool {
+        self.snapshots.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    pub fn is_snapshot_idle(&self) -> bool {
+        self.snapshot_idle.is_active()
+    }
+
+    pub fn snapshot_idle_for(&self) -> Duration {
+        self.snapshot_idle.duration()
+    }
+
+    /// The size of the snapshot that is being restored. Raft gives such a snapshot the current term
+    /// and an index beyond `log_end`.
+    pub fn restore_size(&self, log_end: Option<LogPosition>) -> Option<u64> {
+        let (term, index) = log_end?;
+        self.snapshots
+            .iter()
+            .flatten()
+            .rfind(|snapshot| snapshot.term == term && snapshot.index > index)
+            .map(|snapshot| snapshot.bytes)
+    }
+
+    /// The size of the largest snapshot that Consul is saving, installing or restoring.
+    pub fn active_snapshot_size(&self, log_end: Option<LogPosition>) -> Option<u64> {
+        self.snapshots
+            .iter()
+            .flatten()
+            .filter(|snapshot| snapshot.is_partial)
+            .map(|snapshot| snapshot.bytes)
+            .chain(self.restore_size(log_end))
+            .chain(self.temp_snapshot)
+            .max()
+    }
+
+    /// The peers that completed an fsync when they were last queried.
+    pub fn peers(&self) -> &[PeerDiskStatus] {
+        &self.peers
+    }
+
+    pub fn record_view(&mut self, view: DiskView) {
+        self.view = view;
+    }
+
+    pub fn record_temp_snapshot(&mut self, size: Option<u64>) {
+        self.temp_snapshot = size;
+    }
+
+    pub fn record_peers(&mut self, peers: Vec<PeerDiskStatus>) {
+        self.peers = peers;
+    }
+
+    pub(super) fn record_space(&mut self, is_full: bool) {
+        if is_full {
+            self.space = DiskSpace::Full;
+        } else if self.space == DiskSpace::Full {
+            self.space = DiskSpace::Freed(None);
+        }
+    }
+
+    pub(super) fn record_log_end(&mut self, log_end: Option<LogPosition>) {
+        if let DiskSpace::Freed(baseline) = &mut self.space
+            && update_known(baseline, log_end)
+        {
+            self.space = DiskSpace::Ok;
+        }
+    }
+
+    /// Returns whether the snapshots have changed since the last listing.
+    pub(super) fn record_snapshots(
+        &mut self,
+        now: Duration,
+        snapshots: Vec<SnapshotFile>,
+        log_end: Option<LogPosition>,
+    ) -> bool {
+        let has_changed = update_known(&mut self.snapshots, Some(snapshots));
+        let is_idle = !has_changed && self.active_snapshot_size(log_end).is_none();
+        self.snapshot_idle.observe(now, is_idle);
+        has_changed
+    }
+}

@@ -1,0 +1,103 @@
+//! Derives the probe results from the state. A success carries a one-line summary for the user.
+
+use super::MonitorState;
+use crate::lifecycle::view::{DiskView, LeaderStatus};
+use convene_report::{Failure, Reason};
+use std::net::SocketAddr;
+
+impl MonitorState {
+    /// `/joined`. Ignores whether the catalog lists a client: after a restore, the catalog is wrong
+    /// for up to a minute, and all clients would fail together.
+    pub fn joined(&self) -> Result<String, Failure> {
+        let summary = match self.agent.answer() {
+            LeaderStatus::RateLimited if self.agent.is_client() => {
+                "the agent is rate-limiting requests".to_owned()
+            }
+            _ => format!("leader {}", self.leader()?),
+        };
+        match self.agent.no_server_alive() {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(format!("joined: {summary}")),
+        }
+    }
+
+    /// `/ready`. A successful voter check stays valid until a conclusive check contradicts it.
+    pub fn ready(&self) -> Result<String, Failure> {
+        if self.agent.is_client() {
+            return self.joined();
+        }
+        if self.replication.is_not_storing() {
+            return Err(not_storing(self.disk.view()));
+        }
+        let leader = self.leader()?;
+        let summary = self
+            .voter
+            .result()
+            .cloned()
+            .ok_or_else(|| self.unavailable())??;
+        match self.voter.forwarding_error() {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(format!("{summary}, leader {leader}")),
+        }
+    }
+
+    /// `/serving`, which is `/ready` with tolerance for an election.
+    pub fn serving(&self) -> Result<String, Failure> {
+        match self.ready() {
+            Err(failure) if self.is_serving() => {
+                Ok(format!("still serving: {}: {failure}", failure.reason))
+            }
+            result => result,
+        }
+    }
+
+    /// Whether the server was ready, and has not been unready for long enough to leave its
+    /// Services.
+    pub fn is_serving(&self) -> bool {
+        self.serving.is_serving()
+    }
+
+    /// `/live`. The lack of a leader never fails it.
+    pub fn live(&self) -> Result<String, Failure> {
+        if self.disk.view().is_hung() {
+            return Ok("live: the disk is hung, and a restart would not help".into());
+        }
+        match self.agent.liveness() {
+            Some(result) => result.clone(),
+            None => Ok("live: the agent has not responded yet".into()),
+        }
+    }
+
+    /// The most recent error from querying the agent.
+    pub fn unavailable(&self) -> Failure {
+        self.agent
+            .http_failure()
+            .or(self.voter.check_error())
+            .cloned()
+            .unwrap_or_else(|| {
+                Failure::new(Reason::AgentUnavailable, "the agent has not responded yet")
+            })
+    }
+
+    fn leader(&self) -> Result<SocketAddr, Failure> {
+        match self.agent.answer() {
+            LeaderStatus::Leader(leader) => Ok(leader),
+            LeaderStatus::NoLeader => Err(Failure::new(Reason::NoLeader, "no leader is known")),
+            LeaderStatus::NoServer => {
+                let message = format!("no leader is known: {}", self.unavailable());
+                Err(Failure::new(Reason::NoLeader, message))
+            }
+            _ => Err(self.unavailable()),
+        }
+    }
+}
+
+/// The readiness failure for a stalled Raft log, with the disk's error if there is one.
+pub fn not_storing(disk: &DiskView) -> Failure {
+    let cause = match &disk.error {
+        Some(error) => format!("writes to the volume fail: {error}"),
+        None => "check whether the disk is hung or full".to_owned(),
+    };
+    let message = format!("Raft log is stalled behind the leader's: {cause}");
+    Failure::new(Reason::NotStoring, message)
+}

@@ -1,0 +1,166 @@
+//! Whether this server's Raft log keeps pace with the leader's.
+
+use super::streak::{Streak, update_known};
+use crate::lifecycle::view::{ClusterView, LeaderStatus, ReplicationStatus, ServerAddrs};
+use convene_consul::rpc::LogPosition;
+use std::time::Duration;
+
+/// How long a ready server may fail its readiness check, or have a stalled log, before it leaves
+/// its Services. This must outlast an election: during a rollout, Kubernetes 1.37 replaces all
+/// outdated Pods that are not ready simultaneously.
+pub const UNREADY_AFTER: Duration = Duration::from_secs(30);
+/// How long a server must appear isolated before it leaves its Services. One observation is not
+/// enough, because a new leader does not reach all followers at the same instant.
+const ISOLATED_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub struct Replication {
+    view: ClusterView,
+    /// The last known Raft peers and log position. `view` may lack them.
+    peers: ServerAddrs,
+    log_end: Option<LogPosition>,
+    /// See [`Self::set_previous_stall`].
+    previous_stall: Option<LogPosition>,
+    is_not_storing: bool,
+
+    /// This server reports no leader, although a majority has one.
+    isolated: Streak,
+    /// Neither the log nor any snapshot has changed.
+    unchanged: Streak,
+    /// The log is unchanged, and lacks entries that the leader has.
+    stalled: Streak,
+    /// The log is unchanged, and stalled or leaderless, although a full volume has space again.
+    sealed: Streak,
+}
+
+impl Replication {
+    /// The most recent view of the cluster.
+    pub fn view(&self) -> &ClusterView {
+        &self.view
+    }
+
+    #[cfg(test)]
+    pub fn view_mut(&mut self) -> &mut ClusterView {
+        &mut self.view
+    }
+
+    /// The last known Raft peers, including this server.
+    pub fn peers(&self) -> &ServerAddrs {
+        &self.peers
+    }
+
+    /// The last known term and index of this server's last log entry.
+    pub fn log_end(&self) -> Option<LogPosition> {
+        self.log_end
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.isolated.is_active()
+    }
+
+    /// How long neither the log nor a snapshot has changed. This is normal in an idle cluster.
+    pub fn unchanged_for(&self) -> Duration {
+        self.unchanged.duration()
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.stalled.is_active()
+    }
+
+    /// How long the log has been behind the leader's without making progress.
+    pub fn stalled_for(&self) -> Duration {
+        self.stalled.duration()
+    }
+
+    /// Whether the log has been stalled for [`UNREADY_AFTER`], and the latest view confirms that.
+    pub fn is_stall_overdue(&self) -> bool {
+        self.stalled_for() >= UNREADY_AFTER
+            && self.view.replication_status() == ReplicationStatus::Behind
+    }
+
+    /// How long the log has made no progress since space was freed on a full volume. This suggests
+    /// a sealed WAL segment, which rejects all writes until the agent restarts.
+    pub fn sealed_for(&self) -> Duration {
+        self.sealed.duration()
+    }
+
+    /// Whether this server is held unready until its log makes progress again.
+    pub fn is_not_storing(&self) -> bool {
+        self.is_not_storing
+    }
+
+    /// The leader's term, paired with this server's last log index. The local term would not do: a
+    /// sealed log has no entries from a leader that was elected after it was sealed.
+    pub fn stall_point(&self) -> Option<LogPosition> {
+        let ((term, _), (_, index)) = self.view.leader_last_log().zip(self.log_end)?;
+        Some((term, index))
+    }
+
+    pub fn previous_stall(&self) -> Option<LogPosition> {
+        self.previous_stall
+    }
+
+    /// Sets the [stall point](Self::stall_point) of an earlier run that was restarted after a full
+    /// volume.
+    pub fn set_previous_stall(&mut self, stall_point: Option<LogPosition>) {
+        self.previous_stall = stall_point;
+    }
+
+    /// Whether an unready server must leave its Services without the usual tolerance.
+    pub(super) fn must_leave_services(&self) -> bool {
+        self.is_not_storing || self.isolated.duration() >= ISOLATED_AFTER
+    }
+
+    pub(super) fn record_view(&mut self, now: Duration, view: ClusterView, is_space_freed: bool) {
+        let position = view.replication_status();
+        let has_grown = update_known(&mut self.log_end, view.last_log);
+        if has_grown {
+            self.unchanged.reset();
+        }
+        if view.last_log.is_some() {
+            self.unchanged.observe(now, true);
+        }
+        if has_grown
+            || matches!(
+                position,
+                ReplicationStatus::Leader | ReplicationStatus::CaughtUp
+            )
+        {
+            self.stalled.reset();
+            self.sealed.reset();
+            self.is_not_storing = false;
+        } else if position != ReplicationStatus::Unknown {
+            self.sealed.observe(now, is_space_freed);
+            if position == ReplicationStatus::Behind {
+                self.stalled.observe(now, true);
+            }
+        }
+        if let Some(peers) = &view.peers {
+            self.peers.clone_from(peers);
+        }
+        let lacks_leader = matches!(
+            view.leader_status,
+            LeaderStatus::NoLeader | LeaderStatus::TimedOut
+        );
+        self.isolated
+            .observe(now, lacks_leader && view.has_other_leader(&self.peers));
+        self.view = view;
+        // `consul snapshot restore` stalls the logs of all followers, and they must stay ready.
+        self.is_not_storing |= self.is_stall_overdue() && self.view.is_majority_caught_up();
+    }
+
+    pub(super) fn record_leader_contact(&mut self) {
+        self.isolated.reset();
+    }
+
+    pub(super) fn record_volume_full(&mut self) {
+        self.sealed.reset();
+    }
+
+    /// A growing snapshot is progress too: the log does not change while one is being installed.
+    pub(super) fn record_snapshot_progress(&mut self) {
+        self.unchanged.reset();
+        self.stalled.reset();
+        self.sealed.reset();
+    }
+}

@@ -1,0 +1,33 @@
+//! The restart backoff, and restarts that tasks request.
+
+use crate::lifecycle::monitor::restart_cause::RestartCause;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct RestartGate {
+    /// How long this run must last before a restart that is subject to backoff.
+    backoff: Duration,
+    request: Option<RestartCause>,
+}
+
+impl RestartGate {
+    pub fn set_backoff(&mut self, backoff: Duration) {
+        self.backoff = backoff;
+    }
+
+    pub(super) fn is_backoff_over(&self, now: Duration) -> bool {
+        now >= self.backoff
+    }
+
+    pub(super) fn request(&mut self, now: Duration, cause: RestartCause) {
+        self.request = self.is_backoff_over(now).then_some(cause);
+    }
+
+    pub fn requested(&self) -> Option<RestartCause> {
+        self.request
+    }
+
+    pub fn clear_request(&mut self) {
+        self.request = None;
+    }
+}

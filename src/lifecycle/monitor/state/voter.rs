@@ -1,0 +1,115 @@
+//! Whether this server is a voter that has applied the log and can forward requests to the leader.
+
+use super::streak::Streak;
+use crate::lifecycle::observe::check_error::VoterCheckError;
+use convene_report::{Failure, Reason};
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct VoterHealth {
+    /// The result of the last conclusive voter check.
+    result: Option<Result<String, Failure>>,
+    /// Set if the most recent check was inconclusive.
+    check_error: Option<Failure>,
+    inconclusive: Streak,
+    forwarding_error: Option<Failure>,
+    /// Consul has dropped the leader from its server lookup, although gossip lists it as alive.
+    leader_untracked: Streak,
+    is_readiness_recorded: bool,
+    is_autopilot_attempted: bool,
+}
+
+impl VoterHealth {
+    /// The result of the last conclusive check. It stays valid across inconclusive ones.
+    pub fn result(&self) -> Option<&Result<String, Failure>> {
+        self.result.as_ref()
+    }
+
+    /// Whether the last conclusive check succeeded.
+    pub fn is_voter(&self) -> bool {
+        matches!(self.result, Some(Ok(_)))
+    }
+
+    /// Whether the most recent check succeeded, rather than only an earlier one.
+    pub fn is_verified(&self) -> bool {
+        self.is_voter() && self.check_error.is_none()
+    }
+
+    /// Whether the leader does not list this server as a voter, or could not be queried.
+    pub fn may_be_unlisted(&self) -> bool {
+        self.check_error.is_some()
+            || matches!(&self.result, Some(Err(failure)) if failure.reason == Reason::NotAVoter)
+    }
+
+    /// Why the most recent check was inconclusive.
+    pub fn check_error(&self) -> Option<&Failure> {
+        self.check_error.as_ref()
+    }
+
+    pub fn inconclusive_for(&self) -> Duration {
+        self.inconclusive.duration()
+    }
+
+    /// The error that this server returns for requests it should forward to the leader.
+    pub fn forwarding_error(&self) -> Option<&Failure> {
+        self.forwarding_error.as_ref()
+    }
+
+    pub fn leader_untracked_for(&self) -> Duration {
+        self.leader_untracked.duration()
+    }
+
+    /// Whether convene has persisted that the server is ready, and released the restart lock.
+    pub fn is_readiness_recorded(&self) -> bool {
+        self.is_readiness_recorded
+    }
+
+    /// Whether the attempt to disable autopilot's cleanup has had a final result. An unknown ACL
+    /// token is not final, because the token may not have been created yet.
+    pub fn is_autopilot_attempted(&self) -> bool {
+        self.is_autopilot_attempted
+    }
+
+    pub fn mark_readiness_recorded(&mut self) {
+        self.is_readiness_recorded = true;
+    }
+
+    pub fn record_autopilot_attempt(&mut self, is_token_unknown: bool) {
+        self.is_autopilot_attempted = !is_token_unknown;
+    }
+
+    /// Adopts a success that an earlier `convene check` process persisted on the volume.
+    pub fn restore_success(&mut self, summary: String) {
+        self.result = Some(Ok(summary));
+    }
+
+    pub(super) fn record_check(&mut self, now: Duration, result: Result<String, VoterCheckError>) {
+        self.check_error = None;
+        match result {
+            Ok(summary) => {
+                self.result = Some(Ok(summary));
+                self.record_forwarding(now, None, false);
+            }
+            Err(VoterCheckError::Failed(failure)) => self.result = Some(Err(failure)),
+            Err(VoterCheckError::Inconclusive(failure)) => self.check_error = Some(failure),
+        }
+        self.inconclusive.observe(now, self.check_error.is_some());
+    }
+
+    pub(super) fn record_forwarding(
+        &mut self,
+        now: Duration,
+        error: Option<Failure>,
+        is_leader_untracked: bool,
+    ) {
+        // A failing request takes seconds, so a voter check may have succeeded in the meantime.
+        let is_stale = self.is_verified();
+        self.forwarding_error = error.filter(|_| !is_stale);
+        self.leader_untracked
+            .observe(now, is_leader_untracked && !is_stale);
+    }
+
+    pub(super) fn record_leader_change(&mut self) {
+        self.leader_untracked.reset();
+    }
+}

@@ -1,0 +1,298 @@
+//! Executes the tasks that the [`rules`] have found to be due.
+
+use super::failover::{CONNECT_INTERVAL, Failover};
+use super::restart_cause::RestartCause;
+use super::schedule::Task;
+use super::{Monitor, rules};
+use crate::lifecycle::cluster::confirm::{confirm_ready, disable_autopilot_cleanup, save_cluster};
+use crate::lifecycle::cluster::record;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::executor::SerialExecutor;
+use crate::lifecycle::observe::{port, replicas, temp_snapshot};
+use crate::lifecycle::peers::service_by_api;
+use crate::lifecycle::rejoin::join_running_servers;
+use crate::lifecycle::stop::leadership::{NextLeader, transfer};
+use crate::lifecycle::view::ServerAddrs;
+use crate::settings::Advertise;
+use crate::volume::START_NOW;
+use convene_consul::survivors::WAL_SEGMENT_SIZE;
+use convene_kubernetes::auto_repair::{self, ANNOTATION};
+use convene_kubernetes::events::Events;
+use convene_kubernetes::{Error, pod};
+use convene_report::metrics::METRICS;
+use convene_report::{Failure, Reason, error_chain};
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use std::net::IpAddr;
+use tracing::{debug, info, warn};
+
+impl Monitor {
+    /// Runs a task. Tasks that touch the volume get their own thread, because the disk may hang.
+    pub(super) async fn perform(&self, task: Task) {
+        let executor = match task {
+            // Shutdown uses the same executor, so a late task cannot release the restart lock that
+            // shutdown has just taken.
+            Task::RecordReady | Task::DisableAutopilotCleanup => self.executor.clone(),
+            Task::ReadVolume | Task::ReadService | Task::AnnounceAddress | Task::Search => {
+                SerialExecutor::default()
+            }
+            _ => return self.perform_inline(task).await,
+        };
+        let this = self.clone();
+        executor
+            .run(async move || this.perform_inline(task).await)
+            .await;
+    }
+
+    async fn perform_inline(&self, task: Task) {
+        match task {
+            Task::Query(query) => self.observer.run_query(query).await,
+            Task::QueryCatalog => self.query_catalog().await,
+            Task::QueryPeerDisks => self.query_peer_disks().await,
+            Task::ReadVolume => self.read_volume(),
+            Task::ReadService => {
+                let new = new_service_address(&self.context).await;
+                self.state().record_new_address(new);
+            }
+            Task::ReadPods => self.handle_failover_result(self.read_pods().await),
+            Task::ReadAutoRepairAnnotation => self.read_auto_repair_annotation().await,
+            Task::ConnectToPods => self.connect_to_pods().await,
+            Task::AddToService => self.context.add_to_service().await,
+            Task::RecordReady if self.state().voter.is_readiness_recorded() => {
+                self.save_cluster_state().await;
+            }
+            Task::RecordReady => self.record_ready().await,
+            Task::DisableAutopilotCleanup => {
+                let result =
+                    disable_autopilot_cleanup(&self.context, &self.context.agent_client().await)
+                        .await;
+                let is_token_unknown = result.is_err_and(|error| error.is_unknown_token());
+                self.state()
+                    .voter
+                    .record_autopilot_attempt(is_token_unknown);
+            }
+            Task::AnnounceAddress => drop(join_running_servers(&self.context).await),
+            Task::Search => self.search().await,
+            Task::MarkUnreachablePod => {
+                self.handle_failover_result(self.mark_unreachable_pod().await)
+            }
+            Task::ReplaceSlowLeader => self.replace_slow_leader().await,
+            Task::ReplaceStuckLeader => self.replace_stuck_leader().await,
+            Task::ReportSkipped(repair) => {
+                let message = format!("auto-repair is disabled; convene would {repair}");
+                self.warn(Failure::new(Reason::RepairSkipped, message));
+            }
+        }
+    }
+
+    /// Reads the annotation from this Pod. If that fails, the last value stays in effect.
+    async fn read_auto_repair_annotation(&self) {
+        let Context { config, kube, .. } = &*self.context;
+        let own = match kube.get::<Pod>(&config.pod_name).await {
+            Ok(Some(own)) => own,
+            Err(error) if error.is_forbidden() => {
+                return self.state().auto_repair.record_forbidden();
+            }
+            Ok(None) | Err(_) => return,
+        };
+        let value = pod::annotation(&own, ANNOTATION);
+        if !self.state().auto_repair.record_annotation(value) {
+            return;
+        }
+        if let Some(value) = value
+            && let Err(error) = auto_repair::parse(value)
+        {
+            let message = format!("ignoring the annotation {ANNOTATION}={value:?}: {error}");
+            self.warn(Failure::new(Reason::InvalidConfiguration, message));
+        }
+        let enabled = self.state().auto_repair.is_enabled();
+        info!(
+            auto_repair = enabled,
+            "the annotation {ANNOTATION} has changed"
+        );
+    }
+
+    /// Checks whether the catalog lists this client as alive.
+    ///
+    /// If the previous client with this name did not leave, the new one loses the name conflict and
+    /// shuts down its gossip. It still reaches the leader, but its services are not discoverable.
+    async fn query_catalog(&self) {
+        let config = &self.context.config;
+        let is_listed = config.agent_client.lists_as_alive(&config.node_name).await;
+        let message = "the servers do not list this client as alive, although its agent is running";
+        let failure =
+            matches!(is_listed, Ok(Some(false))).then(|| Failure::new(Reason::NotAMember, message));
+        self.state().agent.record_catalog(failure);
+    }
+
+    fn read_volume(&self) {
+        let (data, state_file) = (&self.context.data, self.context.state());
+        let (space, snapshots) = (data.capacity(), data.snapshots_since(self.observer.started));
+        // The temporary directory may be large, and matters only while the disk is not fast.
+        let is_fast = self.state().disk.is_fast();
+        let temp_snapshot = if is_fast {
+            None
+        } else {
+            temp_snapshot::size(&std::env::temp_dir(), self.observer.started)
+        };
+        for (step, seconds) in &state_file.last_restart {
+            METRICS.set_restart_step(step, *seconds);
+        }
+        let mut state = self.state();
+        state.address.record_current(state_file.advertise);
+        if let Some(space) = space {
+            METRICS.set_volume(space.free, space.size);
+            state.record_space(space.free < WAL_SEGMENT_SIZE);
+        }
+        state.disk.record_temp_snapshot(temp_snapshot);
+        if let Some(snapshots) = snapshots {
+            state.record_snapshots(snapshots);
+        }
+    }
+
+    async fn connect_to_pods(&self) {
+        let server_port = self.context.config.server_port;
+        let ips = self.state().failover.addresses();
+        let attempts = ips.into_iter().map(async |ip| {
+            let is_reachable = port::is_host_reachable((ip, server_port).into(), CONNECT_INTERVAL);
+            Some((ip, is_reachable.await?))
+        });
+        let results: Vec<_> = join_all(attempts).await.into_iter().flatten().collect();
+        self.state().failover.record_round(&results);
+    }
+
+    /// Logs a failed Kubernetes request, and disables fast failover if it was forbidden.
+    fn handle_failover_result(&self, result: Result<(), Error>) {
+        let Err(error) = result else { return };
+        debug!(%error, "fast failover: Kubernetes request failed");
+        if error.is_forbidden() {
+            self.state().failover = Failover::default();
+        }
+    }
+
+    /// Refreshes the StatefulSet's Pods, provided that convene is allowed to mark them.
+    async fn read_pods(&self) -> Result<(), Error> {
+        let (kube, _) = self.context.stateful_set_api()?;
+        let is_enabled = self.state().failover.is_enabled();
+        if is_enabled
+            || kube
+                .may_set_conditions(&self.context.config.pod_name)
+                .await?
+        {
+            let replicas = replicas(&self.context).await?;
+            self.state().failover.record_replicas(replicas);
+        }
+        Ok(())
+    }
+
+    async fn mark_unreachable_pod(&self) -> Result<(), Error> {
+        // A rollout may have started since the last read.
+        self.read_pods().await?;
+        let Some((pod, address)) = self.state().failover.pod_to_mark() else {
+            return Ok(());
+        };
+        let kube = self.context.kube.client()?;
+        let reason = Reason::ServerSilent;
+        kube.set_not_ready(&pod, &reason.to_string()).await?;
+        self.state().failover.record_marked(address);
+        let message = format!(
+            "marked {} as not ready: {address} has been unreachable for 3 s",
+            pod.name_any()
+        );
+        Events::on(kube, &pod).warn(reason, &message).await;
+        Ok(())
+    }
+
+    /// Persists that the server has become ready, and releases the restart lock.
+    async fn record_ready(&self) {
+        let Ok(summary) = self.state().ready() else {
+            return;
+        };
+        match confirm_ready(&self.context).await {
+            Ok(()) => info!(reason = %Reason::Ready, "{summary}"),
+            // No retry, because a full volume can stay full for a long time.
+            Err(record::Error::Volume(error) | record::Error::Archive(error)) => warn!(
+                reason = %Reason::VolumeNotWritable,
+                "{summary}, but could not persist that: {}",
+                error_chain(&error)
+            ),
+            Err(record::Error::Kubernetes(error)) => {
+                if self.context.may_log() {
+                    info!("could not record that the server is ready: {error}; retrying");
+                }
+                return;
+            }
+        }
+        let mut state = self.state();
+        METRICS.set_restart_step("start", state.now().as_secs_f64());
+        state.voter.mark_readiness_recorded();
+    }
+
+    async fn save_cluster_state(&self) {
+        // The operator may have created this file just after the wait ended. It must not apply to
+        // the next start.
+        let _ = self.context.data.delete_file(START_NOW);
+        if let Err(failure) = save_cluster(&self.context).await.map_err(Failure::from) {
+            info!(reason = %failure.reason, "could not save the cluster state: {failure}");
+        }
+    }
+
+    /// Transfers leadership to a voter with a fast disk.
+    async fn replace_slow_leader(&self) {
+        let message = "transferring leadership: fsync on this server's volume was pending for most \
+                       of the last 10 s, and a majority has fast disks";
+        self.warn(Failure::new(Reason::DiskSlow, message));
+        let fast = rules::fast_voters(&self.state());
+        let slow = self.state().replication.peers() - &fast;
+        self.transfer_leadership(&slow).await;
+    }
+
+    /// Forces an election so that replication to a starved follower resumes. A transfer is
+    /// preferred because it does not pause writes, but it needs `operator:write` and a caught-up
+    /// follower. The fallback is a restart.
+    async fn replace_stuck_leader(&self) {
+        let Some(follower) = rules::starved_follower(&self.state()) else {
+            return;
+        };
+        let message = format!(
+            "giving up leadership: Consul has replicated nothing to the server at {follower} since \
+             that server's volume was full"
+        );
+        self.warn(Failure::new(Reason::ReplicationStuck, message));
+        let before = self.state().replication.view().clone();
+        self.transfer_leadership(&before.lagging_voters()).await;
+        // Any election helps, even one that this server wins.
+        let after = self.observer.local().own_view().await;
+        if after.is_leader() && after.term() == before.term() {
+            self.state().request_restart(RestartCause::ReplicationStuck);
+        }
+    }
+
+    async fn transfer_leadership(&self, avoid: &ServerAddrs) {
+        let mut local = self.observer.local();
+        // Reload the token: HashiCorp's chart creates it only after the first start.
+        local.agent = self.context.agent_client().await;
+        if let Err(error) = transfer(None, &local, NextLeader::FirstOrdinal, avoid).await {
+            warn!(%error, "leadership transfer failed or is still in progress");
+        }
+    }
+}
+
+/// Returns the per-Pod Service's address if the server advertises a different one. A missing
+/// Service or a failed request does not count as a change.
+async fn new_service_address(context: &Context) -> Option<IpAddr> {
+    let (config, state) = (&context.config, context.state());
+    // Outside a StatefulSet, a Service with the Pod's name would be a coincidence.
+    config.ordinal.as_ref()?;
+    let advertised = state
+        .advertise
+        .filter(|_| state.outlives_pod && config.advertise == Advertise::Auto)?;
+    let service = service_by_api(config, &context.kube, &config.pod_name)
+        .await
+        .ok()?;
+    if service.problem.is_some() || service.addresses.contains(&advertised) {
+        return None;
+    }
+    service.addresses.first().copied()
+}

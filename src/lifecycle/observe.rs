@@ -1,0 +1,213 @@
+//! Queries the local agent, its disk, the other servers and Kubernetes, and builds [a
+//! view](super::view) from the responses. [`classify_leader_result`] classifies a failed request.
+//!
+//! The local agent can be queried in two ways: through its HTTP API or, as a fallback, through its
+//! server RPC port.
+
+pub mod catch_up;
+pub mod check_error;
+pub mod disk;
+pub mod peer_disk;
+pub mod port;
+pub mod query;
+pub mod temp_snapshot;
+pub mod vote;
+
+use crate::lifecycle::context::Context;
+use crate::lifecycle::view::{ClusterView, LeaderStatus, Replicas, ServerAddrs, ServerStatus};
+use crate::settings::Config;
+use convene_consul::{AgentClient, AgentSelf, Error, Member, RaftServer};
+use convene_kubernetes::{self as kubernetes, stateful_set::pod_names};
+use convene_report::{Failure, Reason};
+use futures_util::future::try_join_all;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a healthy follower may take to persist an entry that the leader already has.
+pub const REPLICATION_TIMEOUT: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The HTTP API and the server port of the local agent.
+#[derive(Clone)]
+pub struct LocalAgent {
+    pub agent: AgentClient,
+    /// All addresses at which the server port may be reachable.
+    pub own: ServerAddrs,
+    pub advertised: Option<SocketAddr>,
+}
+
+/// Classifies the result of a leader query.
+pub fn classify_leader_result(result: &Result<Option<SocketAddr>, Error>) -> LeaderStatus {
+    match result {
+        Ok(leader) => (*leader).into(),
+        Err(error) if error.is_refused() => LeaderStatus::Refused,
+        Err(Error::Timeout { .. }) => LeaderStatus::TimedOut,
+        Err(Error::Status {
+            status: 429 | 503, ..
+        }) => LeaderStatus::RateLimited,
+        Err(Error::Status { status: 500, .. }) => LeaderStatus::NoServer,
+        Err(_) => LeaderStatus::Unknown,
+    }
+}
+
+/// Turns an error from the agent's HTTP API into a failure with a suggested fix.
+pub fn unavailable_failure(error: &Error) -> Failure {
+    let fix = match error {
+        Error::Refused { .. } | Error::NotListening { .. } => {
+            "check the container's log. If the agent is running, set CONSUL_HTTP_ADDR to the \
+             address of its HTTP API"
+        }
+        Error::Status {
+            status: 429 | 503, ..
+        } => "check `limits` in the agent's config",
+        Error::File { .. } | Error::Tls { .. } => "fix that file",
+        Error::Timeout { .. } | Error::Status { .. } => "check the container's log",
+        _ => {
+            "if the agent requires a client certificate, set CONSUL_CLIENT_CERT and \
+             CONSUL_CLIENT_KEY. If its HTTP API has a different address, set CONSUL_HTTP_ADDR"
+        }
+    };
+    Failure::new(Reason::AgentUnavailable, format!("{error}; {fix}"))
+}
+
+/// Fails if the agent's member list contains servers, but none of them is alive. An empty list
+/// passes, because that is what a token without `node:read` gets.
+pub async fn check_members(agent: &AgentClient) -> Result<(), Failure> {
+    let servers = agent.servers().await.unwrap_or_default();
+    if servers.is_empty() || servers.iter().any(Member::is_alive) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Reason::NoServerAlive,
+        "the agent's member list has no live server",
+    ))
+}
+
+/// Reads `/v1/agent/self`, retrying timeouts until the deadline. With ACLs, the agent first
+/// resolves the token on a server, which may have just restarted.
+pub async fn describe(agent: &AgentClient, until: Instant) -> Result<AgentSelf, Error> {
+    loop {
+        match agent.agent_self().await {
+            Err(Error::Timeout { .. }) if Instant::now() < until => {}
+            answer => return answer,
+        }
+    }
+}
+
+/// Whether the agent is leaving, for example after `consul leave`. Such an agent has no leader
+/// either, but rejoining would make it a failed member once it exits.
+pub async fn is_leaving(agent: &AgentClient) -> bool {
+    let member = agent.agent_self().await.ok().and_then(|agent| agent.member);
+    member.is_some_and(|member| !member.is_alive())
+}
+
+/// Reads this server's StatefulSet and its Pods.
+pub async fn replicas(context: &Context) -> Result<Replicas, kubernetes::Error> {
+    let (kube, name) = context.stateful_set_api()?;
+    let stateful_set = kube.get(name).await?.ok_or(kubernetes::Error::Missing {
+        name: name.to_owned(),
+    })?;
+    let names = pod_names(name, &stateful_set);
+    let pods = try_join_all(names.iter().map(|pod| kube.get(pod))).await?;
+    Ok(Replicas {
+        stateful_set,
+        count: names.len(),
+        pods: pods.into_iter().flatten().collect(),
+    })
+}
+
+impl LocalAgent {
+    pub fn new(config: &Config, advertise: Option<IpAddr>) -> Self {
+        Self {
+            agent: config.agent_client.clone(),
+            own: config.own_server_ports(advertise),
+            advertised: advertise.map(|ip| (ip, config.server_port).into()),
+        }
+    }
+
+    /// Queries the local server port, trying the advertised address first.
+    pub async fn report(&self) -> Option<ServerStatus> {
+        let mut addresses = Vec::from_iter(&self.own);
+        addresses.sort_by_key(|address| Some(**address) != self.advertised);
+        for address in addresses {
+            if let Some(report) = port::report(&self.agent, *address, port::RESPONSE_TIMEOUT).await
+            {
+                return Some(report);
+            }
+        }
+        None
+    }
+
+    /// Returns the Raft peers. If the server port fails too, returns the HTTP API's error.
+    pub async fn raft_peers(&self) -> Result<ServerAddrs, Error> {
+        match self.agent.raft_peers().await {
+            Ok(peers) => Ok(ServerAddrs::from_iter(peers)),
+            Err(error) => self.report().await.and_then(|it| it.peers).ok_or(error),
+        }
+    }
+
+    /// Queries this server, its current Raft peers, and the `earlier` ones.
+    ///
+    /// Followers that are behind are polled until they reach the leader's last log index, for at
+    /// most [`REPLICATION_TIMEOUT`], or for `patience` if there is no majority without them.
+    pub async fn cluster(&self, earlier: &ServerAddrs, patience: Duration) -> ClusterView {
+        let mut view = self.own_view().await;
+        let peers = view.peers.clone().unwrap_or_default();
+        let (leader, mut followers): (ServerAddrs, ServerAddrs) = (&peers | earlier)
+            .difference(&self.own)
+            .partition(|server| view.leader_status == LeaderStatus::Leader(**server));
+        // Use a shorter timeout without a leader. If this server is partitioned, it stays in its
+        // Services and fails requests for as long as this query takes.
+        let wait = port::RESPONSE_TIMEOUT
+            / if view.leader_status == LeaderStatus::NoLeader {
+                2
+            } else {
+                1
+            };
+        view.others = port::reports(&self.agent, &leader, wait).await;
+        let begun = Instant::now();
+        loop {
+            view.others
+                .extend(port::reports(&self.agent, &followers, wait).await);
+            followers = view.lagging_voters();
+            let limit = if view.is_majority_caught_up() {
+                REPLICATION_TIMEOUT
+            } else {
+                patience
+            };
+            if followers.is_empty() || begun.elapsed() >= limit {
+                return view;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Queries only the local agent, through the HTTP API and the server port concurrently.
+    pub async fn own_view(&self) -> ClusterView {
+        let (leader, peers, configuration, report) = tokio::join!(
+            self.agent.leader(),
+            self.agent.raft_peers(),
+            self.agent.stale_raft_configuration(),
+            self.report(),
+        );
+        let answer = match &report {
+            Some(report) if leader.is_err() => report.leader.into(),
+            _ => classify_leader_result(&leader),
+        };
+        let report = report.unwrap_or_default();
+        ClusterView {
+            own: self.own.clone(),
+            leader_status: answer,
+            last_log: report.last_log,
+            peers: peers.ok().map(ServerAddrs::from_iter).or(report.peers),
+            non_voters: configuration
+                .iter()
+                .flatten()
+                .filter(|server| !server.voter)
+                .filter_map(RaftServer::socket)
+                .collect(),
+            ..ClusterView::default()
+        }
+    }
+}

@@ -1,0 +1,431 @@
+//! Resolves the discovery sources to candidate peer addresses, without connecting to them.
+
+use super::{Discovery, Peer};
+use crate::lifecycle::kubernetes::KubeApi;
+use crate::settings::Config;
+use convene_consul::source::{Host, Selector, Source};
+use convene_kubernetes as kubernetes;
+use convene_kubernetes::pod::{addresses, annotation, has_terminated, is_terminating};
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
+use convene_network::dns;
+use convene_report::{Failure, Reason};
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::{Pod, Service};
+use kube::ResourceExt;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::net::IpAddr;
+
+/// The Pod annotation that holds the Serf port, as a number or a port name. Consul's go-discover
+/// reads it too.
+const JOIN_PORT_ANNOTATION: &str = "consul.hashicorp.com/auto-join-port";
+
+/// The per-Pod Service annotation that, if set to `cluster-ip`, makes the server advertise the
+/// ClusterIP instead of the load balancer's address.
+const ADVERTISE_ANNOTATION: &str = "convene.dev/advertise";
+
+/// The RBAC rule that a selector requires.
+const LIST_RULE: &str = r#"{apiGroups: [""], resources: [pods], verbs: [list]}"#;
+
+type AnyError = Box<dyn Error>;
+
+/// Resolves all configured sources, such as the StatefulSet and DNS. `own` holds this server's
+/// addresses.
+pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
+    let found = config.sources.iter().map(async |source| match source {
+        Source::StatefulSet => siblings(config, kube).await,
+        Source::Pods(selector) => Ok(find_by_selector(config, kube, selector).await),
+        Source::Srv(name) => resolve_srv(config, name, own).await,
+        Source::Hosts(hosts) => Ok(resolve_hosts(config, hosts, own).await),
+    });
+    let mut all = Discovery::default();
+    let mut inside = own.clone();
+    for (source, found) in config.sources.iter().zip(join_all(found).await) {
+        let found = found.unwrap_or_else(|cause| Discovery {
+            failures: vec![cause.to_string()],
+            ..Discovery::default()
+        });
+        if *source == Source::StatefulSet {
+            inside.extend(found.peers.iter().flat_map(Peer::all_addresses));
+            all.replicas = found.replicas;
+        } else if is_outside(&found.peers, &inside) {
+            all.has_external_server = true;
+        }
+        all.includes_self |= found.includes_self;
+        all.peers.extend(found.peers);
+        all.names.extend(found.names);
+        for failure in found.failures {
+            all.failures.push(format!("{source}: {failure}"));
+        }
+    }
+    all.failures.dedup();
+    all
+}
+
+/// Returns the Pods that may appear more than once in `found`, with their per-Pod Service
+/// addresses.
+pub(super) async fn pods_with_services(
+    config: &Config,
+    kube: &KubeApi,
+    found: &Discovery,
+) -> Vec<Peer> {
+    let mut pods = Vec::new();
+    if config.ordinal.is_some()
+        && let Ok(siblings) = siblings(config, kube).await
+    {
+        pods = siblings.peers;
+        pods.retain(|pod| pod.address().is_some());
+    }
+    for peer in &found.peers {
+        let is_pod = Ordinal::of_pod(&peer.name).is_some() && peer.name != config.pod_name;
+        if !is_pod || pods.iter().any(|pod| pod.name == peer.name) {
+            continue;
+        }
+        let mut pod = peer.clone();
+        if let Ok(service) = service_by_api(config, kube, &pod.name).await {
+            pod.service = service.addresses;
+        }
+        pods.push(pod);
+    }
+    pods
+}
+
+/// Whether all of a source's servers are outside this StatefulSet, whose addresses are `inside`.
+/// One match is enough to rule that out: the source is then a headless Service of the StatefulSet,
+/// and its other addresses may be new Pods.
+fn is_outside(peers: &[Peer], inside: &BTreeSet<IpAddr>) -> bool {
+    let mut addresses = peers.iter().flat_map(Peer::all_addresses).peekable();
+    addresses.peek().is_some() && !addresses.any(|ip| inside.contains(&ip))
+}
+
+/// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the user must set the
+/// server count.
+async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError> {
+    let ordinal = config
+        .ordinal
+        .as_ref()
+        .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
+    // Without the StatefulSet, its Pods are looked up in DNS.
+    let (mut first, mut api, mut reason) = (0, &KubeApi(None), String::new());
+    let mut found = Discovery::default();
+    match kube.get(&ordinal.stateful_set).await {
+        Ok(Some(stateful_set)) => {
+            let (start, count) = start_and_replicas(&stateful_set);
+            (first, api) = (start, kube);
+            found.replicas = Some(count);
+            found.includes_self = true;
+        }
+        Ok(None) => {}
+        Err(error) => reason = format!(" ({error})"),
+    }
+    // A StatefulSet scaled to 0 gives no indication of the cluster's size.
+    let count = found.replicas.filter(|count| *count > 0).or(config.expect);
+    let count =
+        count.ok_or_else(|| format!("the number of servers is unknown{reason}: set --expect"))?;
+    // After a scale-down, this Pod's ordinal may be outside the range.
+    let others = (first..first.saturating_add(count)).filter(|number| *number != ordinal.number);
+    let pods: Vec<String> = others
+        .map(|number| format!("{}-{number}", ordinal.stateful_set))
+        .collect();
+    let peers = join_all(pods.iter().map(|pod| sibling(config, api, ordinal, pod))).await;
+    for (pod, peer) in pods.iter().zip(peers) {
+        // A per-Pod Service has a stable address, so no hostname is needed.
+        if !peer.as_ref().is_ok_and(|peer| !peer.service.is_empty()) {
+            found.names.extend(pod_host(config, pod));
+        }
+        match peer {
+            Ok(peer) => found.peers.push(peer),
+            Err(cause) => found.failures.push(cause.to_string()),
+        }
+    }
+    Ok(found)
+}
+
+/// Finds a Pod of the StatefulSet. Uses the Kubernetes API if possible, since a new Pod appears
+/// there earlier than in DNS.
+async fn sibling(
+    config: &Config,
+    kube: &KubeApi,
+    ordinal: &Ordinal,
+    name: &str,
+) -> Result<Peer, AnyError> {
+    let name = name.to_owned();
+    let (pod, service) = tokio::join!(kube.get(&name), service_addresses(config, kube, &name));
+    let mut peer = match pod {
+        Ok(None) => Peer::new(name, [], "has no Pod"),
+        Ok(Some(pod)) if has_terminated(&pod) => Peer::new(name, [], "has ended"),
+        Ok(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
+        Err(_) => {
+            // The headless Service usually has the name of the StatefulSet.
+            let host = pod_host(config, &name).unwrap_or_else(|| {
+                cluster_dns_name(config, &format!("{name}.{}", ordinal.stateful_set))
+            });
+            let addresses = resolve(config, &host).await?;
+            Peer::new(name, addresses, "has no address in DNS")
+        }
+    };
+    // A headless Service resolves to the Pod IP.
+    peer.service = service.unwrap_or_default().addresses;
+    peer.service.retain(|ip| !peer.addresses.contains(ip));
+    Ok(peer)
+}
+
+async fn resolve(config: &Config, host: &str) -> Result<BTreeSet<IpAddr>, AnyError> {
+    let addresses = config.dns.addresses(host).await?;
+    if addresses.is_empty() && host.contains(".svc") && !config.dns.resolves_services().await {
+        return Err(
+            "the nameserver does not resolve Kubernetes Services: with hostNetwork, set \
+             dnsPolicy: ClusterFirstWithHostNet"
+                .into(),
+        );
+    }
+    Ok(addresses)
+}
+
+/// The per-Pod Service: the Service with the same name as a server's Pod.
+#[derive(Debug, Default)]
+pub struct PerPodService {
+    /// The Service's addresses, in order of preference for advertising. Empty if the Service does
+    /// not exist or is headless.
+    pub addresses: Vec<IpAddr>,
+    /// Set if the Service has a load balancer without an IP address:
+    /// [`Reason::LoadBalancerPending`] or [`Reason::LoadBalancerNamed`].
+    pub problem: Option<Failure>,
+    /// Whether the Kubernetes API failed, leaving only the ClusterIP from DNS.
+    pub api_failed: bool,
+}
+
+/// Looks up a per-Pod Service through the Kubernetes API, falling back to DNS.
+pub async fn service_addresses(
+    config: &Config,
+    kube: &KubeApi,
+    pod: &str,
+) -> Result<PerPodService, dns::Error> {
+    let api_failed = match service_by_api(config, kube, pod).await {
+        Ok(service) => return Ok(service),
+        Err(error) => !error.is_forbidden(),
+    };
+    let found = config.dns.addresses(&cluster_dns_name(config, pod)).await?;
+    Ok(PerPodService {
+        addresses: sort_by_family(
+            config,
+            found
+                .into_iter()
+                .filter(|ip| !config.pod_ips.contains(ip) && config.dual_stack_ipv6 != Some(*ip))
+                .collect(),
+        ),
+        problem: None,
+        api_failed,
+    })
+}
+
+/// Looks up a per-Pod Service through the Kubernetes API only.
+pub async fn service_by_api(
+    config: &Config,
+    kube: &KubeApi,
+    pod: &str,
+) -> Result<PerPodService, kubernetes::Error> {
+    let service = kube.get::<Service>(pod).await?;
+    let mut service = service.as_ref().map(parse_service).unwrap_or_default();
+    service.addresses = sort_by_family(config, service.addresses);
+    Ok(service)
+}
+
+/// Sorts addresses, so that those of the agent's IP family come first.
+fn sort_by_family(config: &Config, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+    addresses.sort_by_key(|ip| ip.is_ipv6() != config.uses_ipv6());
+    addresses
+}
+
+fn parse_service(service: &Service) -> PerPodService {
+    let parse = |ip: &String| ip.parse::<IpAddr>().ok();
+    let spec = service.spec.clone().unwrap_or_default();
+    let cluster_ips = spec.cluster_ips.iter().flatten().filter_map(parse);
+    let advertises_cluster_ip = service
+        .annotations()
+        .get(ADVERTISE_ANNOTATION)
+        .is_some_and(|value| value == "cluster-ip");
+    if spec.type_.as_deref() != Some("LoadBalancer") || advertises_cluster_ip {
+        return PerPodService {
+            addresses: cluster_ips.collect(),
+            ..PerPodService::default()
+        };
+    }
+    let balancer = service
+        .status
+        .clone()
+        .and_then(|status| status.load_balancer)
+        .unwrap_or_default();
+    let ingress = balancer.ingress.unwrap_or_default();
+    let external: Vec<IpAddr> = ingress
+        .iter()
+        .filter_map(|ingress| parse(ingress.ip.as_ref()?))
+        .collect();
+    let name = service.name_any();
+    let (reason, message) = match ingress.iter().find_map(|ingress| ingress.hostname.as_ref()) {
+        None => (
+            Reason::LoadBalancerPending,
+            format!("waiting for the load balancer of Service {name}, which has no address yet"),
+        ),
+        Some(host) => (
+            Reason::LoadBalancerNamed,
+            format!(
+                "the load balancer of Service {name} has the host name {host}, but Consul can \
+                 only advertise an IP address: use a load balancer with an IP address, or set \
+                 advertise_addr for each server"
+            ),
+        ),
+    };
+    let problem = external.is_empty().then(|| Failure::new(reason, message));
+    PerPodService {
+        addresses: external.into_iter().chain(cluster_ips).collect(),
+        problem,
+        api_failed: false,
+    }
+}
+
+fn cluster_dns_name(config: &Config, name: &str) -> String {
+    let namespace = config.namespace.as_deref().unwrap_or("default");
+    format!("{name}.{namespace}.svc.{}.", config.dns.cluster_domain())
+}
+
+/// Returns a sibling Pod's DNS name. The headless Service in that name is taken from this Pod's
+/// entry in /etc/hosts, the only place that has it.
+fn pod_host(config: &Config, pod: &str) -> Option<String> {
+    let hosts = std::fs::read_to_string("/etc/hosts").ok()?;
+    let domain = hosts
+        .split_whitespace()
+        .find_map(|word| word.strip_prefix(&config.pod_name)?.strip_prefix('.'))?;
+    Some(format!("{pod}.{domain}."))
+}
+
+/// Finds the Pods that match a selector.
+async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
+    let mut found = Discovery::default();
+    match pods(kube, selector).await {
+        Ok(pods) => {
+            let namespace = selector.namespace.as_ref().or(config.namespace.as_ref());
+            let is_own_namespace = namespace.is_some() && namespace == config.namespace.as_ref();
+            for pod in &pods {
+                if is_own_namespace && pod.metadata.name.as_ref() == Some(&config.pod_name) {
+                    found.includes_self = true;
+                } else if !has_terminated(pod) && !is_terminating(pod) {
+                    found.peers.push(peer_from_pod(pod, selector.host_network));
+                }
+            }
+        }
+        Err(cause) => found.failures.push(cause.to_string()),
+    }
+    // go-discover finds only ready Pods, and defaults to the `default` namespace. Outside a Pod, it
+    // may query a different Kubernetes cluster than convene does.
+    if let Some(own) = &config.namespace
+        && !config.retry_join_has(selector)
+    {
+        let mut selector = selector.clone();
+        selector.namespace.get_or_insert_with(|| own.clone());
+        found.names.push(selector.to_go_discover());
+    }
+    found
+}
+
+async fn pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError> {
+    let kube = kube.client().map_err(|error| {
+        format!("{error}, which a selector needs: set automountServiceAccountToken: true")
+    })?;
+    let kube = selector
+        .namespace
+        .as_ref()
+        .map_or_else(|| kube.clone(), |namespace| kube.in_namespace(namespace));
+    match kube.list(&selector.labels, &selector.fields).await {
+        Err(error) if error.is_forbidden() => {
+            let namespace = &kube.namespace;
+            let fix = format!("give the ServiceAccount a Role in namespace {namespace}");
+            Err(format!("{error}; {fix} with the rule {LIST_RULE}").into())
+        }
+        pods => Ok(pods?),
+    }
+}
+
+/// Converts a Pod to a peer. With `host_network`, uses the node's IP address.
+fn peer_from_pod(pod: &Pod, host_network: bool) -> Peer {
+    let addresses = if host_network {
+        pod.status
+            .iter()
+            .filter_map(|status| status.host_ip.as_ref()?.parse().ok())
+            .collect()
+    } else {
+        addresses(pod)
+    };
+    Peer {
+        serf_port: join_port(pod, host_network),
+        ..Peer::new(pod.name_any(), addresses, "has no address yet")
+    }
+}
+
+/// Resolves the Serf port as go-discover does: the annotation holds a number or a container port
+/// name.
+fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
+    let named = annotation(pod, JOIN_PORT_ANNOTATION)?;
+    if let Ok(port) = named.parse() {
+        return Some(port);
+    }
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let port = containers
+        .flat_map(|container| container.ports.iter().flatten())
+        .find(|port| port.name.as_deref() == Some(named))?;
+    port.host_port
+        .filter(|_| host_network)
+        .unwrap_or(port.container_port)
+        .try_into()
+        .ok()
+}
+
+async fn resolve_srv(
+    config: &Config,
+    name: &str,
+    own: &BTreeSet<IpAddr>,
+) -> Result<Discovery, AnyError> {
+    let targets = config.dns.srv_targets(name).await?.into_iter();
+    let hosts: Vec<Host> = targets.map(|name| Host { name, port: None }).collect();
+    Ok(resolve_hosts(config, &hosts, own).await)
+}
+
+/// Resolves hosts to peers, one per address.
+async fn resolve_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Discovery {
+    let resolved = join_all(hosts.iter().map(async |host| match host.name.parse() {
+        Ok(ip) => Ok(BTreeSet::from([ip])),
+        Err(_) => resolve(config, &host.name).await,
+    }));
+    let mut found = Discovery::default();
+    for (host, addresses) in hosts.iter().zip(resolved.await) {
+        let addresses = addresses.unwrap_or_else(|cause| {
+            found.failures.push(cause.to_string());
+            BTreeSet::new()
+        });
+        let is_address = host.name.parse::<IpAddr>().is_ok();
+        // The agent stops retrying once it has joined itself, so it must not get its own hostname.
+        // A name shared by all servers is harmless: if it resolves to this server, later servers
+        // find this one.
+        let resolves_only_to_self = !addresses.is_empty() && addresses.is_subset(own);
+        let is_pod_name = host.name.split('.').next() == config.pod_name.split('.').next();
+        let is_own = is_pod_name || hosts.len() > 1 && resolves_only_to_self;
+        // The Pod's own name is in /etc/hosts, so it resolves even without a Service.
+        found.includes_self |= !is_pod_name && !addresses.is_disjoint(own);
+        if !is_address && !is_own {
+            found.names.push(host.to_string());
+        }
+        for ip in addresses {
+            let name = if is_address {
+                ip.to_string()
+            } else {
+                format!("{ip} ({})", host.name)
+            };
+            found.peers.push(Peer {
+                name,
+                serf_port: host.port,
+                ..Peer::at(ip)
+            });
+        }
+    }
+    found
+}

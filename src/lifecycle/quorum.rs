@@ -1,0 +1,230 @@
+//! All majority calculations of a server:
+//!
+//! | type | used by | decides |
+//! |---|---|---|
+//! | [`ClusterView`] | the monitor and the shutdown | Do the other voters have a quorum without this server? |
+//! | [`Discovery`] | the startup, before the agent runs | Do the other servers have a leader, or can they elect one? |
+//! | [`Replicas`] | fast failover | Is a majority of the Pods reachable? |
+//!
+//! Raft heartbeats do not touch the disk, so a server can report a leader while it persists
+//! nothing. A voter is **caught up** if its log has reached what was the leader's last entry at the
+//! time of the query. A voter whose log is unknown counts as caught up for a shutdown, which
+//! happens anyway, but never for an auto-repair action.
+
+use crate::lifecycle::peers::{Discovery, Peer, PeerView};
+use crate::lifecycle::view::{ClusterView, Commits, Replicas, ReplicationStatus, ServerAddrs};
+use convene_consul::RaftPeer;
+use convene_consul::quorum::{is_majority, quorum_size};
+use convene_consul::rpc::LogPosition;
+use k8s_openapi::api::core::v1::Pod;
+use std::net::SocketAddr;
+
+/// The upper bound for a log whose end is unknown.
+const UNBOUNDED: LogPosition = (u64::MAX, u64::MAX);
+
+/// Whether `holds` is true of a majority of `servers`.
+fn majority_of(servers: &ServerAddrs, holds: impl Fn(&SocketAddr) -> bool) -> bool {
+    is_majority(servers.iter().filter(|it| holds(it)).count(), servers.len())
+}
+
+/// Whether the quorum size shrinks when the `leaving` voters leave and the `staying` ones remain.
+pub fn leave_lowers_quorum(leaving: usize, staying: usize) -> bool {
+    staying > 0 && quorum_size(leaving + staying) > quorum_size(staying)
+}
+
+impl ClusterView {
+    /// The voters, including this server. Empty if the peers are unknown, so nothing is a majority.
+    pub fn voters(&self) -> ServerAddrs {
+        &self.peers.clone().unwrap_or_default() - &self.non_voters
+    }
+
+    /// Whether a server has joined but is not a voter yet.
+    pub fn has_joining(&self) -> bool {
+        !self.non_voters.is_empty()
+    }
+
+    /// The other voters that report a leader.
+    pub fn voters_with_leader(&self) -> ServerAddrs {
+        let mut voters = self.voters();
+        voters.retain(|voter| self.reports_leader(voter));
+        voters
+    }
+
+    fn reports_leader(&self, server: &SocketAddr) -> bool {
+        self.others
+            .get(server)
+            .is_some_and(|it| it.leader.is_some())
+    }
+
+    /// The voters in [`Self::voters_with_leader`] that are known to lag behind the leader.
+    pub fn lagging_voters(&self) -> ServerAddrs {
+        let mut voters = self.voters_with_leader();
+        voters.retain(|voter| self.is_caught_up(voter) == Some(false));
+        voters
+    }
+
+    fn is_caught_up(&self, server: &SocketAddr) -> Option<bool> {
+        let is_blocked = self.is_leader_blocked && self.leader_status.leader() == Some(*server);
+        Some(!is_blocked && self.others.get(server)?.last_log? >= self.leader_last_log()?)
+    }
+
+    /// The other voters that report a leader and are not known to lag. A shutdown relies on these.
+    pub fn healthy_voters(&self) -> ServerAddrs {
+        &self.voters_with_leader() - &self.lagging_voters()
+    }
+
+    /// Whether `servers` include a majority of the voters, not counting this server.
+    pub fn are_majority(&self, servers: &ServerAddrs) -> bool {
+        majority_of(&self.voters(), |voter| {
+            servers.contains(voter) && !self.own.contains(voter)
+        })
+    }
+
+    /// Whether a majority is known to be caught up, not counting this server.
+    pub fn is_majority_caught_up(&self) -> bool {
+        majority_of(&self.voters(), |voter| {
+            self.reports_leader(voter) && self.is_caught_up(voter) == Some(true)
+        })
+    }
+
+    /// Whether the cluster commits entries. `down` lists the voters that are known not to run.
+    pub fn commits(&self, down: &ServerAddrs) -> Commits {
+        let at_least = self.majority_log_end(down, None);
+        let at_most = self
+            .majority_log_end(down, Some(UNBOUNDED))
+            .filter(|end| *end != UNBOUNDED);
+        let stalled = at_most.map_or(Commits::Unknown, Commits::StalledAt);
+        if self.replication_status() == ReplicationStatus::NoLeader {
+            return stalled;
+        }
+        match self.leader_last_log() {
+            Some(_) if self.is_leader_blocked && self.is_leader() => stalled,
+            // Only the leader itself can see whether it is restoring a snapshot.
+            Some(_) if self.is_leader_blocked => Commits::Unknown,
+            Some(end) if at_least >= Some(end) => Commits::Working,
+            Some(end) if at_most < Some(end) => stalled,
+            _ => Commits::Unknown,
+        }
+    }
+
+    /// The last entry that a majority of the voters has, including this server. `assumed` stands in
+    /// for the logs that are unknown.
+    fn majority_log_end(
+        &self,
+        down: &ServerAddrs,
+        assumed: Option<LogPosition>,
+    ) -> Option<LogPosition> {
+        let voters = self.voters();
+        let mut ends: Vec<_> = voters
+            .difference(down)
+            .filter_map(|voter| self.log_end_of(voter).or(assumed))
+            .collect();
+        ends.sort_unstable();
+        ends.into_iter().nth_back(quorum_size(voters.len()) - 1)
+    }
+
+    fn log_end_of(&self, server: &SocketAddr) -> Option<LogPosition> {
+        if self.own.contains(server) {
+            return self.last_log;
+        }
+        self.others.get(server)?.last_log
+    }
+
+    /// Whether this server can restart now without breaking quorum. With one or two voters every
+    /// restart breaks quorum, so it is allowed unless another server is about to become a voter.
+    pub fn allows_restart(&self) -> bool {
+        self.are_majority(&self.healthy_voters())
+            || matches!(self.voters().len(), 1 | 2) && !self.has_joining()
+    }
+
+    /// Whether the cluster keeps a majority without this server and one other voter.
+    pub fn can_spare_two(&self) -> bool {
+        let voters = self.voters().len();
+        is_majority(voters.saturating_sub(2), voters)
+    }
+
+    /// Whether the healthy voters are a majority of those that remain after this server leaves.
+    pub fn keeps_quorum_after_leave(&self) -> bool {
+        let is_peer = self.peers.iter().any(|peers| !peers.is_disjoint(&self.own));
+        is_peer
+            && is_majority(
+                self.healthy_voters().len(),
+                self.voters().len().saturating_sub(1),
+            )
+    }
+
+    /// Whether the `external` voters can run the cluster on their own: all of them are still
+    /// voters, and most of them report a leader.
+    pub fn external_voters_have_quorum(&self, external: &ServerAddrs) -> bool {
+        external.is_subset(&self.voters())
+            && majority_of(external, |voter| self.reports_leader(voter))
+    }
+
+    /// Whether another leader and its followers are a majority of `peers`.
+    ///
+    /// A follower keeps reporting a dead leader for several seconds, so only recent contact counts.
+    /// Non-voters count too, because a leader without a majority of the voters steps down before
+    /// this server's election timeout.
+    pub fn has_other_leader(&self, peers: &ServerAddrs) -> bool {
+        let reported: Vec<_> = self
+            .others
+            .values()
+            .filter(|other| other.has_fresh_contact)
+            .filter_map(|other| other.leader)
+            .filter(|leader| !self.own.contains(leader))
+            .collect();
+        reported.iter().any(|leader| {
+            let followers = reported.iter().filter(|other| *other == leader).count();
+            is_majority(followers + 1, peers.len())
+        })
+    }
+}
+
+impl Discovery {
+    /// Whether a majority of the leader's voters reports that leader and satisfies `agrees`.
+    pub fn majority_follows_leader(&self, agrees: impl Fn(&PeerView) -> bool) -> bool {
+        self.leader().is_some_and(|(_, leaders_view, leader)| {
+            majority_of(&leaders_view.possible_voters(), |voter| {
+                self.views_at(voter)
+                    .any(|view| view.leader == Some(leader) && agrees(view))
+            })
+        })
+    }
+
+    /// Whether this server and the peers that satisfy `counts` are a majority in a cluster of size
+    /// `servers`.
+    pub fn completes_majority(&self, servers: usize, counts: impl Fn(&Peer) -> bool) -> bool {
+        is_majority(
+            1 + self.peers.iter().filter(|it| counts(it)).count(),
+            servers,
+        )
+    }
+
+    /// Whether this server and the peers that are running with data are a majority of the voters.
+    pub fn can_elect(&self, raft_peers: &[RaftPeer], node_id: Option<&str>) -> bool {
+        let voters = raft_peers.iter().filter(|peer| peer.voter);
+        let running = voters
+            .clone()
+            .filter(|voter| self.views_at(&voter.address).next().is_some());
+        // A server that has left the cluster has no vote.
+        let votes = node_id.is_none_or(|id| voters.clone().any(|voter| voter.id == id));
+        is_majority(usize::from(votes) + running.count(), voters.count())
+    }
+}
+
+impl PeerView {
+    /// Whether `voters` are enough to elect a leader in this Raft configuration.
+    pub fn can_be_led_by(&self, voters: &[&Self]) -> bool {
+        is_majority(voters.len(), self.possible_voters().len())
+    }
+}
+
+impl Replicas {
+    /// Whether `holds` is true of a majority of the StatefulSet's desired replicas.
+    pub fn majority(&self, holds: impl Fn(&Pod) -> bool) -> bool {
+        is_majority(self.pods.iter().filter(|it| holds(it)).count(), self.count)
+    }
+}
+
+#[cfg(test)]
+pub mod tests;

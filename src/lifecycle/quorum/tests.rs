@@ -1,0 +1,107 @@
+use crate::lifecycle::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
+use std::net::SocketAddr;
+
+pub fn at(number: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, number], 8300))
+}
+
+pub fn servers(numbers: &[u8]) -> ServerAddrs {
+    numbers.iter().copied().map(at).collect()
+}
+
+/// Returns the view of server `own` in a healthy cluster whose last log index is 9.
+pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
+    let peers: ServerAddrs = (0..size).map(at).collect();
+    let report = |number| ServerStatus {
+        leader: Some(at(leader)),
+        peers: Some(peers.clone()),
+        last_log: Some((1, 9)),
+        has_fresh_contact: number != leader,
+    };
+    ClusterView {
+        own: servers(&[own]),
+        leader_status: LeaderStatus::Leader(at(leader)),
+        last_log: Some((1, 9)),
+        others: (0..size)
+            .filter(|it| *it != own)
+            .map(|it| (at(it), report(it)))
+            .collect(),
+        peers: Some(peers),
+        ..ClusterView::default()
+    }
+}
+
+#[test]
+fn restart_and_leave_require_a_remaining_majority() {
+    let faults: [fn(&mut ServerStatus); 2] =
+        [|it| it.leader = None, |it| it.last_log = Some((1, 8))];
+    for (voters, working, restart, leave) in [
+        (0, 0, false, false),
+        (1, 0, true, false),
+        (2, 1, true, true),
+        (3, 2, true, true),
+        (3, 1, false, false),
+        (5, 3, true, true),
+        (5, 2, false, false),
+        (4, 2, false, true),
+    ] {
+        for fault in faults {
+            let mut view = healthy(voters, 0, 0);
+            view.others.values_mut().skip(working).for_each(fault);
+            let found = (view.allows_restart(), view.keeps_quorum_after_leave());
+            assert_eq!(found, (restart, leave), "{view:?}");
+        }
+    }
+    let mut view = healthy(3, 0, 0);
+    view.non_voters = servers(&[2]);
+    assert!(
+        !view.allows_restart(),
+        "a third server is about to become a voter"
+    );
+}
+
+#[test]
+fn shutdown_counts_an_unknown_log_but_not_a_blocked_leader() {
+    let mut view = healthy(3, 2, 0);
+    assert!(view.allows_restart() && view.is_majority_caught_up());
+    view.others.get_mut(&at(1)).unwrap().last_log = None;
+    assert!(view.allows_restart() && !view.is_majority_caught_up());
+    for (size, expected) in [(3, false), (5, true)] {
+        let mut view = healthy(size, 2, 0);
+        view.is_leader_blocked = true;
+        assert_eq!(view.allows_restart(), expected);
+    }
+}
+
+#[test]
+fn external_voters_must_all_remain_and_mostly_report_a_leader() {
+    // In the last case an external voter has left, so all of them may be shutting down.
+    for (size, led, expected) in [(4, 3, true), (4, 2, true), (4, 1, false), (3, 2, false)] {
+        let mut view = healthy(size, 0, 1);
+        view.others.retain(|server, _| *server <= at(led));
+        assert_eq!(
+            view.external_voters_have_quorum(&servers(&[1, 2, 3])),
+            expected,
+            "{view:?}"
+        );
+    }
+}
+
+#[test]
+fn other_leader_requires_a_majority_of_followers() {
+    for (case, leaders, size, expected) in [
+        ("no follower", &[][..], 3, false),
+        ("two of three", &[1], 3, true),
+        ("this server was the leader", &[0, 0], 3, false),
+        ("two of four", &[1], 4, false),
+        ("two of five", &[1], 5, false),
+        ("three of five", &[1, 1], 5, true),
+        ("two leaders", &[1, 2], 5, false),
+    ] {
+        let mut view = healthy(size, 0, 0);
+        for (number, report) in view.others.values_mut().enumerate() {
+            report.leader = leaders.get(number).copied().map(at);
+        }
+        assert_eq!(view.has_other_leader(&view.voters()), expected, "{case}");
+    }
+}

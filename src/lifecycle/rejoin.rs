@@ -1,0 +1,70 @@
+//! Rejoins an agent to the servers.
+//!
+//! Consul stops `retry_join` after its first success, so the servers can end up in two separate
+//! gossip pools. `convene run` detects that itself. After `init` or `run --exec`, the readiness
+//! probe does.
+
+use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::is_leaving;
+use crate::lifecycle::peers::{Discovery, discover_with_timeout};
+use convene_consul::rpc::connect;
+use convene_consul::{AgentClient, Error};
+use convene_report::Reason;
+use futures_util::future::join_all;
+use std::io::ErrorKind;
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// The timeout for peers to respond, chosen to fit in Kubernetes' default probe timeout of 1 s.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Runs discovery once, joins the servers that are running, and returns the discovery result.
+pub async fn join_running_servers(context: &Context) -> Discovery {
+    let Context { config, kube, .. } = context;
+    let own = context.own_addresses();
+    let discovery = discover_with_timeout(config, kube, &own, PEER_TIMEOUT).await;
+    let addresses: Vec<String> = discovery
+        .peers
+        .iter()
+        .filter(|peer| peer.is_running())
+        .filter_map(|peer| peer.join_address(config.serf_port))
+        .collect();
+    if !addresses.is_empty() && !is_leaving(&config.agent_client).await {
+        join_all(
+            addresses
+                .iter()
+                .map(|address| join(&config.agent_client, address)),
+        )
+        .await;
+    }
+    discovery
+}
+
+/// Joins a server and logs the result. Returns `None` without joining if connecting to `address`
+/// times out, as it does for a deleted Pod. The agent performs one join at a time, so such an
+/// address would block it for 10 s.
+pub async fn join(agent: &AgentClient, address: &str) -> Option<Result<(), Error>> {
+    if let Ok(socket) = address.parse()
+        && let Err(ErrorKind::TimedOut) = connect(socket).await
+    {
+        info!(address, "skipped joining an unreachable server");
+        return None;
+    }
+    let result = agent.join(address).await;
+    match &result {
+        Ok(()) => info!(address, "joined a server"),
+        Err(error) if error.is_gossip_key_missing() => warn!(
+            reason = %Reason::GossipKeyDiffers, address, %error,
+            "could not join a server, because only one of the two agents has a gossip key. An \
+             agent keeps its previous key in serf/*.keyring: see \
+             docs/runbook.md#a-gossip-key-on-some-servers"
+        ),
+        Err(error) if error.is_gossip_key_mismatch() => warn!(
+            reason = %Reason::GossipKeyDiffers, address, %error,
+            "could not join a server, because the two agents have different gossip keys: install \
+             this agent's key on that server with `consul keyring -install`"
+        ),
+        Err(error) => info!(address, %error, "could not join a server"),
+    }
+    Some(result)
+}

@@ -1,0 +1,434 @@
+//! Supervises the agent: prepares its start, monitors it while it runs, and shuts it down.
+//!
+//! Anything that touches the volume runs on a separate thread: see [`SerialExecutor`].
+
+mod http;
+pub mod probes;
+pub mod process;
+pub mod recovery_agent;
+pub mod stand_in;
+
+use crate::lifecycle::cluster::peers_json;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::executor::{SerialExecutor, restart_on_panic};
+use crate::lifecycle::monitor::Monitor;
+use crate::lifecycle::monitor::auto_repair::AutoRepair;
+use crate::lifecycle::monitor::observer::AgentObserver;
+use crate::lifecycle::monitor::restart_cause::RestartCause;
+use crate::lifecycle::observe::disk::DiskWatcher;
+use crate::lifecycle::start::{Prepared, prepare};
+use crate::lifecycle::stop::rules::KILL_AFTER;
+use crate::lifecycle::stop::{ShutdownOutcome, Trigger, shut_down};
+use crate::settings::Role;
+use crate::settings::args::ShutdownArgs;
+use convene_consul::AgentClient;
+use convene_consul::agent_command::AgentCommand;
+use convene_report::metrics::METRICS;
+use convene_report::{Failure, Reason};
+use nix::sys::signal::Signal;
+use probes::{ProbePort, Probes};
+use process::{Launch, Process, SignalReceiver, exit_code_of};
+use recovery_agent::{RecoveryOutcome, complete_recovery};
+use stand_in::StandIn;
+use std::ffi::OsString;
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{info, warn};
+
+/// How long the shutdown steps may continue after the agent has exited, for example to release the
+/// restart lock of a scaled-down server.
+const STEPS_AFTER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The bounds of the restart backoff, which is how long an agent must have run before auto-repair
+/// may restart it. It doubles with each restart, so that ineffective restarts become rare.
+const MIN_RESTART_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(3600);
+/// How long a client may take to exit during a restart. It leaves first, which takes 4 s.
+const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
+/// The bounds of the delay before restarting a leader that was killed for a hung disk. The first
+/// restart is immediate. The maximum is low, because the cluster lacks a voter in the meantime.
+const MIN_DISK_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_DISK_BACKOFF: Duration = Duration::from_secs(30);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The agent's process, and the signals that convene receives while it runs.
+struct Supervisor<'a> {
+    process: Process,
+    launch: Launch,
+    signals: &'a mut SignalReceiver,
+    monitor: &'a Monitor,
+    args: &'a ShutdownArgs,
+    /// Set if a termination signal arrived while the agent was already being stopped. convene then
+    /// exits instead of restarting the agent.
+    must_exit: bool,
+}
+
+/// Why [`Supervisor::supervise`] returned.
+enum SuperviseOutcome<T> {
+    Done(T),
+    /// convene received SIGTERM or SIGINT.
+    Signaled(Signal),
+    Exited(ExitCode),
+}
+
+/// What to do after one run of the agent.
+enum AfterRun {
+    Exit(ExitCode),
+    Restart(RestartCause),
+}
+
+/// The outcome of [`prepare_start`].
+pub enum Preparation {
+    Done(Prepared),
+    /// Like `Done`, after completing a recovery. The server then has no log left to apply.
+    Recovered(Prepared),
+    /// convene received a termination signal, or the recovery agent failed.
+    Exit(ExitCode),
+}
+
+/// Prepares the agent's start, and completes a recovery if `peers.json` exists.
+pub async fn prepare_start(
+    signals: &mut SignalReceiver,
+    context: &Arc<Context>,
+    executor: &SerialExecutor,
+    command: &AgentCommand,
+) -> Result<Preparation, Failure> {
+    let steps = async {
+        let shared = Arc::clone(context);
+        let prepared = executor.run(async move || prepare(&shared).await).await?;
+        if context.config.role == Role::Client || !peers_json::exists(&context.data)? {
+            return Ok(Preparation::Done(prepared));
+        }
+        info!(
+            "applying peers.json with a temporary agent, which may log that its gossip port is in use"
+        );
+        Ok(
+            match complete_recovery(context, command, &prepared.config_argument).await? {
+                RecoveryOutcome::Complete => Preparation::Recovered(prepared),
+                RecoveryOutcome::Failed(code) => Preparation::Exit(code.into()),
+            },
+        )
+    };
+    until_stopped(signals, steps)
+        .await
+        .unwrap_or_else(|code| Ok(Preparation::Exit(code)))
+}
+
+/// Runs `work` to completion, or returns an exit code as the error if a termination signal arrives
+/// first. Use this only while no agent is running, because it does not forward signals.
+pub async fn until_stopped<T>(
+    signals: &mut SignalReceiver,
+    work: impl Future<Output = T>,
+) -> Result<T, ExitCode> {
+    let mut work = pin!(work);
+    loop {
+        tokio::select! {
+            signal = signals.next() => if let Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT = signal {
+                return Err(exit_code_of(signal).into());
+            },
+            done = &mut work => return Ok(done),
+        }
+    }
+}
+
+/// Runs the agent until it exits, restarting it whenever the monitor requires that. Returns 0 after
+/// a graceful shutdown, although Consul itself exits with 1 on SIGTERM.
+pub async fn run(
+    mut signals: SignalReceiver,
+    context: Context,
+    disk: DiskWatcher,
+    probe_port: Option<ProbePort>,
+    mut auto_repair: AutoRepair,
+    command: &AgentCommand,
+    args: &ShutdownArgs,
+) -> Result<ExitCode, Failure> {
+    let mut monitor = Monitor {
+        observer: AgentObserver::new(&context.config, disk.clone()),
+        context: Arc::new(context),
+        executor: SerialExecutor::default(),
+        probe_port: probe_port.map(|it| it.port),
+    };
+    let probes = Probes::start(
+        probe_port,
+        monitor.context.start_blocker.subscribe(),
+        monitor.observer.clone(),
+    );
+    // A server's first restart has no backoff, because the whole cluster may be waiting for it.
+    let mut restart_backoff = match monitor.context.config.role {
+        Role::Server => Duration::ZERO,
+        Role::Client => MIN_RESTART_BACKOFF,
+    };
+    let (mut disk_backoff, mut previous_stall) = (Duration::ZERO, None);
+    if !auto_repair.is_enabled() {
+        info!(
+            auto_repair = false,
+            "auto-repair is disabled by --auto-repair"
+        );
+    }
+    loop {
+        monitor.state().auto_repair = auto_repair;
+        monitor.state().restart.set_backoff(restart_backoff);
+        monitor
+            .state()
+            .replication
+            .set_previous_stall(previous_stall);
+        let restart = match run_once(&mut signals, &monitor, command, args).await? {
+            AfterRun::Exit(code) => return Ok(code),
+            AfterRun::Restart(restart) => restart,
+        };
+        auto_repair = monitor.state().auto_repair.clone();
+        if restart == RestartCause::LogSealed {
+            previous_stall = monitor.state().replication.stall_point();
+        }
+        match restart {
+            RestartCause::AddressChanged(_) => {}
+            RestartCause::DiskHung(_) => {
+                let disk_recovered = async {
+                    disk.next_fsync().await;
+                    sleep(disk_backoff).await;
+                };
+                if let Err(code) = until_stopped(&mut signals, disk_recovered).await {
+                    return Ok(code);
+                }
+                disk_backoff = (disk_backoff * 2).clamp(MIN_DISK_BACKOFF, MAX_DISK_BACKOFF);
+            }
+            // convene exits, and the container restarts.
+            RestartCause::ExpectChanged { .. } => {
+                return Err(Failure::from_error(restart.reason(), &restart));
+            }
+            _ => {
+                restart_backoff =
+                    (restart_backoff * 2).clamp(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF)
+            }
+        }
+        monitor.observer = AgentObserver::new(&monitor.context.config, disk.clone());
+        probes.observer.send_replace(monitor.observer.clone());
+        monitor.context.start_blocker.send_replace(None);
+    }
+}
+
+/// Prepares, runs and stops the agent once.
+async fn run_once(
+    signals: &mut SignalReceiver,
+    monitor: &Monitor,
+    command: &AgentCommand,
+    args: &ShutdownArgs,
+) -> Result<AfterRun, Failure> {
+    let Monitor {
+        context, executor, ..
+    } = monitor;
+    METRICS.enter("preparing");
+    // `prepared` also holds the data directory lock, so it must live as long as the agent.
+    let (prepared, stand_in) = match prepare_start(signals, context, executor, command).await? {
+        Preparation::Done(prepared) => {
+            (prepared, StandIn::for_start(command, &context.config).await)
+        }
+        Preparation::Recovered(prepared) => (prepared, None),
+        Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
+    };
+    let words = command.with_flag(&prepared.config_argument);
+    let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
+    let mut agent = Supervisor {
+        process: Process::start(&words, launch)?,
+        launch,
+        signals,
+        monitor,
+        args,
+        must_exit: false,
+    };
+    info!("started the agent");
+    METRICS.enter("running");
+    // The monitor must be dropped before the shutdown starts, because they share an executor.
+    let outcome = agent
+        .supervise(pin!(restart_on_panic("monitor", || monitor.run())))
+        .await;
+    match outcome {
+        SuperviseOutcome::Done(restart) => {
+            agent.stop_for_restart(restart).await;
+            if !agent.must_exit {
+                return Ok(AfterRun::Restart(restart));
+            }
+        }
+        SuperviseOutcome::Exited(code) => return Ok(AfterRun::Exit(code)),
+        SuperviseOutcome::Signaled(signal) => agent.shut_down_on_signal(signal, &words).await?,
+    }
+    Ok(AfterRun::Exit(ExitCode::SUCCESS))
+}
+
+/// Abandons the shutdown steps, which could block on the disk forever. A server with a hung disk
+/// does not contribute to the quorum anyway.
+fn skip_shutdown_steps() -> ShutdownOutcome {
+    warn!(reason = %Reason::DiskHangs, "disk is hung; stopping the agent immediately");
+    ShutdownOutcome::default()
+}
+
+/// Waits until the HTTP API of a newly started agent responds.
+async fn until_responding(agent: &AgentClient) {
+    while agent.ping().await.is_err() {
+        sleep(START_POLL_INTERVAL).await;
+    }
+}
+
+/// Runs a command without preparing it. Forwards all signals, and returns its exit code.
+pub async fn run_unprepared(
+    mut signals: SignalReceiver,
+    words: &[OsString],
+) -> Result<ExitCode, Failure> {
+    let mut process = Process::start(words, Launch::Unchanged)?;
+    loop {
+        match signals.next().await {
+            Signal::SIGCHLD => {
+                if let Some(code) = process.reap() {
+                    return Ok(code.into());
+                }
+            }
+            // A terminal would send these to the whole process group.
+            signal @ (Signal::SIGINT | Signal::SIGQUIT) => process.signal_group(signal),
+            signal => process.signal(signal),
+        }
+    }
+}
+
+impl Supervisor<'_> {
+    /// Runs `work` until it completes, the agent exits, or a termination signal arrives. All other
+    /// signals are forwarded to the agent.
+    async fn supervise<T>(
+        &mut self,
+        mut work: Pin<&mut impl Future<Output = T>>,
+    ) -> SuperviseOutcome<T> {
+        loop {
+            tokio::select! {
+                signal = self.signals.next() => match signal {
+                    Signal::SIGTERM | Signal::SIGINT => return SuperviseOutcome::Signaled(signal),
+                    Signal::SIGCHLD => if let Some(code) = self.process.reap() {
+                        return SuperviseOutcome::Exited(code.into());
+                    },
+                    signal => self.process.signal(signal),
+                },
+                done = &mut work => return SuperviseOutcome::Done(done),
+            }
+        }
+    }
+
+    /// Shuts the agent down in response to a signal. If its leave is interrupted, starts the
+    /// command `words` again to complete it, because the peers may have no quorum without this
+    /// server.
+    async fn shut_down_on_signal(
+        &mut self,
+        signal: Signal,
+        words: &[OsString],
+    ) -> Result<(), Failure> {
+        let (started, trigger) = (Instant::now(), Trigger::Signal(signal));
+        while let Some(outcome) = self.shut_down(started, trigger).await
+            && let Some(until) = outcome.complete_before
+            && Instant::now() < until
+            && !self.must_exit
+        {
+            warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
+            self.process = Process::start(words, self.launch)?;
+            let responding = timeout_at(
+                until,
+                until_responding(&self.monitor.context.config.agent_client),
+            );
+            if self.while_stopping(pin!(responding)).await.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the steps of a shutdown that started at `started`, and then stops the agent. Returns
+    /// `None` if the agent exited and the steps did not finish.
+    async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<ShutdownOutcome> {
+        METRICS.enter("stopping");
+        let (executor, disk) = (&self.monitor.executor, &self.monitor.observer.disk);
+        let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
+        let steps = executor.run(async move || shut_down(&context, &args, started, trigger).await);
+        let mut steps = pin!(async {
+            tokio::select! {
+                outcome = steps => outcome,
+                () = disk.until_hung() => skip_shutdown_steps(),
+            }
+        });
+        match self.while_stopping(steps.as_mut()).await {
+            Some(outcome) => {
+                self.stop(outcome.signal, outcome.kill_after).await;
+                Some(outcome)
+            }
+            None => timeout(STEPS_AFTER_EXIT_TIMEOUT, steps).await.ok(),
+        }
+    }
+
+    /// Reports the cause of a restart, and stops the agent.
+    async fn stop_for_restart(&mut self, restart: RestartCause) {
+        let Context {
+            config,
+            events,
+            start_blocker: obstacle,
+            ..
+        } = &*self.monitor.context;
+        if let RestartCause::DiskHung(_) = restart {
+            // SIGKILL stops the heartbeats. A thread that is blocked on the disk survives it,
+            // though, and keeps the ports open.
+            self.process.kill();
+            obstacle.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
+        }
+        events.warn(restart.reason(), &restart.to_string()).await;
+        match restart {
+            RestartCause::DiskHung(_) => self.until_exited().await,
+            RestartCause::AddressChanged(_) => {
+                self.shut_down(Instant::now(), Trigger::AddressChanged)
+                    .await;
+            }
+            _ if config.role == Role::Client => self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await,
+            // A server must keep its vote, even if it is configured to leave on SIGTERM.
+            _ if config.leaves_on(Signal::SIGTERM) => self.stop(Signal::SIGKILL, KILL_AFTER).await,
+            _ => self.stop(Signal::SIGTERM, KILL_AFTER).await,
+        }
+    }
+
+    /// Runs `work` while the agent is being stopped. A further termination signal only prevents a
+    /// restart. Returns `None` if the agent exits first.
+    async fn while_stopping<T>(
+        &mut self,
+        mut work: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
+        loop {
+            match self.supervise(work.as_mut()).await {
+                SuperviseOutcome::Done(done) => return Some(done),
+                // SIGINT comes from a user, and a second one means "exit now". Consul does that on
+                // its second signal, and may not have received any yet, so send two.
+                SuperviseOutcome::Signaled(signal) => {
+                    self.must_exit = true;
+                    if signal == Signal::SIGINT {
+                        self.process.signal(Signal::SIGTERM);
+                        // A server in Kubernetes exits on SIGTERM, but would leave on SIGINT.
+                        let config = &self.monitor.context.config;
+                        if config.role == Role::Client || config.namespace.is_none() {
+                            self.process.signal(Signal::SIGINT);
+                        }
+                    }
+                }
+                SuperviseOutcome::Exited(_) => return None,
+            }
+        }
+    }
+
+    /// Sends `signal` to the agent and waits for it to exit. Kills it after `kill_after`.
+    async fn stop(&mut self, signal: Signal, kill_after: Duration) {
+        self.process.signal(signal);
+        let has_timed_out = self.while_stopping(pin!(sleep(kill_after))).await.is_some();
+        if has_timed_out {
+            warn!(reason = %Reason::AgentKilled, "the agent did not stop in time: killing it");
+            self.process.kill();
+            self.until_exited().await;
+        }
+    }
+
+    async fn until_exited(&mut self) {
+        self.while_stopping(pin!(pending::<()>())).await;
+    }
+}

@@ -1,0 +1,220 @@
+//! The HTTP server behind `convene run --probe-port`.
+//!
+//! `/ready`, `/live` and `/joined` return what `convene check` prints, without spawning a process
+//! per probe. While startup is blocked, `/ready` and `/joined` return the reason instead.
+//! `/serving` is like `/ready`, but tolerates an election. `/metrics` is for Prometheus, and
+//! `/disk` is for the other servers.
+//!
+//! Every probe responds within a second, using the results that are available by then.
+
+use super::http::serve;
+use crate::lifecycle::executor::restart_on_panic;
+use crate::lifecycle::monitor::disk_status::disk_status;
+use crate::lifecycle::monitor::observer::{AgentObserver, Probe};
+use convene_report::metrics::{METRICS, TYPE as METRICS_TYPE};
+use convene_report::{Failure, Reason};
+use hyper::header::CONTENT_TYPE;
+use hyper::{Response, StatusCode, http};
+use serde_json::json;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+/// How long a probe waits for fresh results. Kubernetes' default probe timeout is 1 s.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(800);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Two of Consul's endpoints that need no token. They are proxied for `convene doctor`, in case
+/// Consul's API listens only on loopback.
+const LEADER: &str = "v1/status/leader";
+const RAFT_PEERS: &str = "v1/status/peers";
+const TEXT: &str = "text/plain; charset=utf-8";
+const JSON: &str = "application/json";
+
+/// The probe server's listen address: a port on all interfaces, or an IP address and a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProbePort {
+    ip: Option<IpAddr>,
+    pub port: u16,
+}
+
+impl FromStr for ProbePort {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const ALLOWED: &str = "expected a port, or an address and a port such as 127.0.0.1:8510";
+        let (ip, port) = match text.rsplit_once(':') {
+            // Brackets are optional for IPv6, because `$(POD_IP):8510` expands without them.
+            Some((ip, port)) => (Some(ip.trim_matches(['[', ']'])), port),
+            None => (None, text),
+        };
+        let ip = ip.map(str::parse).transpose().map_err(|_| ALLOWED)?;
+        match port.parse() {
+            Ok(port @ 1..) => Ok(Self { ip, port }),
+            _ => Err(ALLOWED),
+        }
+    }
+}
+
+/// The state that the probe server reads.
+#[derive(Clone)]
+pub struct Probes {
+    obstacle: watch::Receiver<Option<Failure>>,
+    /// Replaced for each run of the agent, so that no result outlives the agent it came from.
+    pub observer: watch::Sender<Arc<AgentObserver>>,
+}
+
+/// Binds the port, retrying until that succeeds. With `hostNetwork`, another Pod on the node may
+/// still hold it.
+async fn listen(ProbePort { ip, port }: ProbePort) -> TcpListener {
+    // The IPv6 wildcard accepts IPv4 too, but binding it fails on a node without IPv6.
+    let all = [
+        IpAddr::from(Ipv6Addr::UNSPECIFIED),
+        Ipv4Addr::UNSPECIFIED.into(),
+    ];
+    let addresses = ip.map_or(all, |ip| [ip, ip]);
+    let addresses = addresses.map(|ip| SocketAddr::new(ip, port));
+    let mut has_warned = false;
+    loop {
+        let error = match TcpListener::bind(&addresses[..]).await {
+            Ok(listener) => return listener,
+            Err(error) => error,
+        };
+        if !std::mem::replace(&mut has_warned, true) {
+            warn!(
+                reason = %Reason::ProbePortUnavailable, %error,
+                "could not bind the probe port {port}; retrying"
+            );
+        }
+        sleep(BIND_RETRY_INTERVAL).await;
+    }
+}
+
+async fn respond(probes: Probes, path: String) -> http::Result<Response<String>> {
+    let path = path.trim_start_matches('/');
+    let observer = probes.observer.borrow().clone();
+    let (content_type, result) = match path {
+        "ready" => (TEXT, probes.evaluate(Probe::Ready).await),
+        "serving" => (TEXT, probes.evaluate(Probe::Serving).await),
+        "live" => (TEXT, probes.evaluate(Probe::Live).await),
+        "joined" => (TEXT, probes.evaluate(Probe::Joined).await),
+        "metrics" => {
+            let state = observer.state();
+            METRICS
+                .disk_wait
+                .set(state.disk.view().waited.as_secs().cast_signed());
+            METRICS
+                .log_stalled
+                .set(state.replication.stalled_for().as_secs().cast_signed());
+            METRICS.set_waiting(probes.obstacle.borrow().as_ref().map(|it| it.reason));
+            (METRICS_TYPE, Ok(METRICS.text()))
+        }
+        "disk" => (
+            JSON,
+            disk_status(&observer)
+                .await
+                .map(|status| json!(status).to_string()),
+        ),
+        LEADER | RAFT_PEERS => match observer.config.agent_client.json(&format!("/{path}")).await {
+            Ok(body) => (JSON, Ok(body.to_string())),
+            Err(error) => (JSON, Err(error.into())),
+        },
+        _ => {
+            let text = "not found: use /serving, /ready, /live, /joined or /metrics\n".to_owned();
+            return response(StatusCode::NOT_FOUND, TEXT, text);
+        }
+    };
+    match result {
+        Ok(text) => response(StatusCode::OK, content_type, text),
+        Err(failure) => {
+            let text = format!("{}: {failure}\n", failure.reason);
+            response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
+        }
+    }
+}
+
+fn response(
+    status: StatusCode,
+    content_type: &str,
+    text: String,
+) -> http::Result<Response<String>> {
+    Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, content_type)
+        .body(text)
+}
+
+impl Probes {
+    /// Starts the server in the background. Does nothing without a port.
+    pub fn start(
+        port: Option<ProbePort>,
+        obstacle: watch::Receiver<Option<Failure>>,
+        observer: Arc<AgentObserver>,
+    ) -> Self {
+        let this = Self {
+            obstacle,
+            observer: watch::Sender::new(observer),
+        };
+        if let Some(port) = port {
+            let probes = this.clone();
+            tokio::spawn(restart_on_panic("probes", move || {
+                probes.clone().serve(port)
+            }));
+        }
+        this
+    }
+
+    async fn serve(self, port: ProbePort) {
+        serve(listen(port).await, CONNECTION_TIMEOUT, move |path| {
+            respond(self.clone(), path)
+        })
+        .await;
+    }
+
+    async fn evaluate(&self, probe: Probe) -> Result<String, Failure> {
+        match self.obstacle.borrow().clone() {
+            Some(_) if probe == Probe::Live => {
+                return Ok("live: waiting to start the agent\n".to_owned());
+            }
+            Some(obstacle) => return Err(obstacle),
+            None => {}
+        }
+        // Spawned so that a slow query keeps running for the next probe, and a panic is contained.
+        let observer = self.observer.borrow().clone();
+        let refreshed = tokio::spawn(async move { observer.refresh(probe).await });
+        let _ = timeout(REFRESH_TIMEOUT, refreshed).await;
+        Ok(self.observer.borrow().evaluate(probe)? + "\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probe_port_accepts_an_optional_address() {
+        let read = |text: &str| text.parse().map(|ProbePort { ip, port }| (ip, port));
+        let at = |ip: &str| Ok((ip.parse().ok(), 8510));
+        assert_eq!(read("8510"), Ok((None, 8510)));
+        assert_eq!(read("127.0.0.1:8510"), at("127.0.0.1"));
+        assert_eq!(read("[fd00::1]:8510"), at("fd00::1"));
+        assert_eq!(read("fd00::1:8510"), at("fd00::1"));
+        for wrong in [
+            "",
+            "0",
+            "x",
+            "65536",
+            ":8510",
+            "$(POD_IP):8510",
+            "127.0.0.1:",
+        ] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Runs a short-lived agent whose only job is to apply `peers.json` without dropping log entries.
+//!
+//! This agent always uses the [stand-in API](super::stand_in), even if it has watches or script
+//! checks, because it exits before running them. The real agent starts afterwards, with the user's
+//! environment.
+
+use super::process::Process;
+use super::stand_in::StandIn;
+use crate::lifecycle::cluster::peers_json;
+use crate::lifecycle::context::Context;
+use crate::settings::Config;
+use crate::volume::DataDir;
+use convene_consul::agent_command::AgentCommand;
+use convene_report::{Failure, Reason};
+use serde_json::json;
+use std::ffi::{OsStr, OsString};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a killed agent may take to release its memory and its ports.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The outcome of running the recovery agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum RecoveryOutcome {
+    /// Consul has written a snapshot with all data and the new Raft configuration, and has deleted
+    /// `peers.json`.
+    Complete,
+    /// The agent exited with this code before completing the recovery.
+    Failed(u8),
+}
+
+/// Applies this server's `peers.json` by running the user's command with `last_flag` appended.
+pub async fn complete_recovery(
+    context: &Context,
+    command: &AgentCommand,
+    last_flag: &OsStr,
+) -> Result<RecoveryOutcome, Failure> {
+    let Context { config, data, .. } = context;
+    let words = command.with_flag(last_flag);
+    let (wrapper, agent) = words.split_at(command.wrapper_words());
+    let recovery = apply_peers_json(wrapper, agent, data, config).await?;
+    // Retry only if a wrapper may be at fault. Codes from 128 up mean death by a signal.
+    if wrapper.is_empty() || !matches!(recovery, RecoveryOutcome::Failed(..128)) {
+        return Ok(recovery);
+    }
+    let message = "the wrapper could not run the recovery through `env`; retrying with its usual \
+                   arguments. If it sets CONSUL_HTTP_ADDR, Consul 1.22 and later will drop entries: \
+                   docs/runbook.md#intentions-are-missing-after-a-recovery";
+    context
+        .events
+        .warn(Reason::RecoveryDropsEntries, message)
+        .await;
+    apply_peers_json(&[], &words, data, config).await
+}
+
+/// Runs the agent command `words`, prefixed by `wrapper`, until it has applied the `peers.json` in
+/// `data`.
+pub async fn apply_peers_json(
+    wrapper: &[OsString],
+    words: &[OsString],
+    data: &DataDir,
+    config: &Config,
+) -> Result<RecoveryOutcome, Failure> {
+    let stand_in = StandIn::open(config).await?;
+    let address = stand_in.address;
+    // Consul binds its gossip port after the recovery. Giving it a port that is already taken makes
+    // it exit before it can join, become the leader, or serve a request.
+    let isolated = json!({
+        "serf_lan": address.ip(),
+        "ports": {"serf_lan": address.port(), "serf_wan": -1},
+    });
+    let mut command = wrapper.to_vec();
+    // The wrapper may set these variables for its own requests, so `env` overrides them afterwards.
+    if !wrapper.is_empty() {
+        let api = format!("CONSUL_HTTP_ADDR=http://{address}");
+        command.extend(["env", &api, "CONSUL_HTTP_SSL=false"].map(OsString::from));
+    }
+    command.extend_from_slice(words);
+    command.push(format!("-hcl={isolated}").into());
+    let mut agent = Process::start(&command, stand_in.launch())?;
+    let recovery = until_applied(&mut agent, data).await;
+    // Otherwise the agent would first load the new snapshot, which is slow and pointless.
+    if !agent.is_gone() {
+        agent.kill();
+    }
+    let _ = timeout(EXIT_TIMEOUT, until_gone(&mut agent)).await;
+    recovery
+}
+
+/// Waits until Consul deletes `peers.json`, which is the last step of a recovery.
+async fn until_applied(agent: &mut Process, data: &DataDir) -> Result<RecoveryOutcome, Failure> {
+    loop {
+        let exited = agent.reap();
+        if !peers_json::exists(data)? {
+            return Ok(RecoveryOutcome::Complete);
+        }
+        if let Some(code) = exited {
+            return Ok(RecoveryOutcome::Failed(code));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn until_gone(agent: &mut Process) {
+    while !agent.is_gone() {
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,371 @@
+//! Prepares the agent for startup: discovers the peers, decides how to start, persists that
+//! decision, and renders the agent's config.
+//!
+//! `prepare_server` runs these steps:
+//!
+//! 1. `advertise` chooses the server's address.
+//! 2. `observation` reads the volume and the cluster marker, and queries the peers.
+//! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
+//! 4. `commit` records the start before the agent can act on it.
+//! 5. `old_address` makes the peers' gossip accept a new address.
+//! 6. `delete_one_shot_files` deletes two files that apply to a single start or run.
+//! 7. `render` writes the agent's config.
+//!
+//! The steps are idempotent: a second run with the same inputs writes the same files.
+
+mod advertise;
+mod commit;
+pub mod decide;
+mod identity;
+mod observation;
+mod old_address;
+pub mod overrides;
+mod progress;
+mod render;
+mod state_file;
+
+use crate::lifecycle::cluster::claims::deleted_claim;
+use crate::lifecycle::cluster::marker::MarkerStatus;
+use crate::lifecycle::cluster::pending_recovery;
+use crate::lifecycle::cluster::record::{read_marker, record_on, update_volume};
+use crate::lifecycle::cluster::remove::remove_predecessor;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::peers::find_for_client;
+use crate::lifecycle::wiring;
+use crate::settings::{Config, Container, Role};
+use crate::volume::START_NOW;
+use advertise::Advertised;
+use commit::{record_start, settings};
+use convene_report::{Failure, Reason};
+use decide::{
+    Decision, Rule, Start, StartFacts, decide, servers_with_data, should_suggest_start_now,
+    start_now,
+};
+use observation::observe;
+use progress::WaitReporter;
+use render::write_config;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::net::IpAddr;
+use tokio::time::Instant;
+use tracing::warn;
+
+/// The file in which Consul records when the server last ran.
+const SERVER_METADATA_FILE: &str = "server_metadata.json";
+
+#[derive(Debug)]
+pub struct Prepared {
+    /// The `-hcl=…` flag to append to the agent's command. It overrides all other flags and files.
+    pub config_argument: OsString,
+    /// The data directory lock, held until the agent has exited.
+    pub lock: Option<File>,
+}
+
+/// Waits until the agent can start safely, and renders its config. Fails if manual intervention is
+/// needed.
+pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
+    if context.config.role == Role::Client {
+        return prepare_client(context).await;
+    }
+    let lock = lock_data_dir(context).await?;
+    // Serve the greeting on the server RPC port until the agent starts.
+    let greeting = advertise::greet(&context.config, context.data.has_raft_data()?);
+    let config_argument = tokio::select! {
+        argument = prepare_server(context) => argument?,
+        never = greeting => match never {},
+    };
+    Ok(Prepared {
+        config_argument,
+        lock,
+    })
+}
+
+/// Locks the data directory, waiting while another process holds the lock, such as the agent of a
+/// force-deleted Pod. Returns `None` if the volume is not writable.
+async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
+    let mut progress = WaitReporter::new(context);
+    loop {
+        match context.data.try_lock() {
+            Ok(Some(lock)) => return Ok(Some(lock)),
+            Ok(None) => {
+                let message = "another convene process still uses the data directory";
+                progress
+                    .wait(Failure::new(Reason::VolumeInUse, message))
+                    .await;
+            }
+            Err(error) => return handle_unwritable_volume(context, error).map(|()| None),
+        }
+    }
+}
+
+async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
+    context.add_to_service().await;
+    warn_if_token_missing(&context.config);
+    let address = wait_for_address(context).await?;
+    let mut own = context.config.own_addresses();
+    own.extend(address.ip.iter().chain(&address.service));
+    let (start, facts) = wait_for_start(context, &address, &own).await?;
+    identity::warn_if_node_id_changed(&facts);
+    if start.rule == Rule::Vote {
+        report_loss(context, &facts).await;
+    }
+    if let Some(advertise) = address.ip
+        && start.rule != Rule::Bootstrap
+    {
+        let keeps_data = facts.volume.has_data && !start.archive;
+        let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
+        old_address::announce(context, &facts, node_id, advertise, &own).await;
+    }
+    delete_one_shot_files(context)?;
+    write_config(context, start, &address, &facts.discovery)
+}
+
+/// Observes and decides in a loop until a start is allowed and recorded. `own` holds this server's
+/// addresses.
+async fn wait_for_start<'a>(
+    context: &'a Context,
+    address: &Advertised,
+    own: &BTreeSet<IpAddr>,
+) -> Result<(Start, StartFacts<'a>), Failure> {
+    let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
+    let fatal_recovery = pending_recovery::predicted_crash(context);
+    let mut has_announced = false;
+    loop {
+        let mut marker = read_marker(context).await;
+        if !context.data.has_raft_data()? {
+            marker = record_own_loss(context, &marker).await.unwrap_or(marker);
+        }
+        let mut facts = observe(context, marker, own, start_time).await?;
+        state_file::replace_if_safe(context, &mut facts).await?;
+        cancel_obsolete_recovery(context, &mut facts)?;
+        if let Some(obstacle) = &fatal_recovery
+            && facts.volume.has_peers_json
+        {
+            progress.wait(obstacle.clone()).await;
+            continue;
+        }
+        if !has_announced
+            && replaces_predecessor(&decide(&facts))
+            && let Some(advertise) = address.ip
+            && old_address::announce_dead_predecessor(context, &facts, advertise, own).await
+        {
+            has_announced = true;
+            continue;
+        }
+        let mut decision = decide_start(context, &facts).await?;
+        if let Decision::Start(start) = decision {
+            decision = record_start(context, start, &facts, address).await?;
+        }
+        let obstacle = match decision {
+            Decision::Start(start) => return Ok((start, facts)),
+            Decision::Refuse(obstacle) => return Err(obstacle),
+            Decision::Wait(obstacle) => obstacle,
+            Decision::RemovePredecessor { leader, obstacle } => {
+                remove_predecessor(context, &facts.own_addresses, leader).await;
+                obstacle
+            }
+        };
+        let obstacle = identity::explain(obstacle, &context.config, &facts);
+        progress.set_cause(find_cause(context, &facts, obstacle.reason).await);
+        if should_suggest_start_now(&facts, &obstacle) {
+            progress.wait_and_suggest_start_now(obstacle).await;
+        } else {
+            progress.wait(obstacle).await;
+        }
+    }
+}
+
+/// Whether the next step is to remove this server's old Raft peer, or to join empty without it.
+fn replaces_predecessor(decision: &Decision) -> bool {
+    match decision {
+        Decision::RemovePredecessor { .. } => true,
+        Decision::Start(start) => start.rule == Rule::Join || start.archive,
+        Decision::Wait(_) | Decision::Refuse(_) => false,
+    }
+}
+
+/// Looks for a wiring mistake behind a wait.
+async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -> Option<Failure> {
+    let Context { config, kube, .. } = context;
+    match reason {
+        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, kube).await,
+        Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
+        _ => None,
+    }
+}
+
+/// Warns about the features that are unavailable without an ACL token.
+fn warn_if_token_missing(config: &Config) {
+    if !config.lacks_token() {
+        return;
+    }
+    let fix = if config.container == Container::Init {
+        "Unless the agent's container has a token, set CONSUL_HTTP_TOKEN_FILE in both containers"
+    } else {
+        "Set CONSUL_HTTP_TOKEN_FILE"
+    };
+    warn!(
+        reason = %Reason::TokenMissing,
+        "ACLs are enabled, but convene has no token, so it cannot choose the next leader, rejoin \
+         servers, or remove the Raft peer of a lost disk. This server becomes ready before it is \
+         a voter, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. A leave can \
+         be interrupted, and only `convene run` without --exec completes it. {fix}"
+    );
+}
+
+/// Determines the address to advertise. Waits while the load balancer has no address, unless the
+/// operator forces the start.
+async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
+    let Context { config, data, .. } = context;
+    let mut progress = WaitReporter::new(context);
+    loop {
+        let state = data.state()?;
+        let pending = match advertise::find(config, &context.kube, state.as_ref()).await {
+            Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
+            found => return found,
+        };
+        if is_start_forced(context, &pending).await? {
+            return Ok(advertise::of_pod(config, Vec::new()));
+        }
+        progress.wait_and_suggest_start_now(pending).await;
+    }
+}
+
+/// Records whether this empty server's data is permanently lost, and returns the updated marker. A
+/// failure is safe, because the marker then still treats the data as recoverable.
+async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
+    let formed = marker.marker().filter(|marker| marker.formed)?;
+    let deleted = deleted_claim(context, formed, &context.config.pod_name)
+        .await
+        .ok()?;
+    record_on(context, marker.clone(), |ledger| {
+        ledger.found_empty(deleted.as_deref())
+    })
+    .await
+    .ok()
+}
+
+/// Cancels a `convene recover` on this volume if this server would lead a second cluster.
+fn cancel_obsolete_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
+    if facts.volume.has_peers_json
+        && let Some(why) = pending_recovery::cancellation_reason(
+            &facts.volume,
+            facts.marker.marker(),
+            &facts.discovery,
+        )
+    {
+        pending_recovery::cancel(context, &why)?;
+        facts.volume.has_peers_json = false;
+    }
+    Ok(())
+}
+
+/// Decides how to start, honoring an operator's request to skip the wait.
+async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decision, Failure> {
+    let decision = decide(facts);
+    if let Decision::Wait(obstacle) | Decision::RemovePredecessor { obstacle, .. } = &decision
+        && let Some(start) = start_now(facts, obstacle)
+        && is_start_forced(context, obstacle).await?
+    {
+        return Ok(Decision::Start(start));
+    }
+    Ok(decision)
+}
+
+/// Returns whether the operator has forced the start, and publishes a warning if so.
+async fn is_start_forced(context: &Context, obstacle: &Failure) -> Result<bool, Failure> {
+    if context.data.read(START_NOW)?.is_none() {
+        return Ok(false);
+    }
+    let message = format!(
+        "starting on the operator's request instead of waiting ({}: {obstacle})",
+        obstacle.reason
+    );
+    context.events.warn(Reason::WaitOverridden, &message).await;
+    Ok(true)
+}
+
+/// Warns that the cluster continues with the data of a minority of its servers.
+async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
+    let (with_data, why) = match facts.marker.marker() {
+        Some(marker) => (
+            servers_with_data(marker, &facts.discovery),
+            "its PersistentVolumeClaim was deleted",
+        ),
+        None => (
+            facts.discovery.in_cluster().collect(),
+            "its volume is empty, and all other voters have responded",
+        ),
+    };
+    let names: Vec<&str> = with_data
+        .iter()
+        .map(|(peer, _)| peer.node_name.as_deref().unwrap_or(&peer.name))
+        .collect();
+    let message = format!(
+        "the data of {} is considered lost, because {why}. Too few servers have data to elect a \
+         leader, so this server votes. The cluster continues with the data of {}. Writes that \
+         existed only on lost volumes are lost",
+        context.config.pod_name,
+        names.join(" and "),
+    );
+    context.events.warn(Reason::DataLost, &message).await;
+}
+
+/// Prepares a client, which starts immediately even if convene cannot write its files or find a
+/// server. That is safe, because a client cannot harm the cluster.
+async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
+    let lock = context.data.try_lock().ok().flatten();
+    let discovery = find_for_client(&context.config, &context.kube).await;
+    let address = advertise::for_client(&context.config);
+    let remembered = update_volume(context, |volume| {
+        // Without an ID, Consul chooses a random one.
+        let old = volume.node_id.take();
+        let new = old.or_else(|| context.config.client_node_id());
+        volume.node_id = context.config.agent.node_id().or(new);
+        volume.state = Some(settings(context, &address, None));
+    });
+    remembered.or_else(|failure| handle_unwritable_volume(context, failure))?;
+    delete_one_shot_files(context)?;
+    let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
+    Ok(Prepared {
+        config_argument,
+        lock,
+    })
+}
+
+/// Deletes [`START_NOW`], which applies to a single start, and [`SERVER_METADATA_FILE`].
+///
+/// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
+/// cluster that was down for a week would never come back. Deleting it disables Consul's protection
+/// against stale servers, which only a cluster marker replaces. Setting `server_rejoin_age_max`
+/// keeps that protection.
+fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
+    let Context { config, data, .. } = context;
+    if let Err(error) = data.delete_file(START_NOW) {
+        handle_unwritable_volume(context, error)?;
+    }
+    if config.agent.get("server_rejoin_age_max").is_none() {
+        let _ = fs::remove_file(data.path.join(SERVER_METADATA_FILE));
+    }
+    Ok(())
+}
+
+/// Handles a full or read-only volume. That is fatal for an empty server, and only a warning for a
+/// client or a server with data.
+fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
+    let failure = error.into();
+    if context.config.role == Role::Server && !context.data.has_raft_data()? {
+        let fix =
+            "free space on the volume, or let the Pod's user write to it (securityContext.fsGroup)";
+        return Err(Failure::new(
+            Reason::VolumeNotWritable,
+            format!("{failure}; {fix}"),
+        ));
+    }
+    warn!(
+        reason = %Reason::VolumeNotWritable, %failure,
+        "could not write to the volume; the server has data, so it starts anyway"
+    );
+    Ok(())
+}

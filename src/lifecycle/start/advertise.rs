@@ -1,0 +1,191 @@
+//! Chooses the address to advertise: that of the per-Pod Service, which outlives the Pod, or else
+//! the Pod IP.
+
+use crate::lifecycle::kubernetes::KubeApi;
+use crate::lifecycle::peers::{EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses};
+use crate::settings::{Advertise, Config};
+use crate::volume::PersistedState;
+use convene_report::{Failure, Reason};
+use futures_util::future::join_all;
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
+
+/// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
+/// seconds.
+const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The shorter timeout for a Service that did not work at an earlier start. It may share the Pod's
+/// name by coincidence.
+const UNLIKELY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout per connection attempt. Packets are dropped while kube-proxy programs a Service, so
+/// reconnecting is faster than waiting for a retransmission.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Advertised {
+    /// `None` if Consul chooses the address.
+    pub ip: Option<IpAddr>,
+    /// Whether the address stays the same when the Pod is replaced.
+    pub outlives_pod: bool,
+    /// All addresses of the per-Pod Service. Peers may still list this server at any of them.
+    pub service: Vec<IpAddr>,
+}
+
+/// Determines the address to advertise, and waits until the server can connect to itself there. A
+/// leader needs that, because autopilot connects to every server's advertised address, including
+/// the leader's own.
+pub async fn find(
+    config: &Config,
+    kube: &KubeApi,
+    state: Option<&PersistedState>,
+) -> Result<Advertised, Failure> {
+    // Outside a StatefulSet, a Service with the Pod's name is a coincidence.
+    if config.ordinal.is_none() || config.advertise != Advertise::Auto {
+        return Ok(of_pod(config, Vec::new()));
+    }
+    let previous_ip = state
+        .filter(|state| state.outlives_pod)
+        .and_then(|state| state.advertise);
+    let service = match service_addresses(config, kube, &config.pod_name).await {
+        // A Service without an address is fatal only at the first start. Later, the server keeps
+        // its previous address.
+        Ok(PerPodService {
+            problem: Some(failure),
+            ..
+        }) if state.is_none() => return Err(failure),
+        // Also keep the previous address if only DNS responded, because DNS does not return load
+        // balancer addresses.
+        Ok(PerPodService {
+            problem,
+            addresses,
+            api_failed,
+        }) if problem.is_some() || api_failed => previous_ip.into_iter().chain(addresses).collect(),
+        Ok(service) => service.addresses,
+        Err(error) => {
+            warn!(
+                reason = %Reason::ServiceUnknown, %error,
+                "could not look up the per-Pod Service; advertising its address from the last \
+                 start if there is one, or else the Pod's address"
+            );
+            previous_ip.into_iter().collect()
+        }
+    };
+    let Some(ip) = service.first().copied() else {
+        return Ok(of_pod(config, service));
+    };
+    if ip.is_ipv6() != config.uses_ipv6() && previous_ip != Some(ip) {
+        warn!(
+            reason = %Reason::ServiceUnreachable, %ip,
+            "the Service {0} has no address of the IP family that this server uses: advertising the \
+             Pod's address instead. Set ipFamilyPolicy: PreferDualStack in that Service",
+            config.pod_name
+        );
+        return Ok(of_pod(config, service));
+    }
+    if config.overrides.get("advertise_addr").is_some() {
+        warn!(
+            reason = %Reason::SettingOverridden, setting = "advertise_addr",
+            "an agent flag overrides advertise_addr = {ip}, the address of the per-Pod Service, so \
+             the server leaves the cluster at each restart: remove that flag from the commands of \
+             both containers"
+        );
+        return Ok(of_pod(config, service));
+    }
+    // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
+    // as soon as the Service routes to the new Pod.
+    let worked = state.is_none_or(|state| state.outlives_pod);
+    let limit = if worked {
+        SERVICE_READY_TIMEOUT
+    } else {
+        UNLIKELY_SERVICE_TIMEOUT
+    };
+    if previous_ip == Some(ip) || is_self_reachable(config, ip, limit).await {
+        return Ok(Advertised {
+            ip: Some(ip),
+            outlives_pod: true,
+            service,
+        });
+    }
+    warn!(
+        reason = %Reason::ServiceUnreachable, %ip, waited_s = limit.as_secs(),
+        "cannot reach this server through its Service {0}: advertising the Pod's address instead. \
+         Check that the Service has port {1}, publishNotReadyAddresses: true, and a selector that \
+         matches only this Pod",
+        config.pod_name, config.server_port
+    );
+    Ok(of_pod(config, service))
+}
+
+/// Advertises the Pod IP, or the configured address. `service` holds the addresses of the per-Pod
+/// Service, if any, because peers may still list this server there.
+pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Advertised {
+    Advertised {
+        ip: match config.advertise {
+            Advertise::Given(ip) => ip,
+            Advertise::Auto => config.pod_ips.first().copied(),
+        },
+        outlives_pod: config.namespace.is_none(),
+        service,
+    }
+}
+
+/// Chooses a client agent's address. Consul detects IPv4 addresses, but IPv6 addresses only if they
+/// are public.
+pub fn for_client(config: &Config) -> Advertised {
+    let must_configure = config.uses_ipv6() && config.advertise == Advertise::Auto;
+    Advertised {
+        ip: config.pod_ips.first().copied().filter(|_| must_configure),
+        ..Advertised::default()
+    }
+}
+
+/// Whether a connection to `ip` reaches this process within `limit`. [`greet`] must be running.
+async fn is_self_reachable(config: &Config, ip: IpAddr, limit: Duration) -> bool {
+    let (address, start_time) = ((ip, config.server_port).into(), Instant::now());
+    while start_time.elapsed() < limit {
+        if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
+            && text.starts_with(GREETING)
+        {
+            return true;
+        }
+        sleep(CONNECT_TIMEOUT / 5).await;
+    }
+    false
+}
+
+/// Serves the greeting, which signals to peers that this server is starting and whether it has
+/// data. Binds only this server's addresses, because other processes on the host may use the same
+/// port.
+pub async fn greet(config: &Config, has_data: bool) -> Infallible {
+    let text = if has_data {
+        GREETING.to_owned()
+    } else {
+        format!("{EMPTY_GREETING}{}\n", config.node_name)
+    };
+    let addresses = match config.advertise.given() {
+        Some(given) => vec![given],
+        None => config
+            .pod_ips
+            .iter()
+            .copied()
+            .chain(config.dual_stack_ipv6)
+            .collect(),
+    };
+    let greetings = addresses.into_iter().map(async |ip| {
+        let Ok(listener) = TcpListener::bind((ip, config.server_port)).await else {
+            return;
+        };
+        loop {
+            if let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.write_all(text.as_bytes()).await;
+            }
+        }
+    });
+    join_all(greetings).await;
+    pending().await
+}

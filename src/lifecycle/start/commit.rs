@@ -1,0 +1,154 @@
+//! Records a start in the cluster marker and on the volume before the agent is launched.
+
+use super::advertise::Advertised;
+use super::decide::{
+    Decision, Rule, Start, StartFacts, decide, inherited_node_id, inherits_vote, wait,
+};
+use super::handle_unwritable_volume;
+use crate::lifecycle::cluster::ledger::{AgentStart, NodeIdSource};
+use crate::lifecycle::cluster::marker::{MarkerStatus, new_id};
+use crate::lifecycle::cluster::record::{self, RecordOutcome, archive, record_on, try_record};
+use crate::lifecycle::context::Context;
+use crate::lifecycle::peers::Discovery;
+use crate::settings::{Container, Role};
+use crate::volume::PersistedState;
+use convene_report::{Failure, Reason};
+use tracing::warn;
+
+/// Records a start in the marker and on the volume. Returns a different decision if the start
+/// requires a marker update and a concurrent change to the marker has invalidated it.
+pub(super) async fn record_start(
+    context: &Context,
+    start: Start,
+    facts: &StartFacts<'_>,
+    address: &Advertised,
+) -> Result<Decision, Failure> {
+    // An earlier agent may have left snapshots without a log.
+    if !facts.volume.has_data && context.data.has_raft_files()? {
+        archive(&context.data)?;
+    }
+    let starting = AgentStart {
+        archive: start.archive,
+        votes: match start.rule {
+            Rule::Vote | Rule::Bootstrap => true,
+            Rule::StartNow => inherits_vote(facts),
+            _ => false,
+        },
+        node_id: node_id(context, start, &facts.discovery),
+        cluster_id: new_id(),
+        settings: settings(context, address, start.bootstrap_expect),
+    };
+    let was_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
+    match try_record_start(context, start, &starting, facts).await {
+        Ok(decision) => return Ok(decision),
+        Err(record::Error::Volume(error)) if !start.archive => {
+            handle_unwritable_volume(context, error)?
+        }
+        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, facts) && was_read) => {
+            warn!(
+                reason = %Reason::ClusterMarkerUnreadable,
+                %failure,
+                "could not write the cluster marker"
+            );
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(Decision::Start(start))
+}
+
+/// Retries on write conflicts, for as long as the start remains valid.
+async fn try_record_start(
+    context: &Context,
+    start: Start,
+    starting: &AgentStart,
+    facts: &StartFacts<'_>,
+) -> Result<Decision, record::Error> {
+    let mut facts = facts.clone();
+    if !needs_marker(start, &facts) {
+        record_on(context, facts.marker, |ledger| ledger.start(starting)).await?;
+        return Ok(Decision::Start(start));
+    }
+    loop {
+        facts.marker = match try_record(context, facts.marker, |ledger| ledger.start(starting))
+            .await?
+        {
+            RecordOutcome::Done(_) => return Ok(Decision::Start(start)),
+            RecordOutcome::Forbidden(why) => return Ok(wait(Reason::ClusterMarkerRefused, why)),
+            RecordOutcome::Retry(marker) => marker,
+        };
+        let decision = recheck(start, &facts);
+        if decision != Decision::Start(start) {
+            return Ok(decision);
+        }
+    }
+}
+
+/// Whether the start is blocked until the marker is written. It is not if the server keeps its
+/// data, or if the operator forced the start.
+fn needs_marker(start: Start, facts: &StartFacts<'_>) -> bool {
+    (start.archive || !facts.volume.has_data) && start.rule != Rule::StartNow
+}
+
+/// Revalidates a start against a marker that changed after the decision. A different kind of start
+/// would need fresh responses from the peers, so it becomes a wait.
+fn recheck(start: Start, facts: &StartFacts<'_>) -> Decision {
+    match &facts.marker {
+        MarkerStatus::Present(_) => match decide(facts) {
+            Decision::Start(other) if other != start => wait(
+                Reason::ClusterMarkerExists,
+                "a cluster has formed in the meantime",
+            ),
+            decision => decision,
+        },
+        MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
+        MarkerStatus::Unused => wait(
+            Reason::ClusterMarkerUnreadable,
+            "permission to read the cluster marker was revoked",
+        ),
+    }
+}
+
+/// Returns the source of this server's node ID if it starts empty.
+fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeIdSource {
+    let agent = &context.config.agent;
+    if let Some(id) = agent.node_id() {
+        NodeIdSource::Configured(id)
+    } else if agent.boolean("disable_host_node_id") == Some(false) {
+        NodeIdSource::HostBased
+    } else {
+        NodeIdSource::Chosen {
+            new: new_id(),
+            inherited: inherited_node_id(start, discovery, &context.config.node_name),
+        }
+    }
+}
+
+/// Builds the agent settings to persist in the state file.
+pub(super) fn settings(
+    context: &Context,
+    address: &Advertised,
+    bootstrap_expect: Option<u32>,
+) -> PersistedState {
+    let config = &context.config;
+    let ordinal = config.ordinal.as_ref();
+    // An unreadable config file may override any default.
+    let is_config_complete = !config.has_unread_files;
+    let is_port_known = is_config_complete || config.agent.get("ports.server").is_some();
+    PersistedState {
+        node_name: Some(config.node_name.clone()),
+        namespace: config.namespace.clone(),
+        stateful_set: ordinal.map(|ordinal| ordinal.stateful_set.clone()),
+        server: config.role == Role::Server,
+        advertise: address.ip,
+        outlives_pod: address.outlives_pod,
+        keeps_dead_servers: config.keeps_dead_servers(address.outlives_pod),
+        bootstrap_expect,
+        restarting: config.role == Role::Server,
+        by_init: config.container == Container::Init,
+        server_port: is_port_known.then_some(config.server_port),
+        agent_client: is_config_complete.then(|| config.agent_client.clone()),
+        agent: config.saved_agent(),
+        discovery: Some(config.saved_discovery()),
+        ..PersistedState::default()
+    }
+}

@@ -1,0 +1,632 @@
+//! The start decision, as pure functions without I/O.
+//!
+//! Raft is safe for any server that still has its log and its votes. Only a server that has lost
+//! them is held back, and only while another server still has its own. [`decide`] evaluates these
+//! rules in order, and the first match wins. The [`Rule`] is logged.
+//!
+//! | rule | the server's volume | decision |
+//! |---|---|---|
+//! | `Client` | belongs to a client | join the servers (in [`super`]) |
+//! | `OtherVolume` | belongs to another server | refuse, unless the operator adopted the volume |
+//! | | has a damaged state file, so it may belong to another server | refuse, unless the operator adopted the volume |
+//! | | is empty or possibly stale, and the marker is unreadable | wait |
+//! | `OldData` | has stale data: the cluster continued without it | wait for a leader, then join as an empty server |
+//! | `Data` | has any other data | start |
+//! | `Join` | is empty, and a cluster with a leader exists | wait until the cluster can no longer request this server's previous vote, then join |
+//! | `Vote` | is empty, too few servers have data to elect a leader, and no other data can come back | vote for the servers with data |
+//! | | is empty, and the marker records a cluster | wait for a server with data |
+//! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait up to a minute for unresponsive peers, then bootstrap |
+//!
+//! Under any rule, an empty server waits if a flag would make its agent form a second cluster.
+//!
+//! The operator can override most waits by creating a file on the volume: see [`start_now`].
+//!
+//! A peer's response or the cluster marker can prove that a cluster exists. A failed query never
+//! proves that none does.
+
+mod join;
+mod vote;
+
+use crate::lifecycle::cluster::ledger::VolumeRecord;
+use crate::lifecycle::cluster::marker::MarkerStatus;
+use crate::lifecycle::peers::{Discovery, PeerStatus};
+use crate::settings::Config;
+pub use crate::settings::Identity;
+use crate::settings::args::AdoptVolume;
+use crate::volume::{PersistedState, STATE};
+use convene_consul::quorum::bootstrap_expect;
+use convene_kubernetes::stateful_set::{Ordinal, marker_name};
+use convene_report::{Failure, Reason};
+use join::join;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+pub use vote::servers_with_data;
+
+/// How long an empty server waits for unresponsive peers if there is no evidence of a cluster.
+/// NetworkPolicies and DNS can delay a new Pod's first connections for this long.
+const UNRESPONSIVE_PEER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same timeout outside Kubernetes.
+const UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
+/// How long an empty server without a marker waits for a server that is starting with data.
+const STARTING_PEER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an empty server without a marker waits for peers that are not listening yet. After a
+/// full outage, the Pods start at roughly the same time.
+const START_SKEW: Duration = Duration::from_secs(15);
+
+/// How long a server with data waits for the cluster marker if a peer reports a leader, in which
+/// case the marker may show the data to be stale. The API server can be unavailable for this long
+/// while it starts.
+const MARKER_TIMEOUT_WITH_LEADER: Duration = Duration::from_secs(30);
+/// How long a server with data waits for the cluster marker if no peer reports a leader, in which
+/// case the cluster may need this server for quorum.
+const MARKER_TIMEOUT_WITHOUT_LEADER: Duration = Duration::from_secs(5);
+/// How long a new cluster waits for the cluster marker even though all its servers are empty.
+const MARKER_TIMEOUT_IF_ALL_EMPTY: Duration = Duration::from_secs(60);
+
+/// The inputs of the start decision.
+#[derive(Debug, Clone)]
+pub struct StartFacts<'a> {
+    /// The server's name in the cluster marker.
+    pub pod_name: &'a str,
+    /// The server's name in Consul.
+    pub node_name: &'a str,
+    pub identity: Identity<'a>,
+    /// This server's addresses, including the one at which Consul lists it.
+    pub own_addresses: BTreeSet<IpAddr>,
+    pub expect: Expect,
+    /// The user-configured `bootstrap_expect`.
+    pub user_expect: Option<u32>,
+    pub adopt_volume: Option<AdoptVolume>,
+    /// Whether an agent flag makes an empty server bootstrap alone, regardless of the decision.
+    pub forces_bootstrap: bool,
+    pub volume: VolumeRecord,
+    /// The node ID stored with the data, if the user has configured a different one.
+    pub replaced_id: Option<String>,
+    /// The parse error, if the state file is damaged.
+    pub state_file_error: Option<String>,
+    /// A peer that is still on its original PVC while this volume is on a new one, which means that
+    /// this volume may be a stale copy. See [`crate::lifecycle::cluster::claims::peer_on_old_claim`].
+    pub peer_on_old_claim: Option<String>,
+    pub marker: MarkerStatus,
+    /// The UIDs of peers' deleted PVCs, which the marker may not reflect yet.
+    pub deleted_claims: BTreeSet<String>,
+    pub discovery: Discovery,
+    /// The time since discovery started.
+    pub waited: Duration,
+}
+
+/// How many servers are needed to bootstrap a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Expect {
+    Servers(u32),
+    /// This server only joins, like a Consul server without `bootstrap_expect`.
+    ToJoin,
+    /// The StatefulSet's replica count could not be read.
+    Unknown,
+}
+
+/// The rule that allowed a start; see the table in the module docs. The variant names are logged
+/// through `Debug`, so they must not change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    Client,
+    OtherVolume,
+    OldData,
+    Data,
+    Join,
+    Vote,
+    Bootstrap,
+    /// The operator forced the start.
+    StartNow,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    Start(Start),
+    /// Wait briefly, then decide again.
+    Wait(Failure),
+    /// Like `Wait`, but `leader` can now safely remove this server's previous Raft peer.
+    RemovePredecessor {
+        leader: IpAddr,
+        obstacle: Failure,
+    },
+    /// Fail, because waiting cannot help.
+    Refuse(Failure),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Start {
+    pub rule: Rule,
+    /// How many servers are needed to bootstrap a cluster. `None` if this server only joins one.
+    pub bootstrap_expect: Option<u32>,
+    /// Whether to archive the data on the volume first, so that the server starts empty.
+    pub archive: bool,
+}
+
+impl StartFacts<'_> {
+    /// Whether a Raft peer has one of this server's addresses.
+    fn is_own(&self, peer: &SocketAddr) -> bool {
+        self.own_addresses.contains(&peer.ip())
+    }
+}
+
+impl Expect {
+    /// See [`bootstrap_expect`]. If the user set no count and `retry_join` points outside the
+    /// StatefulSet, the server is meant to join an existing cluster.
+    pub fn new(config: &Config, discovery: &Discovery) -> Self {
+        let joins_outside = config.has_unresolved_joins || discovery.has_external_server;
+        match bootstrap_expect(config.expect, discovery.replicas) {
+            _ if config.expect.is_none() && joins_outside => Self::ToJoin,
+            Some(servers) => Self::Servers(servers),
+            None if config.ordinal.is_some() && !discovery.failures.is_empty() => Self::Unknown,
+            None => Self::ToJoin,
+        }
+    }
+
+    fn servers(self) -> Option<u32> {
+        if let Self::Servers(servers) = self {
+            Some(servers)
+        } else {
+            None
+        }
+    }
+}
+
+impl Rule {
+    pub(super) const fn start(self) -> Start {
+        Start {
+            rule: self,
+            bootstrap_expect: None,
+            archive: false,
+        }
+    }
+}
+
+/// Returns what a starting server does next.
+pub fn decide(facts: &StartFacts<'_>) -> Decision {
+    let decision = apply_rules(facts);
+    if let Decision::Start(start) = decision
+        && would_lead_second_cluster(facts, start)
+    {
+        return wait(
+            Reason::BootstrapForced,
+            "this server has no data, so the flag -bootstrap or -bootstrap-expect=1 would make it \
+             lead a cluster of its own, separate from the other servers. Remove that flag from \
+             the commands of both containers, and pass the number of servers to convene, as in \
+             --expect=3. Then delete this Pod",
+        );
+    }
+    decision
+}
+
+/// Whether this server starts with its data regardless of its peers' responses, so that it need not
+/// wait for unresponsive ones. `facts` must predate any wait. A pending recovery is excluded,
+/// because a response can cancel it.
+pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
+    facts
+        .volume
+        .state
+        .as_ref()
+        .is_some_and(|state| state.in_cluster)
+        && !facts.volume.has_peers_json
+        && decide(facts) == Decision::Start(Rule::Data.start())
+}
+
+/// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
+fn would_lead_second_cluster(facts: &StartFacts<'_>, start: Start) -> bool {
+    let is_empty = !facts.volume.has_data || start.archive;
+    facts.forces_bootstrap && is_empty && start.bootstrap_expect != Some(1)
+}
+
+fn apply_rules(facts: &StartFacts<'_>) -> Decision {
+    if let Some(damage) = &facts.state_file_error {
+        return unknown_volume(facts, damage);
+    }
+    // Outside Kubernetes, a server's name can change, as in a container without a fixed hostname.
+    let is_in_kubernetes = facts.identity.namespace.is_some();
+    if let Some(state) = &facts.volume.state
+        && (state.adopted || is_in_kubernetes && is_another_server(state, facts.identity))
+    {
+        return other_volume(facts, state);
+    }
+    if let MarkerStatus::Unreadable(reason) = &facts.marker
+        && !has_marker_wait_timed_out(facts)
+    {
+        return without_marker(facts, reason);
+    }
+    let peer_has_cluster = facts.discovery.in_cluster().next().is_some();
+    match (facts.volume.has_data, peer_has_cluster) {
+        (true, _) if is_stale(facts) => with_stale_data(facts),
+        (true, _) => Decision::Start(with_data(facts, peer_has_cluster)),
+        (false, true) => join(facts),
+        (false, false) if facts.marker.has_cluster() => wait(
+            Reason::ClusterMarkerExists,
+            format!(
+                "waiting for another server to start with the cluster's data. This volume is \
+                 empty, but the cluster marker shows that a cluster exists. If the data of all \
+                 servers is permanently lost, delete the marker: kubectl delete configmap {}",
+                marker_name(facts.identity.stateful_set.unwrap_or("STATEFULSET"))
+            ),
+        ),
+        (false, false) => wait_for_starting_servers(facts).unwrap_or_else(|| bootstrap(facts)),
+    }
+}
+
+/// Waits for an unreadable marker, unless it is certain that no cluster exists.
+fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
+    if !facts.volume.has_data && all_are_empty(facts) {
+        return Decision::Start(Start {
+            bootstrap_expect: facts
+                .user_expect
+                .filter(|_| !must_defer_to_first_pod(facts)),
+            ..Rule::Bootstrap.start()
+        });
+    }
+    let then = match (facts.volume.has_data, facts.user_expect) {
+        (true, _) => &format!(
+            "The server has data, so it waits up to {} s, or only {} s if no other server reports \
+             a leader",
+            MARKER_TIMEOUT_WITH_LEADER.as_secs(),
+            MARKER_TIMEOUT_WITHOUT_LEADER.as_secs()
+        ),
+        (false, None) => {
+            "If this is a new cluster, set bootstrap_expect in Consul's configuration: the \
+             servers then need no Kubernetes API. Or let the Pods reach the API, which a \
+             NetworkPolicy may prevent"
+        }
+        (false, Some(_)) if !found_expected_servers(facts) => &format!(
+            "This wait lasts until the API responds, because convene cannot find all servers \
+             without it{}. Let the Pods reach the API, or discover the servers through a headless \
+             Service, with --discover=dns:NAME",
+            facts
+                .discovery
+                .failures
+                .iter()
+                .map(|failure| format!(" ({failure})"))
+                .collect::<String>()
+        ),
+        (false, Some(_)) => &format!(
+            "A new cluster forms without the Kubernetes API after {} s, if all servers respond and \
+             are empty",
+            MARKER_TIMEOUT_IF_ALL_EMPTY.as_secs()
+        ),
+    };
+    wait(
+        Reason::ClusterMarkerUnreadable,
+        format!("waiting for the cluster marker, which cannot be read: {reason}. {then}"),
+    )
+}
+
+/// Whether the wait for an unreadable marker has timed out. It never does for an empty server.
+fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
+    let has_leader = facts
+        .discovery
+        .in_cluster()
+        .any(|(_, view)| view.leader.is_some());
+    let timeout = if has_leader {
+        MARKER_TIMEOUT_WITH_LEADER
+    } else {
+        MARKER_TIMEOUT_WITHOUT_LEADER
+    };
+    facts.volume.has_data && facts.waited >= timeout
+}
+
+/// Returns the start to use if the operator overrides this wait, or `None` if it cannot be
+/// overridden. An empty server never bootstraps this way, but may take over its predecessor's vote.
+/// Stale data and another server's volume are never started.
+pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
+    let may_start = if facts.volume.has_data {
+        obstacle.reason == Reason::ClusterMarkerUnreadable
+    } else {
+        obstacle.reason.can_be_overridden()
+    };
+    let start = Rule::StartNow.start();
+    let is_safe = facts.state_file_error.is_none() && !would_lead_second_cluster(facts, start);
+    (may_start && is_safe).then_some(start)
+}
+
+/// Whether to suggest [`start_now`] to the operator. Without a leader, an empty server helps only
+/// if it completes a majority in its predecessor's place. It cannot help a cluster that has not
+/// formed yet.
+pub fn should_suggest_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
+    let helps = match obstacle.reason {
+        Reason::ClusterMarkerExists => false,
+        Reason::PeerUnknown | Reason::DiscoveryFailed => {
+            facts.marker.has_cluster() || facts.discovery.in_cluster().next().is_some()
+        }
+        Reason::NoLeader => inherits_vote(facts) && vote::completes_majority(facts),
+        _ => true,
+    };
+    helps && start_now(facts, obstacle).is_some()
+}
+
+/// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
+/// ID. With a new ID, the next leader removes the previous one, which can cost it its quorum. But
+/// while the previous data can come back, only a new ID marks that data as stale.
+pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
+    let discovery = &facts.discovery;
+    let is_possible = match &facts.marker {
+        MarkerStatus::Present(marker) => marker.has_lost(facts.pod_name),
+        MarkerStatus::Unused => discovery.listed_id(facts.node_name).is_some(),
+        MarkerStatus::Unreadable(_) => false,
+    };
+    is_possible && discovery.in_cluster().next().is_some() && discovery.leader().is_none()
+}
+
+/// Returns the node ID that an empty server inherits from its predecessor when there is no marker
+/// to record it. With that ID, the server is a voter immediately.
+pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -> Option<String> {
+    let inherits = matches!(start.rule, Rule::Vote | Rule::StartNow);
+    discovery.listed_id(node_name).filter(|_| inherits).cloned()
+}
+
+/// Whether as many servers as the user's `bootstrap_expect` respond and all are empty, so that no
+/// cluster exists. This only holds after a timeout, because that count may predate a scale-up and
+/// volumes may be mounted late.
+fn all_are_empty(facts: &StartFacts<'_>) -> bool {
+    facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
+        && found_expected_servers(facts)
+        && facts
+            .discovery
+            .peers
+            .iter()
+            .all(|peer| matches!(peer.status, PeerStatus::Uninitialized | PeerStatus::Empty))
+}
+
+/// Whether discovery found at least as many servers as the user's `bootstrap_expect`.
+fn found_expected_servers(facts: &StartFacts<'_>) -> bool {
+    let count = u32::try_from(1 + facts.discovery.peers.len()).ok();
+    facts.user_expect.is_some() && facts.user_expect <= count
+}
+
+/// Whether a state file belongs to another server, that is, to a different namespace, StatefulSet
+/// or StatefulSet Pod. Other node names, such as `-node=$(POD_IP)`, are allowed to change.
+pub fn is_another_server(state: &PersistedState, identity: Identity<'_>) -> bool {
+    let differs =
+        |old: Option<&String>, new: Option<&str>| old.zip(new).is_some_and(|(old, new)| old != new);
+    let old_name = state.node_name.as_ref();
+    let old_pod = old_name.filter(|name| Ordinal::of_pod(name).is_some());
+    differs(old_pod, identity.pod)
+        || differs(state.namespace.as_ref(), identity.namespace)
+        || differs(state.stateful_set.as_ref(), identity.stateful_set)
+}
+
+/// `OtherVolume`: the volume belongs to another server, or is a copy chosen with `convene recover
+/// --adopt`. Such a copy starts only with that recovery's `peers.json`, without which the agent
+/// would contact the original cluster.
+fn other_volume(facts: &StartFacts<'_>, previous: &PersistedState) -> Decision {
+    if previous.adopted && facts.volume.has_peers_json {
+        return Decision::Start(Rule::OtherVolume.start());
+    }
+    if facts.adopt_volume == Some(AdoptVolume::Fresh) {
+        return adopt_fresh(facts);
+    }
+    let of = |node: &str, namespace: Option<&str>| {
+        namespace.map_or_else(
+            || node.to_owned(),
+            |namespace| format!("{namespace}/{node}"),
+        )
+    };
+    Decision::Refuse(Failure::new(
+        Reason::VolumeOfAnotherServer,
+        format!(
+            "this volume is that of server {}, or a copy of it, but this server is {}. Mount the \
+             right volume. After a restore, run `convene recover --adopt --yes` on the volume \
+             whose data you want to keep, and set --adopt-volume=fresh on the other servers",
+            match &previous.node_name {
+                Some(name) => of(name, previous.namespace.as_deref()),
+                None => previous.stateful_set.clone().unwrap_or_default(),
+            },
+            of(facts.pod_name, facts.identity.namespace)
+        ),
+    ))
+}
+
+/// Decides for a volume with a damaged state file and no other evidence of ownership.
+fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
+    if facts.adopt_volume == Some(AdoptVolume::Fresh) {
+        return adopt_fresh(facts);
+    }
+    let obstacle = Failure::new(
+        Reason::StateFileDamaged,
+        format!(
+            "{STATE} is damaged ({damage}), so convene cannot verify that this volume has the \
+             latest data of {}. Consul's data is not affected. If the volume was neither restored \
+             nor left out of a recovery, delete that file, and the server starts with its data. \
+             If the other servers have a leader, you can also set --adopt-volume=fresh: the server \
+             then archives its data and replicates theirs",
+            facts.pod_name
+        ),
+    );
+    match &facts.marker {
+        // Once readable, the marker may prove that this server owns the volume.
+        MarkerStatus::Unreadable(_) => Decision::Wait(obstacle),
+        MarkerStatus::Present(_) | MarkerStatus::Unused => Decision::Refuse(obstacle),
+    }
+}
+
+/// `--adopt-volume=fresh`: archives the data, and joins as an empty server.
+fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
+    if facts.discovery.in_cluster().next().is_none() {
+        return wait(
+            Reason::NoLeader,
+            "waiting until there is a cluster that this server can join \
+                 (--adopt-volume=fresh). After a restore, first run `convene recover --adopt \
+                 --yes` on the volume whose data you want to keep",
+        );
+    }
+    match join(facts) {
+        Decision::Start(start) => Decision::Start(Start {
+            archive: true,
+            ..start
+        }),
+        wait => wait,
+    }
+}
+
+/// Whether the data is stale, because the cluster continued without this volume. Only the cluster
+/// marker can prove that. Data chosen with `convene recover` is never stale.
+fn is_stale(facts: &StartFacts<'_>) -> bool {
+    let VolumeRecord { state, node_id, .. } = &facts.volume;
+    let is_superseded = facts
+        .marker
+        .marker()
+        .is_some_and(|marker| marker.is_stale(facts.pod_name, node_id.as_deref(), state.as_ref()));
+    !facts.volume.has_peers_json && (is_superseded || facts.peer_on_old_claim.is_some())
+}
+
+/// `OldData`: archives stale data and joins as an empty server. This requires a leader, because the
+/// volume could otherwise hold the only copy.
+fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
+    if let (None, Some(other)) = (facts.discovery.leader(), &facts.peer_on_old_claim) {
+        let this = facts.pod_name;
+        return wait(
+            Reason::VolumeOutdated,
+            format!(
+                "waiting until the cluster has a leader. This volume is on a new \
+                 PersistentVolumeClaim, but {other} still has its old one. If the volume moved \
+                 there with its latest data, run `convene recover --moved` on {this}. If it is an \
+                 older copy, run `convene recover --stopped={this}` on {other}, and add all other \
+                 servers that wait to --stopped"
+            ),
+        );
+    }
+    if facts.discovery.leader().is_none() {
+        return wait(
+            Reason::VolumeOutdated,
+            "waiting until the cluster has a leader. This volume's data is stale: the cluster was \
+             deleted, continued without this volume, or removed this server. This server will \
+             therefore join as an empty one. If no leader can be elected, run `convene rescue` on \
+             your own machine",
+        );
+    }
+    match join(facts) {
+        Decision::Start(start) => Decision::Start(Start {
+            rule: Rule::OldData,
+            archive: true,
+            ..start
+        }),
+        wait => wait,
+    }
+}
+
+/// `Data`: starts with the existing data. Consul creates a Raft log at its first start even if no
+/// cluster forms, so a server with a log may still need to bootstrap. Setting `bootstrap_expect` is
+/// harmless, because Consul ignores it once the log has entries.
+fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> Start {
+    let state = facts.volume.state.as_ref();
+    let was_in_cluster = state.is_some_and(|state| state.in_cluster);
+    let bootstrap_expect = if was_in_cluster || peer_has_cluster || facts.marker.has_cluster() {
+        None
+    } else if let Decision::Start(start) = bootstrap(facts) {
+        start.bootstrap_expect
+    } else {
+        // Some peers are unresponsive, so a cluster may exist. With `bootstrap_expect = 1`, Consul
+        // would bootstrap without querying them.
+        state
+            .and_then(|state| state.bootstrap_expect)
+            .filter(|expect| *expect > 1)
+    };
+    Start {
+        bootstrap_expect,
+        ..Rule::Data.start()
+    }
+}
+
+/// Gives peers time to start when there is no marker, since only a running agent can then prove
+/// that a cluster exists. If this agent started first, they could request its vote in place of the
+/// server that previously had its address.
+fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
+    if facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
+        return None;
+    }
+    let peers = &facts.discovery.peers;
+    let starting = peers
+        .iter()
+        .find(|peer| peer.status == PeerStatus::Starting);
+    let are_most_empty = facts
+        .discovery
+        .completes_majority(facts.expect.servers()? as usize, |peer| {
+            matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized)
+        });
+    let problem = match starting {
+        Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
+            format!("{} is starting with data", peer.name)
+        }
+        _ if facts.waited < START_SKEW && !are_most_empty => {
+            "most servers have not responded yet".to_owned()
+        }
+        _ => return None,
+    };
+    Some(wait(
+        Reason::PeerUnknown,
+        format!("waiting to find out whether a cluster exists: {problem}"),
+    ))
+}
+
+/// `Bootstrap`: bootstraps a cluster, unless another server may be in one. `Data` uses this for
+/// servers that were never in a cluster.
+fn bootstrap(facts: &StartFacts<'_>) -> Decision {
+    let Discovery {
+        peers, failures, ..
+    } = &facts.discovery;
+    let timeout = if facts.identity.namespace.is_some() {
+        UNRESPONSIVE_PEER_TIMEOUT
+    } else {
+        UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD
+    };
+    if must_defer_to_first_pod(facts) {
+        if !peers.is_empty() {
+            return Decision::Start(Rule::Bootstrap.start());
+        }
+        if facts.waited < timeout {
+            return wait(
+                Reason::PeerUnknown,
+                "waiting for the first server of this StatefulSet, since bootstrap_expect is 1, and \
+                 only one server may form the cluster",
+            );
+        }
+    }
+    let must_wait = match facts.expect {
+        Expect::Servers(_) => facts.waited < timeout,
+        // A server that only joins does not depend on its peers' state.
+        Expect::ToJoin => false,
+        Expect::Unknown => true,
+    };
+    let unresponsive = peers
+        .iter()
+        .find(|peer| matches!(peer.status, PeerStatus::Unknown(_) | PeerStatus::Foreign(_)))
+        .map(|peer| {
+            let problem = format!("{} {}", peer.name, peer.status);
+            (Reason::PeerUnknown, problem)
+        });
+    let failed = failures.first().cloned();
+    let unknown = unresponsive.or(failed.map(|failure| (Reason::DiscoveryFailed, failure)));
+    match unknown.filter(|_| must_wait) {
+        Some((reason, problem)) => wait(
+            reason,
+            format!("waiting to find out whether a cluster exists: {problem}"),
+        ),
+        None => Decision::Start(Start {
+            bootstrap_expect: facts.expect.servers(),
+            ..Rule::Bootstrap.start()
+        }),
+    }
+}
+
+/// Whether `bootstrap_expect` is 1 although this Pod's ordinal implies more servers. Only the first
+/// Pod bootstraps then. If the replica count is known, [`bootstrap_expect`] handles this case.
+fn must_defer_to_first_pod(facts: &StartFacts<'_>) -> bool {
+    facts.expect == Expect::Servers(1)
+        && facts.discovery.replicas.is_none()
+        && facts.identity.stateful_set.is_some()
+        && Ordinal::of_pod(facts.pod_name).is_some_and(|pod| pod.number > 0)
+}
+
+pub(super) fn wait(reason: Reason, message: impl Into<String>) -> Decision {
+    Decision::Wait(Failure::new(reason, message))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,133 @@
+//! The `Join` rule: when an empty server may join an existing cluster.
+
+use super::vote::vote;
+use super::{Decision, Rule, StartFacts, wait};
+use crate::lifecycle::cluster::ledger::VolumeRecord;
+use crate::lifecycle::cluster::marker::MarkerStatus;
+use crate::lifecycle::peers::{Peer, PeerView};
+use convene_report::{Failure, Reason};
+use std::net::SocketAddr;
+
+/// Joins as an empty server, but only once the cluster can no longer request this server's vote.
+/// Otherwise it could help elect a leader that lacks acknowledged writes.
+///
+/// That is guaranteed once every Raft peer has removed this server, or once a majority of the
+/// voters has removed it and reports the same leader, because any two majorities overlap. No
+/// timeout can guarantee it.
+pub fn join(facts: &StartFacts<'_>) -> Decision {
+    if has_each_peer_removed_this(facts) {
+        return Decision::Start(Rule::Join.start());
+    }
+    let Some((leading, view, leader)) = facts.discovery.leader() else {
+        return vote(facts);
+    };
+    if has_majority_removed_this(facts, view) {
+        return Decision::Start(Rule::Join.start());
+    }
+    wait_for_removal(facts, leading, view, leader)
+}
+
+/// Whether `view` still lists this server. Raft matches a voter by node ID or else by address, so
+/// either counts. The node name covers IDs that only Consul has, such as a host-based one.
+fn lists_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
+    // The node ID of stale data is archived along with that data.
+    let VolumeRecord {
+        node_id, has_data, ..
+    } = &facts.volume;
+    let node_id = node_id.as_ref().filter(|_| !has_data);
+    view.raft_peers.iter().any(|peer| facts.is_own(peer))
+        || view
+            .servers()
+            .iter()
+            .any(|server| server.node == facts.node_name || Some(&server.id) == node_id)
+}
+
+fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
+    facts
+        .discovery
+        .in_cluster()
+        .flat_map(|(_, view)| &view.raft_peers)
+        .all(|server| {
+            facts
+                .discovery
+                .views_at(server)
+                .any(|view| !lists_this(facts, view))
+        })
+}
+
+/// Whether a majority of the voters has removed this server and follows the leader. `view` is the
+/// leader's view.
+fn has_majority_removed_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
+    // Without permission to read the voter list, only unanimity is safe. A majority is still
+    // accepted without a marker, where convene may be unable to remove a dead peer and would wait
+    // forever.
+    if view.servers.is_none() && facts.marker != MarkerStatus::Unused {
+        return false;
+    }
+    let voters = view.possible_voters();
+    // A server that was running during `convene recover` keeps its previous Raft configuration
+    // until the leader adds it. It could win an election there with this empty server's vote.
+    let another_lists_this = facts.discovery.in_cluster().any(|(peer, view)| {
+        lists_this(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
+    });
+    if another_lists_this || lists_this(facts, view) {
+        return false;
+    }
+    facts
+        .discovery
+        .majority_follows_leader(|view| !lists_this(facts, view))
+}
+
+/// Returns the decision for a server that cannot join this leader's cluster yet.
+fn wait_for_removal(
+    facts: &StartFacts<'_>,
+    leading: &Peer,
+    view: &PeerView,
+    leader: SocketAddr,
+) -> Decision {
+    let views = || facts.discovery.in_cluster();
+    let voters = view.possible_voters();
+    if let Some((lister, _)) = views().find(|(_, view)| lists_this(facts, view)) {
+        let listed = facts.discovery.listed_id(facts.node_name);
+        let id = listed.map_or("ID, with the ID from list-peers", String::as_str);
+        let obstacle = Failure::new(
+            Reason::PredecessorListed,
+            format!(
+                "waiting for the leader to remove this server's old Raft peer, since the server \
+                 starts without its earlier data. {} still lists that peer. If this takes longer \
+                 than a minute, as with autopilot's min_quorum, remove the peer yourself: consul \
+                 operator raft remove-peer -id={id}",
+                lister.name
+            ),
+        );
+        return match leading.address() {
+            Some(leader) if facts.discovery.majority_follows_leader(|_| true) => {
+                Decision::RemovePredecessor { leader, obstacle }
+            }
+            _ => Decision::Wait(obstacle),
+        };
+    }
+    let leaders_differ = views().any(|(_, view)| view.leader.is_some_and(|other| other != leader));
+    let reason = if leaders_differ {
+        Reason::LeadersDiffer
+    } else {
+        Reason::PeerUnknown
+    };
+    let missing = voters
+        .iter()
+        .find(|voter| {
+            facts
+                .discovery
+                .views_at(voter)
+                .all(|view| view.leader != Some(leader))
+        })
+        .map_or_else(String::new, ToString::to_string);
+    wait(
+        reason,
+        format!(
+            "waiting until a majority of the voters reports leader {leader}: {missing} does not. \
+             If that server is permanently lost, remove it: consul operator raft remove-peer \
+             -address={missing}"
+        ),
+    )
+}

@@ -1,0 +1,1021 @@
+mod without_marker;
+
+use super::*;
+use crate::lifecycle::cluster::marker::Marker;
+use crate::lifecycle::peers::{Peer, PeerView};
+use crate::settings::Container;
+use crate::settings::args::StartArgs;
+use crate::volume::PendingRecovery;
+use convene_consul::RaftServer;
+use convene_consul::agent_command::AgentCommand;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+
+const THIS: &str = "consul-server-2";
+
+/// Modifies the volume state and the marker.
+type Change = (fn(&mut PersistedState), fn(&mut Marker));
+
+fn ip(number: u8) -> IpAddr {
+    IpAddr::from([10, 0, 0, number])
+}
+
+fn peer(number: u8, status: PeerStatus) -> Peer {
+    let name = format!("consul-server-{number}");
+    Peer {
+        name,
+        addresses: BTreeSet::from([ip(number)]),
+        service: Vec::new(),
+        serf_port: None,
+        is_discovered: true,
+        node_name: None,
+        status,
+    }
+}
+
+/// A voter whose name Consul does not know.
+fn nameless(number: u8) -> RaftServer {
+    RaftServer {
+        id: format!("id-{number}"),
+        node: "(unknown)".to_owned(),
+        address: format!("{}:8300", ip(number)),
+        leader: false,
+        voter: true,
+    }
+}
+
+fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
+    let address = |number: u8| SocketAddr::new(ip(number), 8300);
+    let raft_peers: BTreeSet<_> = listed.iter().copied().map(address).collect();
+    peer(
+        number,
+        PeerStatus::InCluster(PeerView {
+            leader: leader.map(address),
+            servers: Some(listed.iter().map(|number| nameless(*number)).collect()),
+            raft_peers,
+            log_end: Some((1, 9)),
+        }),
+    )
+}
+
+fn gone(number: u8) -> Peer {
+    peer(number, PeerStatus::NotRunning("has no Pod".to_owned()))
+}
+
+fn marker(formed: bool) -> MarkerStatus {
+    MarkerStatus::Present(Marker {
+        formed,
+        ..Marker::default()
+    })
+}
+
+fn state() -> PersistedState {
+    PersistedState {
+        node_name: Some(THIS.to_owned()),
+        in_cluster: true,
+        ..PersistedState::default()
+    }
+}
+
+/// The situation of a starting server. By default, it is the last of three servers, is empty, and
+/// has the address 10.0.0.2.
+struct StartScenario {
+    state: Option<PersistedState>,
+    has_data: bool,
+    node_id: Option<&'static str>,
+    peer_on_old_claim: Option<&'static str>,
+    recovers: bool,
+    adopt_volume: Option<AdoptVolume>,
+    forces_bootstrap: bool,
+    deleted_claims: BTreeSet<String>,
+    damage: Option<&'static str>,
+    marker: MarkerStatus,
+    expect: Expect,
+    user_expect: Option<u32>,
+    peers: Vec<Peer>,
+    failures: Vec<String>,
+    namespace: Option<&'static str>,
+    waited: u64,
+}
+
+impl Default for StartScenario {
+    fn default() -> Self {
+        Self {
+            state: None,
+            has_data: false,
+            node_id: None,
+            peer_on_old_claim: None,
+            recovers: false,
+            adopt_volume: None,
+            forces_bootstrap: false,
+            damage: None,
+            deleted_claims: BTreeSet::new(),
+            marker: marker(false),
+            expect: Expect::Servers(3),
+            user_expect: None,
+            peers: vec![gone(0), gone(1)],
+            failures: Vec::new(),
+            namespace: Some("default"),
+            waited: 0,
+        }
+    }
+}
+
+impl Decision {
+    #[track_caller]
+    fn obstacle(self) -> Failure {
+        match self {
+            Self::Wait(obstacle)
+            | Self::RemovePredecessor { obstacle, .. }
+            | Self::Refuse(obstacle) => obstacle,
+            Self::Start(start) => panic!("{start:?}"),
+        }
+    }
+}
+
+impl StartScenario {
+    fn decide(self) -> Decision {
+        self.with_facts(decide)
+    }
+
+    fn with_facts<T>(self, function: impl Fn(&StartFacts<'_>) -> T) -> T {
+        let discovery = Discovery {
+            peers: self.peers,
+            failures: self.failures,
+            ..Discovery::default()
+        };
+        function(&StartFacts {
+            pod_name: THIS,
+            node_name: THIS,
+            identity: Identity {
+                pod: Some(THIS),
+                namespace: self.namespace,
+                stateful_set: self.namespace.and(Some("consul-server")),
+            },
+            own_addresses: BTreeSet::from([ip(2)]),
+            expect: self.expect,
+            user_expect: self.user_expect,
+            adopt_volume: self.adopt_volume,
+            forces_bootstrap: self.forces_bootstrap,
+            state_file_error: self.damage.map(str::to_owned),
+            replaced_id: None,
+            deleted_claims: self.deleted_claims,
+            volume: VolumeRecord {
+                has_data: self.has_data,
+                state: self.state.clone(),
+                node_id: self.node_id.map(str::to_owned),
+                has_peers_json: self.recovers,
+            },
+            peer_on_old_claim: self.peer_on_old_claim.map(str::to_owned),
+            marker: self.marker,
+            discovery,
+            waited: Duration::from_secs(self.waited),
+        })
+    }
+
+    #[track_caller]
+    fn starts(self, rule: Rule, bootstrap_expect: Option<u32>) {
+        let started = Start {
+            rule,
+            bootstrap_expect,
+            archive: false,
+        };
+        assert_eq!(self.decide(), Decision::Start(started));
+    }
+
+    /// Asserts that the server archives its data and starts empty.
+    #[track_caller]
+    fn archives_and_starts(self, rule: Rule) {
+        let started = Start {
+            archive: true,
+            ..rule.start()
+        };
+        assert_eq!(self.decide(), Decision::Start(started));
+    }
+
+    #[track_caller]
+    fn waits(self, reason: Reason) -> Option<IpAddr> {
+        match self.decide() {
+            Decision::Wait(obstacle) if obstacle.reason == reason => None,
+            Decision::RemovePredecessor { leader, obstacle } if obstacle.reason == reason => {
+                Some(leader)
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn refuses(self, reason: Reason) {
+        match self.decide() {
+            Decision::Refuse(obstacle) => assert_eq!(obstacle.reason, reason),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// Two servers that agree on a leader and list these servers.
+fn two_with(listed: &[u8]) -> Vec<Peer> {
+    vec![
+        in_cluster(0, Some(0), listed),
+        in_cluster(1, Some(0), listed),
+    ]
+}
+
+/// Returns the rule that applies if the operator forces the start.
+fn forced_start_rule(world: StartScenario) -> Option<Rule> {
+    let told = world.with_facts(|facts| start_now(facts, &decide(facts).obstacle()));
+    assert!(told.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
+    told.map(|start| start.rule)
+}
+
+#[test]
+fn start_now_overrides_waits_but_never_starts_stale_data() {
+    let unreadable = || MarkerStatus::Unreadable("it does not answer".to_owned());
+    for has_data in [false, true] {
+        let world = StartScenario {
+            has_data,
+            marker: unreadable(),
+            ..StartScenario::default()
+        };
+        assert_eq!(forced_start_rule(world), Some(Rule::StartNow));
+    }
+    for peers in [
+        Vec::new(),
+        two_with(&[0, 1, 2]),
+        vec![in_cluster(0, None, &[0, 1, 2])],
+    ] {
+        let world = StartScenario {
+            marker: marker(true),
+            peers,
+            ..StartScenario::default()
+        };
+        assert_eq!(forced_start_rule(world), Some(Rule::StartNow));
+    }
+    let old = |peers| StartScenario {
+        has_data: true,
+        peer_on_old_claim: Some("consul-server-0"),
+        marker: marker(true),
+        peers,
+        ..StartScenario::default()
+    };
+    assert_eq!(forced_start_rule(old(Vec::new())), None);
+    assert_eq!(forced_start_rule(old(two_with(&[0, 1, 2]))), None);
+    let of_another_server = StartScenario {
+        state: Some(PersistedState {
+            node_name: Some("consul-server-1".to_owned()),
+            ..state()
+        }),
+        has_data: true,
+        ..StartScenario::default()
+    };
+    assert_eq!(forced_start_rule(of_another_server), None);
+}
+
+#[test]
+fn another_servers_volume_is_refused_or_archived() {
+    let other = || PersistedState {
+        node_name: Some("consul-server-1".to_owned()),
+        ..state()
+    };
+    let of_other = || StartScenario {
+        state: Some(other()),
+        has_data: true,
+        ..StartScenario::default()
+    };
+    of_other().refuses(Reason::VolumeOfAnotherServer);
+    // The node's name changes with each Pod, or this server was in a Deployment before.
+    for name in ["10.0.0.7", "consul-a", "consul-7f4c9d5b8-x2x7k"] {
+        let renamed = PersistedState {
+            node_name: Some(name.to_owned()),
+            ..state()
+        };
+        StartScenario {
+            state: Some(renamed),
+            has_data: true,
+            ..StartScenario::default()
+        }
+        .starts(Rule::Data, None);
+    }
+    let namespace = PersistedState {
+        namespace: Some("staging".to_owned()),
+        ..state()
+    };
+    StartScenario {
+        state: Some(namespace),
+        ..StartScenario::default()
+    }
+    .refuses(Reason::VolumeOfAnotherServer);
+    let fresh = || StartScenario {
+        adopt_volume: Some(AdoptVolume::Fresh),
+        ..of_other()
+    };
+    fresh().waits(Reason::NoLeader);
+    StartScenario {
+        peers: two_with(&[0, 1]),
+        ..fresh()
+    }
+    .archives_and_starts(Rule::Join);
+}
+
+#[test]
+fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
+    let adopted = |recovers| StartScenario {
+        state: Some(PersistedState {
+            adopted: true,
+            ..state()
+        }),
+        has_data: true,
+        recovers,
+        ..StartScenario::default()
+    };
+    adopted(true).starts(Rule::OtherVolume, None);
+    adopted(false).refuses(Reason::VolumeOfAnotherServer);
+}
+
+#[test]
+fn data_is_stale_if_the_cluster_continued_without_it() {
+    let present = |change: fn(&mut Marker)| {
+        let mut marker = Marker {
+            formed: true,
+            ids: BTreeSet::from(["this".to_owned()]),
+            node_ids: [(THIS.to_owned(), "id".to_owned())].into(),
+            ..Marker::default()
+        };
+        change(&mut marker);
+        MarkerStatus::Present(marker)
+    };
+    let with = |change: fn(&mut PersistedState), marker| {
+        let mut state = PersistedState {
+            marker_id: Some("this".to_owned()),
+            ..state()
+        };
+        change(&mut state);
+        StartScenario {
+            state: Some(state),
+            has_data: true,
+            node_id: Some("id"),
+            marker,
+            ..StartScenario::default()
+        }
+    };
+    let keeps = |_: &mut Marker| ();
+    let of_an_earlier_cluster =
+        |state: &mut PersistedState| state.marker_id = Some("earlier".to_owned());
+    let prepared = |state: &mut PersistedState| {
+        state.recovery = Some(PendingRecovery {
+            id: "next".to_owned(),
+            unrecorded: false,
+        })
+    };
+    let olds: [Change; 6] = [
+        // The server has since started over with an empty volume.
+        (
+            |_| (),
+            |marker| {
+                _ = marker.node_ids.insert(THIS.to_owned(), "new".to_owned());
+            },
+        ),
+        (|_| (), |marker| marker.record_removal(THIS)),
+        (of_an_earlier_cluster, keeps),
+        // A recovery on this volume was followed by one on another server.
+        (prepared, |marker| marker.record_recovery("later", None)),
+        // The volume or the marker explicitly flags the data as stale.
+        (|state| state.is_outdated = true, keeps),
+        (
+            |_| (),
+            |marker| _ = marker.outdated_ids.insert("id".to_owned()),
+        ),
+    ];
+    for (state, marker) in olds {
+        let world = || with(state, present(marker));
+        world().waits(Reason::VolumeOutdated);
+        StartScenario {
+            peers: two_with(&[0, 1, 2]),
+            ..world()
+        }
+        .waits(Reason::PredecessorListed);
+        StartScenario {
+            peers: two_with(&[0, 1]),
+            ..world()
+        }
+        .archives_and_starts(Rule::OldData);
+        // After `convene recover` on this volume, its data is the latest.
+        StartScenario {
+            recovers: true,
+            ..world()
+        }
+        .starts(Rule::Data, None);
+    }
+    StartScenario {
+        peer_on_old_claim: Some("consul-server-0"),
+        ..with(|_| (), present(keeps))
+    }
+    .waits(Reason::VolumeOutdated);
+    let latests: [Change; 5] = [
+        (|_| (), keeps),
+        // `convene recover` was cancelled after it had changed the marker, or before.
+        (prepared, |marker| marker.record_recovery("next", None)),
+        (prepared, keeps),
+        // Missing information never makes data stale.
+        (
+            |state| state.marker_id = None,
+            |marker| {
+                (marker.ids, marker.node_ids) = Default::default();
+            },
+        ),
+        // The earlier cluster was deleted, and no new cluster has formed yet.
+        (of_an_earlier_cluster, |marker| marker.formed = false),
+    ];
+    for (state, marker) in latests {
+        with(state, present(marker)).starts(Rule::Data, None);
+    }
+}
+
+#[test]
+fn a_server_with_data_starts_whatever_else_fails() {
+    let with_data = || StartScenario {
+        state: Some(state()),
+        has_data: true,
+        ..StartScenario::default()
+    };
+    with_data().starts(Rule::Data, None);
+    let silent = vec![peer(0, PeerStatus::Unknown("silent".to_owned()))];
+    StartScenario {
+        peers: silent,
+        failures: vec!["DNS".to_owned()],
+        ..with_data()
+    }
+    .starts(Rule::Data, None);
+    // The marker might flag the data as stale, so the server waits, but not forever.
+    for (leader, limit) in [(Some(0), 30), (None, 5)] {
+        let without_marker = |waited| StartScenario {
+            marker: MarkerStatus::Unreadable(String::new()),
+            peers: vec![in_cluster(0, leader, &[0, 1, 2]), gone(1)],
+            waited,
+            ..with_data()
+        };
+        without_marker(limit - 1).waits(Reason::ClusterMarkerUnreadable);
+        without_marker(limit).starts(Rule::Data, None);
+    }
+    StartScenario {
+        state: None,
+        marker: marker(true),
+        ..with_data()
+    }
+    .starts(Rule::Data, None);
+}
+
+#[test]
+fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
+    let never_formed = || PersistedState {
+        in_cluster: false,
+        bootstrap_expect: Some(3),
+        ..state()
+    };
+    let ran = |state| StartScenario {
+        state,
+        has_data: true,
+        ..StartScenario::default()
+    };
+    ran(Some(never_formed())).starts(Rule::Data, Some(3));
+    // Consul ran without convene, so there is no state file.
+    ran(None).starts(Rule::Data, Some(3));
+    StartScenario {
+        marker: marker(true),
+        ..ran(Some(never_formed()))
+    }
+    .starts(Rule::Data, None);
+    StartScenario {
+        expect: Expect::Servers(5),
+        marker: marker(false),
+        ..ran(Some(never_formed()))
+    }
+    .starts(Rule::Data, Some(5));
+}
+
+#[test]
+fn empty_server_joins_once_no_majority_can_request_its_vote() {
+    let join = |peers: Vec<Peer>| StartScenario {
+        peers,
+        marker: marker(true),
+        ..StartScenario::default()
+    };
+    join(two_with(&[0, 1])).starts(Rule::Join, None);
+    let listed = join(two_with(&[0, 1, 2])).waits(Reason::PredecessorListed);
+    assert_eq!(listed, Some(ip(0)));
+    // The leader's list no longer has this server, but that removal may not be committed yet.
+    let one_lists = join(vec![
+        in_cluster(0, Some(0), &[0, 1]),
+        in_cluster(1, Some(0), &[0, 1, 2]),
+    ])
+    .waits(Reason::PredecessorListed);
+    assert_eq!(one_lists, Some(ip(0)));
+    let no_majority =
+        join(vec![in_cluster(0, Some(0), &[0, 1, 2]), gone(1)]).waits(Reason::PredecessorListed);
+    assert_eq!(no_majority, None);
+    // No peer lists this server, so none requests its vote in the next election.
+    join(vec![
+        in_cluster(0, None, &[0, 1]),
+        in_cluster(1, None, &[0, 1]),
+    ])
+    .starts(Rule::Join, None);
+    join(vec![in_cluster(0, None, &[0, 1]), gone(1)]).waits(Reason::NoLeader);
+    join(vec![
+        in_cluster(0, None, &[0, 1, 2]),
+        in_cluster(1, None, &[0, 1, 2]),
+    ])
+    .waits(Reason::NoLeader);
+    // Every Raft peer has removed this server, so the leader does not matter.
+    join(vec![
+        in_cluster(0, Some(0), &[0, 1]),
+        in_cluster(1, Some(1), &[0, 1]),
+    ])
+    .starts(Rule::Join, None);
+    join(vec![
+        in_cluster(0, Some(0), &[0, 1, 3]),
+        in_cluster(1, Some(1), &[0, 1, 3]),
+        gone(3),
+    ])
+    .waits(Reason::LeadersDiffer);
+}
+
+#[test]
+fn a_majority_of_the_voters_is_enough() {
+    let join = |voters: Option<&[u8]>, others: Vec<Peer>| {
+        let mut peers = two_with(&[0, 1, 3, 4, 5]);
+        for peer in &mut peers {
+            if let PeerStatus::InCluster(view) = &mut peer.status {
+                view.servers = voters.map(|voters| voters.iter().copied().map(nameless).collect());
+            }
+        }
+        StartScenario {
+            marker: marker(true),
+            peers: [peers, others].concat(),
+            ..StartScenario::default()
+        }
+    };
+    // One voter is gone, and two servers are not voters yet.
+    join(Some(&[0, 1, 3]), vec![gone(3)]).starts(Rule::Join, None);
+    join(Some(&[0, 1, 3, 4]), vec![gone(3)]).waits(Reason::PeerUnknown);
+    // Without permission to read the voter list, every Raft peer must respond.
+    join(None, vec![gone(3)]).waits(Reason::PeerUnknown);
+    let others = [3, 4, 5].map(|number| in_cluster(number, Some(0), &[0, 1, 3, 4, 5]));
+    join(None, others.to_vec()).starts(Rule::Join, None);
+}
+
+/// Server 1 was running while `convene recover` rebuilt the cluster from server 0.
+#[test]
+fn peer_unaware_of_a_recovery_blocks_the_join() {
+    let with_peers = |peers: &[u8]| StartScenario {
+        marker: marker(true),
+        peers: vec![in_cluster(0, Some(0), &[0]), in_cluster(1, None, peers)],
+        ..StartScenario::default()
+    };
+    with_peers(&[0, 1, 2, 3]).waits(Reason::PredecessorListed);
+    with_peers(&[0, 1]).starts(Rule::Join, None);
+}
+
+#[test]
+fn leader_must_respond_at_its_own_address() {
+    // The leader's address belongs to a Service with several backends, so the responding server is
+    // unknown.
+    let behind_a_name = in_cluster(0, Some(100), &[100]);
+    StartScenario {
+        peers: vec![behind_a_name.clone()],
+        ..StartScenario::default()
+    }
+    .waits(Reason::NoLeader);
+    StartScenario {
+        peers: vec![behind_a_name, in_cluster(100, Some(100), &[100])],
+        ..StartScenario::default()
+    }
+    .starts(Rule::Join, None);
+}
+
+#[test]
+fn an_empty_server_waits_while_a_cluster_may_exist() {
+    StartScenario {
+        marker: marker(true),
+        ..StartScenario::default()
+    }
+    .waits(Reason::ClusterMarkerExists);
+    StartScenario {
+        marker: MarkerStatus::Unreadable("timeout".to_owned()),
+        ..StartScenario::default()
+    }
+    .waits(Reason::ClusterMarkerUnreadable);
+}
+
+#[test]
+fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
+    let silent = |waited, user_expect, peers| StartScenario {
+        marker: MarkerStatus::Unreadable("timeout".to_owned()),
+        user_expect,
+        peers,
+        waited,
+        ..StartScenario::default()
+    };
+    let empty = || {
+        vec![
+            peer(0, PeerStatus::Empty),
+            peer(1, PeerStatus::Uninitialized),
+        ]
+    };
+    // `bootstrap_expect` may be left over from when the cluster was smaller.
+    for (expect, peers) in [(1, Vec::new()), (3, empty())] {
+        silent(59, Some(expect), peers.clone()).waits(Reason::ClusterMarkerUnreadable);
+        silent(60, Some(expect), peers).starts(Rule::Bootstrap, Some(expect));
+    }
+    for (user_expect, peers) in [
+        (None, empty()),
+        (Some(5), empty()),
+        (Some(3), vec![peer(0, PeerStatus::Empty), gone(1)]),
+    ] {
+        silent(60, user_expect, peers).waits(Reason::ClusterMarkerUnreadable);
+    }
+}
+
+#[test]
+fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
+    StartScenario::default().starts(Rule::Bootstrap, Some(3));
+    StartScenario {
+        marker: MarkerStatus::Unused,
+        peers: vec![peer(0, PeerStatus::Empty), gone(1)],
+        ..StartScenario::default()
+    }
+    .starts(Rule::Bootstrap, Some(3));
+    StartScenario {
+        peers: vec![peer(0, PeerStatus::Uninitialized), gone(1)],
+        ..StartScenario::default()
+    }
+    .starts(Rule::Bootstrap, Some(3));
+    StartScenario {
+        peers: vec![peer(0, PeerStatus::Unknown("silent".to_owned()))],
+        ..StartScenario::default()
+    }
+    .waits(Reason::PeerUnknown);
+    StartScenario {
+        peers: vec![peer(0, PeerStatus::Foreign("dc2".to_owned()))],
+        ..StartScenario::default()
+    }
+    .waits(Reason::PeerUnknown);
+    StartScenario {
+        failures: vec!["dns".to_owned()],
+        ..StartScenario::default()
+    }
+    .waits(Reason::DiscoveryFailed);
+}
+
+#[test]
+fn unresponsive_peers_delay_bootstrap_until_a_timeout() {
+    let silent = |namespace, waited, expect| StartScenario {
+        expect,
+        peers: vec![gone(0), peer(1, PeerStatus::Unknown("silent".to_owned()))],
+        failures: vec!["dns".to_owned()],
+        namespace,
+        waited,
+        ..StartScenario::default()
+    };
+    silent(Some("default"), 59, Expect::Servers(3)).waits(Reason::PeerUnknown);
+    silent(Some("default"), 60, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
+    silent(None, 1, Expect::Servers(3)).waits(Reason::PeerUnknown);
+    silent(None, 2, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
+    // The Kubernetes API has not returned the replica count yet.
+    silent(Some("default"), 3600, Expect::Unknown).waits(Reason::PeerUnknown);
+}
+
+#[test]
+fn empty_servers_vote_only_if_no_data_can_return() {
+    let with = |change: fn(&mut Marker), peers: Vec<Peer>| {
+        let mut marker = Marker {
+            formed: true,
+            node_ids: [("consul-server-0".to_owned(), "id".to_owned())].into(),
+            ..Marker::default()
+        };
+        marker.record_loss(THIS);
+        marker.record_loss("consul-server-1");
+        change(&mut marker);
+        StartScenario {
+            marker: MarkerStatus::Present(marker),
+            peers,
+            ..StartScenario::default()
+        }
+    };
+    let claim = OwnerReference {
+        name: "data".to_owned(),
+        uid: "1".to_owned(),
+        ..OwnerReference::default()
+    };
+    let last = |status| vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)];
+    let view = || in_cluster(1, None, &[0, 1, 2]).status;
+    with(|_| (), last(PeerStatus::Empty)).starts(Rule::Vote, None);
+    // The agent was started manually, so its data may still come back.
+    with(|_| (), last(PeerStatus::Uninitialized)).waits(Reason::NoLeader);
+    // The other server has voted, and has the data by now.
+    let marker = MarkerStatus::Present({
+        let mut marker = with(|_| (), Vec::new()).marker.marker().unwrap().clone();
+        marker.record_vote("consul-server-1", Some(&claim));
+        marker
+    });
+    let voted = |status| StartScenario {
+        marker: marker.clone(),
+        peers: last(status),
+        ..StartScenario::default()
+    };
+    voted(view()).starts(Rule::Vote, None);
+    voted(PeerStatus::Uninitialized).starts(Rule::Vote, None);
+    voted(PeerStatus::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
+    // The first server was lost too, before the one that has voted was ready.
+    let mut next = marker.marker().unwrap().clone();
+    next.record_loss("consul-server-0");
+    next.node_ids
+        .insert("consul-server-1".to_owned(), "new".to_owned());
+    StartScenario {
+        marker: MarkerStatus::Present(next),
+        peers: vec![peer(0, PeerStatus::Empty), peer(1, view())],
+        ..StartScenario::default()
+    }
+    .starts(Rule::Vote, None);
+    // It is interrupted before its agent starts, and detects its data loss again.
+    voted(PeerStatus::Empty).waits(Reason::NoLeader);
+    // An unrecorded loss is proven only by the deletion of the PVC with its latest data.
+    let deleted = |uid: &str| StartScenario {
+        deleted_claims: [uid.to_owned()].into(),
+        ..voted(PeerStatus::Empty)
+    };
+    deleted(&claim.uid).starts(Rule::Vote, None);
+    deleted("an earlier claim").waits(Reason::NoLeader);
+
+    with(|_| (), last(view())).waits(Reason::NoLeader);
+    with(|_| (), last(PeerStatus::NotRunning("is away".to_owned()))).waits(Reason::NoLeader);
+    for unknown in [THIS, "consul-server-1"] {
+        let forgets: fn(&mut Marker) = match unknown {
+            THIS => |marker| _ = marker.latest_data.remove(THIS),
+            _ => |marker| _ = marker.latest_data.remove("consul-server-1"),
+        };
+        with(forgets, last(PeerStatus::Empty)).waits(Reason::NoLeader);
+    }
+    // The server with data belongs to another StatefulSet.
+    with(|marker| marker.node_ids.clear(), last(PeerStatus::Empty)).waits(Reason::NoLeader);
+    // Another server was added while the one with data was down.
+    let added = |marker: &mut Marker| {
+        let claim = OwnerReference {
+            name: "data-consul-server-3".to_owned(),
+            ..OwnerReference::default()
+        };
+        marker.record_data("consul-server-3", Some("3"), Some(&claim));
+    };
+    with(added, last(PeerStatus::Empty)).waits(Reason::NoLeader);
+}
+
+#[test]
+fn outside_of_kubernetes_a_server_may_get_a_new_name() {
+    let renamed = PersistedState {
+        node_name: Some("other".to_owned()),
+        in_cluster: true,
+        ..PersistedState::default()
+    };
+    StartScenario {
+        state: Some(renamed),
+        has_data: true,
+        namespace: None,
+        marker: MarkerStatus::Unused,
+        ..StartScenario::default()
+    }
+    .starts(Rule::Data, None);
+}
+
+#[test]
+fn the_number_of_servers_makes_two_clusters_impossible() {
+    let expect = |user, replicas, has_outsider, failures: &[&str]| {
+        let words = ["consul", "agent", "-server"].map(Into::into).to_vec();
+        let command = AgentCommand::read(words).unwrap();
+        let mut config = Config::read(&StartArgs::default(), &command, Container::Agent);
+        config.expect = user;
+        config.ordinal = Ordinal::of_pod(THIS);
+        let discovery = Discovery {
+            replicas,
+            has_external_server: has_outsider,
+            failures: failures.iter().map(ToString::to_string).collect(),
+            ..Discovery::default()
+        };
+        Expect::new(&config, &discovery)
+    };
+    assert_eq!(expect(None, Some(3), false, &[]), Expect::Servers(3));
+    // Three StatefulSets have one server each, such as one for each zone.
+    assert_eq!(expect(Some(3), Some(1), true, &[]), Expect::Servers(3));
+    assert_eq!(expect(Some(1), Some(5), false, &[]), Expect::Servers(3));
+    assert_eq!(expect(Some(3), None, false, &["api"]), Expect::Servers(3));
+    // `retry_join` leads to a server outside, and there is no `bootstrap_expect`.
+    assert_eq!(expect(None, Some(3), true, &[]), Expect::ToJoin);
+    assert_eq!(expect(None, None, false, &["api"]), Expect::Unknown);
+    // Without `bootstrap_expect`, this server only joins. It is enough if another server has the
+    // setting, as in Consul itself.
+    let silent = vec![peer(0, PeerStatus::Unknown("silent".to_owned()))];
+    StartScenario {
+        expect: Expect::ToJoin,
+        peers: silent,
+        ..StartScenario::default()
+    }
+    .starts(Rule::Bootstrap, None);
+}
+
+#[test]
+fn bootstrap_flag_never_forms_a_second_cluster() {
+    let forced = || StartScenario {
+        forces_bootstrap: true,
+        user_expect: Some(1),
+        expect: Expect::Servers(1),
+        ..StartScenario::default()
+    };
+    let led = || vec![in_cluster(0, Some(0), &[0])];
+    let joins = StartScenario {
+        peers: led(),
+        ..forced()
+    };
+    let has_more_replicas = StartScenario {
+        expect: Expect::Servers(2),
+        ..forced()
+    };
+    let is_not_the_first = forced();
+    let archives = StartScenario {
+        has_data: true,
+        state: Some(PersistedState {
+            adopted: true,
+            ..state()
+        }),
+        adopt_volume: Some(AdoptVolume::Fresh),
+        peers: led(),
+        ..forced()
+    };
+    for world in [joins, has_more_replicas, is_not_the_first, archives] {
+        world.waits(Reason::BootstrapForced);
+    }
+    // Not even the operator can force the start.
+    let waits = StartScenario {
+        marker: marker(true),
+        ..forced()
+    };
+    assert_eq!(
+        waits.with_facts(|facts| start_now(facts, &decide(facts).obstacle())),
+        None
+    );
+    // With data, Consul ignores the flag.
+    StartScenario {
+        has_data: true,
+        state: Some(state()),
+        peers: led(),
+        ..forced()
+    }
+    .starts(Rule::Data, None);
+    StartScenario {
+        namespace: None,
+        peers: Vec::new(),
+        ..forced()
+    }
+    .starts(Rule::Bootstrap, Some(1));
+}
+
+#[test]
+fn only_the_first_pod_forms_a_cluster_of_one() {
+    let third = |peers, waited| StartScenario {
+        expect: Expect::Servers(1),
+        user_expect: Some(1),
+        peers,
+        waited,
+        ..StartScenario::default()
+    };
+    third(vec![peer(0, PeerStatus::Empty)], 0).starts(Rule::Bootstrap, None);
+    StartScenario {
+        marker: MarkerStatus::Unreadable("silent".to_owned()),
+        ..third(Vec::new(), 60)
+    }
+    .starts(Rule::Bootstrap, None);
+    // The peers may not be in DNS yet, but StatefulSet ordinals can also start at 2.
+    third(Vec::new(), 0).waits(Reason::PeerUnknown);
+    third(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
+}
+
+#[test]
+fn damaged_state_file_only_allows_a_fresh_start() {
+    let damaged = || StartScenario {
+        has_data: true,
+        damage: Some("empty"),
+        peers: two_with(&[0, 1]),
+        ..StartScenario::default()
+    };
+    damaged().refuses(Reason::StateFileDamaged);
+    let silent = StartScenario {
+        marker: MarkerStatus::Unreadable("silent".to_owned()),
+        waited: 3600,
+        ..damaged()
+    };
+    silent.waits(Reason::StateFileDamaged);
+    StartScenario {
+        adopt_volume: Some(AdoptVolume::Fresh),
+        ..damaged()
+    }
+    .archives_and_starts(Rule::Join);
+}
+
+#[test]
+fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
+    for (is_lost, peers, expected) in [
+        (true, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], true),
+        (false, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], false),
+        (true, vec![in_cluster(0, None, &[0, 1, 2, 3, 4])], false),
+        (true, vec![gone(0), gone(1)], false),
+        (false, two_with(&[0, 1, 2]), true),
+    ] {
+        let mut marker = Marker {
+            formed: true,
+            ..Marker::default()
+        };
+        if is_lost {
+            marker.record_loss(THIS);
+        }
+        let world = StartScenario {
+            marker: MarkerStatus::Present(marker),
+            peers,
+            ..StartScenario::default()
+        };
+        let helps =
+            world.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).obstacle()));
+        assert_eq!(helps, expected);
+    }
+}
+
+#[test]
+fn only_a_member_with_current_data_skips_unresponsive_peers() {
+    type Change = fn(&mut StartScenario);
+    let cases: [(&str, Change, bool); 10] = [
+        ("with a marker", |_| (), true),
+        (
+            "without a marker",
+            |it| it.marker = MarkerStatus::Unused,
+            true,
+        ),
+        (
+            "the marker cannot be read",
+            |it| it.marker = MarkerStatus::Unreadable(String::new()),
+            false,
+        ),
+        ("an empty volume", |it| it.has_data = false, false),
+        (
+            "it may still bootstrap",
+            |it| it.state = Some(PersistedState::default()),
+            false,
+        ),
+        (
+            "old data",
+            |it| it.state.as_mut().unwrap().is_outdated = true,
+            false,
+        ),
+        (
+            "another server's data",
+            |it| it.state.as_mut().unwrap().adopted = true,
+            false,
+        ),
+        (
+            "perhaps a copy",
+            |it| it.peer_on_old_claim = Some("another server"),
+            false,
+        ),
+        ("a damaged state file", |it| it.damage = Some("junk"), false),
+        ("a recovery", |it| it.recovers = true, false),
+    ];
+    for (case, change, expected) in cases {
+        let mut world = StartScenario {
+            has_data: true,
+            state: Some(PersistedState {
+                in_cluster: true,
+                ..PersistedState::default()
+            }),
+            marker: marker(true),
+            peers: Vec::new(),
+            ..StartScenario::default()
+        };
+        change(&mut world);
+        assert_eq!(
+            world.with_facts(starts_regardless_of_peers),
+            expected,
+            "{case}"
+        );
+    }
+}
+
+/// The `rule` log field is formatted with `Debug`, and users match on its values.
+#[test]
+fn logged_rule_names_are_stable() {
+    for (rule, name) in [
+        (Rule::Client, "Client"),
+        (Rule::OtherVolume, "OtherVolume"),
+        (Rule::OldData, "OldData"),
+        (Rule::Data, "Data"),
+        (Rule::Join, "Join"),
+        (Rule::Vote, "Vote"),
+        (Rule::Bootstrap, "Bootstrap"),
+        (Rule::StartNow, "StartNow"),
+    ] {
+        assert_eq!(format!("{rule:?}"), name);
+    }
+}

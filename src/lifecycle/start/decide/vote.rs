@@ -1,0 +1,261 @@
+//! The `Vote` rule: an empty server takes a voter's place without the operator forcing it through
+//! `StartNow`. It applies when too few servers have kept their data to elect a leader and no other
+//! data can come back. Writes that existed only on the lost servers are lost.
+
+use super::{Decision, Rule, StartFacts, wait};
+use crate::lifecycle::cluster::marker::{Marker, MarkerStatus, is_claim_of};
+use crate::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
+use convene_report::Reason;
+use std::net::SocketAddr;
+
+/// Starts as a voter if that is safe, and otherwise waits for a leader.
+pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
+    let allowed = match &facts.marker {
+        MarkerStatus::Present(marker) => check_by_marker(facts, marker),
+        MarkerStatus::Unused => check_by_responses(facts),
+        MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),
+    };
+    let Err(why) = allowed else {
+        return Decision::Start(Rule::Vote.start());
+    };
+    wait(
+        Reason::NoLeader,
+        format!(
+            "waiting for a leader, which is normal while servers start: a cluster exists, but no \
+             leader responds, and {why}. If this lasts for minutes, bring the missing servers \
+             back, or run `convene rescue` on your own machine"
+        ),
+    )
+}
+
+/// Whether this server and the responding voters, with or without data, form a majority.
+pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
+    facts.discovery.in_cluster().any(|(_, view)| {
+        let voters = voters(view);
+        facts.discovery.completes_majority(voters.len(), |peer| {
+            (peer.is_running() || peer.status == PeerStatus::Empty)
+                && voters.iter().any(|voter| voter.is(peer))
+        })
+    })
+}
+
+/// Returns the running servers that have data. Servers that started empty in order to vote are
+/// included only if there are no others.
+pub fn servers_with_data<'a>(
+    marker: &Marker,
+    discovery: &'a Discovery,
+) -> Vec<(&'a Peer, &'a PeerView)> {
+    let (votes, others): (Vec<_>, Vec<_>) = discovery
+        .in_cluster()
+        .partition(|(peer, _)| marker.started_to_vote(&peer.name));
+    if others.is_empty() { votes } else { others }
+}
+
+/// Checks, using the marker, that it is safe to vote for the only server with data. The error
+/// describes the condition that failed:
+///
+/// 1. Every voter responds, since an unreachable one may have data on another volume. `observation`
+///    treats a scaled-down voter without a Pod as empty.
+/// 2. Only one server has data, or the empty servers could elect the one with the older log.
+///    Servers that already started under this rule are ignored.
+/// 3. The marker records the data of every other server as permanently lost. That includes
+///    non-voters, because the server with data may have a stale voter list.
+///
+/// Servers of another StatefulSet are tracked in another marker, so they never meet condition 3.
+fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String> {
+    let found = servers_with_data(marker, &facts.discovery);
+    let [(with_data, view)] = found[..] else {
+        let names: Vec<&str> = found.iter().map(|(peer, _)| peer.name.as_str()).collect();
+        return Err(format!("{} have data", names.join(" and ")));
+    };
+    if !marker.node_ids.contains_key(&with_data.name) {
+        return Err(format!("{} is not in the cluster marker", with_data.name));
+    }
+    let voters = view.possible_voters();
+    if !voters.iter().any(|voter| facts.is_own(voter)) {
+        return Err(format!(
+            "{} does not list this server as a voter",
+            with_data.name
+        ));
+    }
+    for voter in voters.iter().filter(|voter| !with_data.is_at(voter.ip())) {
+        if facts.is_own(voter) {
+            check_loss(facts, marker, facts.pod_name)?;
+        } else {
+            check_other_voter(facts, marker, voter)?;
+        }
+    }
+    for server in marker.node_ids.keys() {
+        let is_known = server == facts.pod_name || *server == with_data.name;
+        let has_claim = marker.owners.iter().any(|it| is_claim_of(it, server));
+        if !is_known && has_claim && !marker.started_to_vote(server) {
+            check_loss(facts, marker, server)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if another voter may have data.
+fn check_other_voter(
+    facts: &StartFacts<'_>,
+    marker: &Marker,
+    voter: &SocketAddr,
+) -> Result<(), String> {
+    let Some(peer) = facts
+        .discovery
+        .peers
+        .iter()
+        .find(|peer| peer.is_at(voter.ip()))
+    else {
+        return Err(format!("{voter} is unknown"));
+    };
+    // Its agent may have started a moment ago.
+    let may_run = !matches!(peer.status, PeerStatus::Empty | PeerStatus::Unknown(_));
+    if marker.started_to_vote(&peer.name) && may_run {
+        return Ok(());
+    }
+    match peer.status {
+        PeerStatus::Empty => check_loss(facts, marker, &peer.name),
+        _ => Err(format!("{} {}", peer.name, peer.status)),
+    }
+}
+
+/// Fails unless an empty server's data is permanently lost.
+fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(), String> {
+    if marker.has_lost(server) {
+        return Ok(());
+    }
+    Err(match marker.claim_of(server) {
+        Some(claim) if facts.deleted_claims.contains(&claim.uid) => return Ok(()),
+        Some(claim) => {
+            let name = &claim.name;
+            format!("the data of {server} can return: PersistentVolumeClaim {name} still exists")
+        }
+        None => format!(
+            "the cluster marker does not record which PersistentVolumeClaim had the data of \
+             {server}"
+        ),
+    })
+}
+
+/// Checks that it is safe to vote without a marker, when the peers' responses are the only evidence
+/// of data loss. The error describes the condition that failed:
+///
+/// 1. All servers with data have the same Raft peers, so a server that is unaware of its removal
+///    cannot be elected.
+/// 2. This server is a voter, and every other voter responds.
+/// 3. Some voters have data, but too few to elect a leader.
+/// 4. Their logs end at the same position, or the empty servers could elect the older one.
+fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
+    let views = || facts.discovery.in_cluster().map(|(_, view)| view);
+    let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
+        return Err("no server has data".to_owned());
+    };
+    if views().any(|other| other.raft_peers != view.raft_peers) {
+        return Err("the servers with data have different Raft peers".to_owned());
+    }
+    let mut voters = voters(view);
+    clear_obsolete_names(&mut voters, facts);
+    let this = voters
+        .iter()
+        .position(|voter| voter.name == Some(facts.node_name))
+        .or_else(|| {
+            let mut voters = voters.iter();
+            voters.position(|voter| voter.name.is_none() && facts.is_own(&voter.address))
+        })
+        .ok_or("no voter is known to have this server's name or address")?;
+    voters.remove(this);
+    let responding = match_voters_to_peers(&voters, &facts.discovery)?;
+    let with_data: Vec<&PeerView> = responding.into_iter().filter_map(Peer::view).collect();
+    match with_data[..] {
+        [] => Err("no voter has data".to_owned()),
+        _ if view.can_be_led_by(&with_data) && view.servers.is_none() => Err(
+            "enough Raft peers have data to elect one if all of them vote, which convene cannot \
+             read. With ACLs, that needs a token"
+                .to_owned(),
+        ),
+        _ if view.can_be_led_by(&with_data) => {
+            Err("enough voters have data to elect one".to_owned())
+        }
+        [first, ref others @ ..]
+            if others
+                .iter()
+                .all(|other| have_same_last_entry(first, other)) =>
+        {
+            Ok(())
+        }
+        _ => Err("the voters with data are not known to have the same last log entry".to_owned()),
+    }
+}
+
+fn have_same_last_entry(one: &PeerView, other: &PeerView) -> bool {
+    one.log_end.is_some() && one.log_end == other.log_end
+}
+
+/// A Raft peer that is, or may be, a voter.
+struct PossibleVoter<'a> {
+    /// `None` if the name cannot be read.
+    name: Option<&'a str>,
+    address: SocketAddr,
+}
+
+fn voters(view: &PeerView) -> Vec<PossibleVoter<'_>> {
+    let name_at = |address| {
+        let mut servers = view.servers().iter();
+        let server = servers.find(|server| server.socket() == Some(address))?;
+        (!server.is_nameless()).then_some(server.node.as_str())
+    };
+    view.possible_voters()
+        .into_iter()
+        .map(|address| PossibleVoter {
+            name: name_at(address),
+            address,
+        })
+        .collect()
+}
+
+/// Clears voter names that no current server has, so that those voters are matched by address.
+/// Outside a StatefulSet a replacement Pod gets a new name; inside one, the named server may still
+/// return with its data.
+fn clear_obsolete_names(voters: &mut [PossibleVoter<'_>], facts: &StartFacts<'_>) {
+    if facts.identity.stateful_set.is_some() {
+        return;
+    }
+    for voter in voters {
+        voter.name = voter.name.filter(|name| {
+            let mut peers = facts.discovery.peers.iter();
+            *name == facts.node_name || peers.any(|peer| peer.node_name.as_deref() == Some(name))
+        });
+    }
+}
+
+/// Matches each voter to a distinct responding peer.
+fn match_voters_to_peers<'a>(
+    voters: &[PossibleVoter<'_>],
+    discovery: &'a Discovery,
+) -> Result<Vec<&'a Peer>, String> {
+    let mut responding: Vec<&Peer> = discovery
+        .peers
+        .iter()
+        .filter(|peer| peer.is_running() || peer.status == PeerStatus::Empty)
+        .collect();
+    let mut found = Vec::new();
+    for voter in voters {
+        let Some(at) = responding.iter().position(|peer| voter.is(peer)) else {
+            let address = voter.address.to_string();
+            return Err(format!("{} may have data", voter.name.unwrap_or(&address)));
+        };
+        found.push(responding.remove(at));
+    }
+    Ok(found)
+}
+
+impl PossibleVoter<'_> {
+    /// Matches by name, and by address only if a name is unknown, because Pod IPs are reused.
+    fn is(&self, peer: &Peer) -> bool {
+        match (self.name, &peer.node_name) {
+            (Some(name), Some(reported)) => name == reported,
+            _ => peer.is_at(self.address.ip()),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Gathers the inputs of the start decision from the volume, the cluster marker and the peers.
+//! Read-only.
+
+use super::decide::{Expect, StartFacts, starts_regardless_of_peers};
+use crate::lifecycle::cluster::claims::{self, deleted_claim};
+use crate::lifecycle::cluster::marker::{Marker, MarkerStatus};
+use crate::lifecycle::cluster::record::read_volume;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::gossip;
+use crate::lifecycle::peers::{
+    Discovery, Peer, PeerStatus, discover, discover_with_timeout, service_by_api,
+};
+use crate::settings::Config;
+use crate::volume::StateFile;
+use convene_consul::source::Source;
+use convene_report::Failure;
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// How long a new server delays its first DNS lookup of the other Pods. Cluster DNS can cache a
+/// negative response for 30 s, which would also delay the agent's own lookups.
+const DNS_DELAY: Duration = Duration::from_secs(1);
+/// The discovery timeout for a server with data whose decision does not depend on its peers.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the first server waits for the other Pod IPs to appear in the Kubernetes API. The
+/// kubelet reports a Pod IP a second or two after the Pod's first container starts.
+const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
+const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Reads the volume, queries the peers, and returns the input for [`super::decide`]. `own` holds
+/// this server's addresses, and `start_time` is when discovery started.
+pub(super) async fn observe<'a>(
+    context: &'a Context,
+    mut marker: MarkerStatus,
+    own: &BTreeSet<IpAddr>,
+    start_time: Instant,
+) -> Result<StartFacts<'a>, Failure> {
+    let mut volume = read_volume(&context.data)?;
+    let damage = match context.data.state_file()? {
+        StateFile::Damaged(error) => Some(error.to_string()),
+        StateFile::Missing | StateFile::Read(_) => None,
+    };
+    let mut peer_on_old_claim = None;
+    if let Some(state) = &volume.state {
+        match claims::peer_on_old_claim(context, state).await {
+            Ok(peer) => peer_on_old_claim = peer,
+            // Without the PVCs, the marker cannot show whether this volume is a stale copy.
+            Err(error) => marker = MarkerStatus::Unreadable(error.to_string()),
+        }
+    }
+    let config = &context.config;
+    let stored_id = volume.node_id.clone().filter(|_| volume.has_data);
+    volume.node_id = config.agent.node_id().or(volume.node_id);
+    let mut facts = StartFacts {
+        pod_name: &config.pod_name,
+        node_name: &config.node_name,
+        identity: config.identity(),
+        own_addresses: own.clone(),
+        expect: Expect::Unknown,
+        user_expect: config.expect,
+        adopt_volume: config.adopt_volume,
+        forces_bootstrap: config.forces_bootstrap(),
+        replaced_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
+        volume,
+        state_file_error: damage,
+        peer_on_old_claim,
+        marker,
+        deleted_claims: BTreeSet::new(),
+        discovery: Discovery::default(),
+        waited: Duration::ZERO,
+    };
+    let mut discovery = find_servers(context, &facts, start_time).await;
+    if let Some(marker) = facts.marker.marker() {
+        facts
+            .own_addresses
+            .extend(discovery.add_listed(&marker.addresses, facts.pod_name));
+        if marker.has_lost(facts.pod_name) {
+            facts.deleted_claims = find_other_losses(context, marker, &mut discovery).await;
+        }
+    }
+    if facts.marker == MarkerStatus::Unused && !facts.volume.has_data {
+        add_node_names(context, &mut discovery).await;
+    }
+    Ok(StartFacts {
+        expect: Expect::new(config, &discovery),
+        discovery,
+        waited: start_time.elapsed(),
+        ..facts
+    })
+}
+
+async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Instant) -> Discovery {
+    let config = &context.config;
+    let is_new_pod =
+        facts.volume.state.is_none() && config.namespace.is_some() && config.expect != Some(1);
+    if is_new_pod && facts.marker == MarkerStatus::Unused {
+        sleep_until(start_time + DNS_DELAY).await;
+    }
+    loop {
+        let discovery = if starts_regardless_of_peers(facts) {
+            discover_with_timeout(config, &context.kube, &facts.own_addresses, MEMBER_TIMEOUT).await
+        } else {
+            discover(config, &context.kube, &facts.own_addresses).await
+        };
+        if !awaits_pod_ips(config, &discovery) || start_time.elapsed() >= ADDRESSES_TIMEOUT {
+            return discovery;
+        }
+        sleep(ADDRESSES_INTERVAL).await;
+    }
+}
+
+/// Fetches the node names of running peers if their cluster has no leader. A server whose address
+/// has changed can be matched to a voter only by name.
+async fn add_node_names(context: &Context, discovery: &mut Discovery) {
+    if !discovery
+        .in_cluster()
+        .any(|(_, view)| view.leader.is_none())
+    {
+        return;
+    }
+    let running = discovery.peers.iter_mut().filter(|peer| peer.is_running());
+    let queries = running.map(async |peer| peer.node_name = node_name(context, peer).await);
+    join_all(queries).await;
+}
+
+/// Derives a peer's node name from its gossip member list, where it is the only live member at its
+/// address, apart from brief overlaps.
+async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
+    let address = peer.gossip_address(context.config.serf_port)?;
+    let mut members = gossip::members(context, address).await?;
+    members.retain(|member| {
+        member.is_alive()
+            && member.port == address.port()
+            && member.ip().is_some_and(|ip| peer.is_at(ip))
+    });
+    let [member] = <[_; 1]>::try_from(members).ok()?;
+    Some(member.name)
+}
+
+/// Whether no peer is running yet and the Kubernetes API still lacks a peer's Pod IP. Servers that
+/// start concurrently would then miss each other, whereas one that starts later finds this one.
+fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
+    let Discovery {
+        peers, replicas, ..
+    } = discovery;
+    let uses_api = replicas.is_some()
+        || config
+            .sources
+            .iter()
+            .any(|source| matches!(source, Source::Pods(_)));
+    if !uses_api || !discovery.failures.is_empty() || peers.iter().any(Peer::is_running) {
+        return false;
+    }
+    let expected = replicas.or(config.expect).unwrap_or(1) as usize;
+    1 + peers.len() < expected || peers.iter().any(|peer| peer.address().is_none())
+}
+
+/// Finds the other empty servers whose data is permanently lost, and returns the UIDs of their
+/// deleted PVCs.
+///
+/// Each records its own loss, but if this server waited for that, it could miss the election and
+/// join 20 s later. Scaled-down voters have no Pod to record the loss, so they are treated as
+/// empty.
+async fn find_other_losses(
+    context: &Context,
+    marker: &Marker,
+    discovery: &mut Discovery,
+) -> BTreeSet<String> {
+    let mut lost = BTreeSet::new();
+    for server in marker
+        .latest_data
+        .keys()
+        .filter(|name| **name != context.config.pod_name)
+    {
+        let pod = discovery.peers.iter().find(|peer| peer.name == *server);
+        let may_be_lost = match pod {
+            Some(peer) => peer.status == PeerStatus::Empty,
+            None => discovery.replicas.is_some(),
+        };
+        if !may_be_lost {
+            continue;
+        }
+        let has_pod = pod.is_some();
+        let deleted = deleted_claim(context, marker, server).await.ok().flatten();
+        if deleted.is_none() && !marker.has_lost(server) {
+            continue;
+        }
+        if has_pod || mark_as_empty(context, server, discovery).await {
+            lost.extend(deleted);
+        }
+    }
+    lost
+}
+
+/// Marks a server without a Pod as empty, locating its Raft peer through its per-Pod Service.
+/// Returns false if there is no such peer, or if something responds at that address.
+async fn mark_as_empty(context: &Context, server: &str, discovery: &mut Discovery) -> bool {
+    let service = service_by_api(&context.config, &context.kube, server).await;
+    let addresses = service.map(|service| service.addresses).unwrap_or_default();
+    let peer = discovery
+        .peers
+        .iter_mut()
+        .find(|peer| addresses.iter().any(|ip| peer.is_at(*ip)))
+        .filter(|peer| matches!(peer.status, PeerStatus::NotRunning(_)));
+    let Some(peer) = peer else {
+        return false;
+    };
+    server.clone_into(&mut peer.name);
+    peer.status = PeerStatus::Empty;
+    true
+}

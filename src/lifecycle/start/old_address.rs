@@ -1,0 +1,342 @@
+//! Makes the peers accept this server at a new address, when the previous agent with its name, or
+//! the previous agent at that address, did not leave gracefully.
+//!
+//! Gossip rejects a known name at a new address unless the member has left or has been dead for 30
+//! s (hashicorp/consul#1580). Until then, the leader replicates to the old address. So convene
+//! announces that the member at the old address has left. Consul treats that as a failure: the
+//! server keeps its vote, and the old agent's sessions are invalidated.
+//!
+//! Pod IPs are reused, so an address does not identify a member. This has two consequences:
+//!
+//! - When a member fails, Consul drops whichever server has that address from its routing
+//!   (hashicorp/consul#23533). So a member that is still listed at the new address must be evicted
+//!   before this server's agent starts.
+//! - A dead member can only leave by briefly rejoining, and the leader then removes any other
+//!   server at its address. So it is left dead if another member has that address.
+//!
+//! All of this is best effort. The agent starts in any case.
+
+use super::decide::StartFacts;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::gossip::{KEYRING, encryption, exchange};
+use crate::lifecycle::observe::port::any_accepts;
+use crate::lifecycle::peers::{Peer, PeerStatus};
+use convene_consul::gossip::{self, Encryption, GossipMember, MemberState};
+use convene_report::Reason;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+/// The longest that an announcement may delay the agent's start. Most of it is spent waiting for
+/// the peers to suspect the old agent. That takes a server up to 7 s after losing two peers,
+/// because each failed probe slows down the next.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between polls of the peers, equal to Consul's gossip interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The server that is starting.
+struct MovedServer<'a> {
+    name: &'a str,
+    /// `None` if the server starts empty. Then any member of its name is its predecessor.
+    node_id: Option<&'a str>,
+    /// The addresses of its Pod and of its per-Pod Service.
+    addresses: &'a BTreeSet<IpAddr>,
+    /// The gossip address that its agent will advertise.
+    gossip: SocketAddr,
+}
+
+#[derive(Debug)]
+enum GossipStep {
+    /// No peer would reject the new address.
+    Done,
+    /// A member is still listed as alive, but the peers may soon suspect it.
+    Wait(GossipObstacle),
+    /// Announce that the members at these addresses have left, unless one accepts connections.
+    Announce(BTreeSet<SocketAddr>),
+    GiveUp(GossipObstacle),
+}
+
+/// Why the peers may reject the new address.
+#[derive(Debug, thiserror::Error)]
+enum GossipObstacle {
+    #[error("convene cannot read the gossip keys in {KEYRING} or in the setting encrypt")]
+    KeysUnreadable,
+    #[error("no peer responded on its gossip port: {0}")]
+    NoResponse(gossip::Error),
+    #[error("peers list another node ID under this server's name")]
+    OtherNodeId,
+    /// For example, this volume is a copy of a running server's.
+    #[error("an agent may still run at the old address")]
+    MayStillRun,
+    #[error("another member has the old address")]
+    OldAddressTaken,
+    #[error("peers list another member as alive at the new address")]
+    NewAddressTaken,
+    #[error("peers did not confirm in time that the old address has left")]
+    NotConfirmed,
+}
+
+/// The state of an announcement in progress.
+struct Announcement<'a> {
+    this: MovedServer<'a>,
+    /// The latest member list of each peer that may respond, by gossip address.
+    member_lists: BTreeMap<SocketAddr, Vec<GossipMember>>,
+    /// The addresses that have been announced as left.
+    announced: BTreeSet<SocketAddr>,
+    /// The obstacle to report on a timeout.
+    pending: GossipObstacle,
+}
+
+/// Makes the peers accept the address `advertise` immediately. `node_id` belongs to the data that
+/// the server starts with. `own` has the addresses of its Pod and of its per-Pod Service.
+pub(super) async fn announce(
+    context: &Context,
+    facts: &StartFacts<'_>,
+    node_id: Option<&str>,
+    advertise: IpAddr,
+    own: &BTreeSet<IpAddr>,
+) {
+    let Some(mut announcement) = Announcement::new(context, facts, node_id, advertise, own) else {
+        return;
+    };
+    match announcement.run_with_timeout(context).await {
+        Ok(()) => {}
+        // Peers that are not running have no member list to update.
+        Err(GossipObstacle::NoResponse(_))
+            if !facts.discovery.peers.iter().any(Peer::is_running) => {}
+        Err(obstacle) => warn!(
+            reason = %Reason::OldAddressKept,
+            "peers may reject this server's new address for a minute: {obstacle}"
+        ),
+    }
+}
+
+/// Makes the announcement ahead of time if this server is about to join empty and gossip lists its
+/// predecessor as dead. Returns whether it tried.
+///
+/// Announcing a dead member revives it for a moment, so the leader adds it to Raft again if it was
+/// already removed. The caller must therefore observe the cluster again before it removes the
+/// predecessor or starts. Failures are left for [`announce`] to report.
+pub(super) async fn announce_dead_predecessor(
+    context: &Context,
+    facts: &StartFacts<'_>,
+    advertise: IpAddr,
+    own: &BTreeSet<IpAddr>,
+) -> bool {
+    let Some(mut announcement) = Announcement::new(context, facts, None, advertise, own) else {
+        return false;
+    };
+    if !announcement.finds_dead_predecessor(context).await {
+        return false;
+    }
+    let _ = announcement.run_with_timeout(context).await;
+    true
+}
+
+impl MovedServer<'_> {
+    /// Whether this is an earlier agent with this server's name, at another address.
+    fn is_old_entry(&self, member: &GossipMember) -> bool {
+        let is_here = member
+            .address()
+            .is_some_and(|address| self.addresses.contains(&address.ip()));
+        member.name == self.name && member.state != MemberState::Left && !is_here
+    }
+
+    /// Whether another member is still listed at this server's new address.
+    fn is_occupant(&self, member: &GossipMember) -> bool {
+        member.name != self.name && member.is_present() && member.address() == Some(self.gossip)
+    }
+
+    /// Whether this member has the server's name but a different node ID.
+    fn is_name_conflict(&self, member: &GossipMember) -> bool {
+        let has_other_id = self
+            .node_id
+            .is_some_and(|id| member.node_id().as_deref() != Some(id));
+        member.name == self.name && member.state != MemberState::Left && has_other_id
+    }
+
+    fn must_leave(&self, member: &GossipMember) -> bool {
+        self.is_old_entry(member) || self.is_occupant(member)
+    }
+}
+
+/// Chooses the next step from the combined member lists of all peers.
+fn decide(this: &MovedServer, members: &[&GossipMember]) -> GossipStep {
+    // A gossip leave message identifies a member by name only, so it would also evict another node
+    // with this name.
+    if members.iter().any(|member| this.is_name_conflict(member)) {
+        return GossipStep::GiveUp(GossipObstacle::OtherNodeId);
+    }
+    let (old, occupants): (Vec<&GossipMember>, Vec<&GossipMember>) = members
+        .iter()
+        .filter(|member| this.must_leave(member))
+        .partition(|member| member.name == this.name);
+    let is_alive = |member: &&GossipMember| member.state == MemberState::Alive;
+    if occupants.iter().any(is_alive) {
+        return GossipStep::Wait(GossipObstacle::NewAddressTaken);
+    }
+    if !occupants.is_empty() {
+        return GossipStep::Announce([this.gossip].into());
+    }
+    if old.is_empty() {
+        return GossipStep::Done;
+    }
+    if old.iter().any(is_alive) {
+        return GossipStep::Wait(GossipObstacle::MayStillRun);
+    }
+    let mut dead = old
+        .iter()
+        .filter(|member| member.state == MemberState::Dead);
+    if dead.any(|dead| shares_address(dead, members)) {
+        return GossipStep::GiveUp(GossipObstacle::OldAddressTaken);
+    }
+    GossipStep::Announce(old.iter().filter_map(|member| member.address()).collect())
+}
+
+/// Whether another member is listed at this one's address. Even a failed member may still be a Raft
+/// peer there.
+fn shares_address(member: &GossipMember, members: &[&GossipMember]) -> bool {
+    members
+        .iter()
+        .any(|other| other.name != member.name && other.address() == member.address())
+}
+
+impl<'a> Announcement<'a> {
+    /// Returns `None` if the server's address has not changed.
+    fn new(
+        context: &'a Context,
+        facts: &StartFacts<'_>,
+        node_id: Option<&'a str>,
+        advertise: IpAddr,
+        own: &'a BTreeSet<IpAddr>,
+    ) -> Option<Self> {
+        let StartFacts {
+            volume, discovery, ..
+        } = facts;
+        if volume.state.as_ref().and_then(|state| state.advertise) == Some(advertise) {
+            return None;
+        }
+        let serf_port = context.config.serf_port;
+        Some(Self {
+            this: MovedServer {
+                name: &context.config.node_name,
+                node_id,
+                addresses: own,
+                gossip: SocketAddr::new(advertise, serf_port),
+            },
+            // Gossip needs no certificate, so a peer of unknown status may still respond there.
+            member_lists: discovery
+                .peers
+                .iter()
+                .filter(|peer| {
+                    matches!(
+                        peer.status,
+                        PeerStatus::InCluster(_) | PeerStatus::Unknown(_)
+                    )
+                })
+                .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
+                .collect(),
+            announced: BTreeSet::new(),
+            pending: GossipObstacle::NotConfirmed,
+        })
+    }
+
+    /// Whether any peer lists this server's name as dead at another address.
+    async fn finds_dead_predecessor(&mut self, context: &Context) -> bool {
+        let Some(encryption) = encryption(context) else {
+            return false;
+        };
+        self.exchange(&encryption, &BTreeSet::new()).await.is_ok()
+            && self
+                .member_lists
+                .values()
+                .flatten()
+                .any(|member| self.this.is_old_entry(member) && member.state == MemberState::Dead)
+    }
+
+    /// Calls [`Self::run`] with a timeout, and logs the announced addresses if it succeeds.
+    async fn run_with_timeout(&mut self, context: &Context) -> Result<(), GossipObstacle> {
+        let Ok(result) = timeout(TIMEOUT, self.run(context)).await else {
+            return Err(mem::replace(
+                &mut self.pending,
+                GossipObstacle::NotConfirmed,
+            ));
+        };
+        result?;
+        for old in self
+            .announced
+            .iter()
+            .filter(|old| **old != self.this.gossip)
+        {
+            info!(
+                reason = %Reason::OldAddressLeft, old = %old.ip(),
+                "announced to the peers that this server's old address has left"
+            );
+        }
+        Ok(())
+    }
+
+    /// Polls and updates the peers until none of them lists a member that must leave. An entry can
+    /// change between a poll and an update, so only the next poll confirms the update.
+    async fn run(&mut self, context: &Context) -> Result<(), GossipObstacle> {
+        if self.member_lists.is_empty() {
+            return Ok(());
+        }
+        let encryption = encryption(context).ok_or(GossipObstacle::KeysUnreadable)?;
+        loop {
+            self.exchange(&encryption, &BTreeSet::new()).await?;
+            let members: Vec<&GossipMember> = self.member_lists.values().flatten().collect();
+            match decide(&self.this, &members) {
+                GossipStep::Done => return Ok(()),
+                GossipStep::GiveUp(obstacle) => return Err(obstacle),
+                GossipStep::Wait(obstacle) => self.pending = obstacle,
+                GossipStep::Announce(addresses) if any_accepts(&addresses).await => {
+                    return Err(GossipObstacle::MayStillRun);
+                }
+                GossipStep::Announce(addresses) => {
+                    self.pending = GossipObstacle::NotConfirmed;
+                    self.exchange(&encryption, &addresses).await?;
+                    self.announced.extend(addresses);
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Fetches each peer's member list, and announces that the members at `addresses` have left. A
+    /// peer that fails a plain poll is dropped from later rounds.
+    async fn exchange(
+        &mut self,
+        encryption: &Encryption,
+        addresses: &BTreeSet<SocketAddr>,
+    ) -> Result<(), GossipObstacle> {
+        let exchanges = self.member_lists.iter().map(async |(peer, members)| {
+            let updates: Vec<GossipMember> = members
+                .iter()
+                .filter(|member| self.this.must_leave(member))
+                .filter(|member| member.address().is_some_and(|at| addresses.contains(&at)))
+                .flat_map(GossipMember::leave_updates)
+                .collect();
+            (*peer, exchange(*peer, encryption, &updates).await)
+        });
+        for (peer, result) in join_all(exchanges).await {
+            match result {
+                Ok(members) => self.member_lists.insert(peer, members),
+                // The next poll shows whether the update was applied.
+                Err(_) if !addresses.is_empty() => continue,
+                Err(error) if self.member_lists.len() == 1 => {
+                    return Err(GossipObstacle::NoResponse(error));
+                }
+                Err(_) => self.member_lists.remove(&peer),
+            };
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,96 @@
+//! Detects agent flags that override the config rendered by `convene init`. `init` can only write a
+//! file, and in Consul, flags take precedence over files.
+
+use crate::lifecycle::context::Context;
+use crate::settings::Role;
+use crate::volume::RENDERED_CONFIG;
+use convene_consul::agent_command::with_flags;
+use convene_consul::agent_config::AgentConfig;
+use convene_report::Reason;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use serde_json::Value;
+use tracing::warn;
+
+/// Picks up `-bootstrap` or `-bootstrap-expect=1` from the Pod spec, in case only the agent's
+/// container has the flag. It only matters for a server without data.
+pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
+    let Context { config, data, .. } = context;
+    let is_empty_server =
+        config.role == Role::Server && data.has_raft_data().is_ok_and(|has_data| !has_data);
+    let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    if is_empty_server && containers.any(forces_bootstrap) && !config.forces_bootstrap() {
+        config.overrides.put("bootstrap_expect", 1.into());
+        config.expect.get_or_insert(1);
+    }
+}
+
+/// Whether a container runs an agent that uses the rendered config and has a flag that bootstraps a
+/// single-server cluster.
+fn forces_bootstrap(container: &Container) -> bool {
+    let words = container.command.iter().chain(&container.args).flatten();
+    let flags: Vec<&str> = words
+        .map(String::as_str)
+        .skip_while(|word| *word != "agent")
+        .skip(1)
+        .collect();
+    flags.iter().any(|flag| flag.ends_with(RENDERED_CONFIG))
+        && with_flags(AgentConfig::default(), flags.into_iter()).bootstraps_alone()
+}
+
+/// Warns about each rendered setting that a flag overrides.
+pub(super) fn warn_about_overrides(overrides: &AgentConfig, rendered: &Value) {
+    for setting in overridden(overrides, rendered) {
+        warn!(
+            reason = %Reason::SettingOverridden, setting,
+            "an agent flag overrides the {setting} that convene has chosen: remove that flag from \
+             the commands of both containers"
+        );
+    }
+}
+
+fn overridden<'a>(overrides: &AgentConfig, rendered: &'a Value) -> Vec<&'a str> {
+    let settings = rendered.as_object().into_iter().flatten();
+    settings
+        .filter(|(key, value)| match value {
+            Value::Bool(value) => overrides.boolean(key).is_some_and(|flag| flag != *value),
+            Value::Number(value) => overrides
+                .number(key)
+                .is_some_and(|flag| Some(flag) != value.as_i64()),
+            // Strings are rendered only if the user has not set them, except for the address, which
+            // `advertise` checks. Lists are concatenated rather than overridden.
+            _ => false,
+        })
+        .map(|(key, _)| key.as_str())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn flag_overrides_a_setting_only_if_its_value_differs() {
+        let rendered = json!({
+            "retry_join": ["10.0.0.2"],
+            "server": true,
+            "bootstrap": false,
+            "bootstrap_expect": 3,
+            "leave_on_terminate": false,
+            "skip_leave_on_interrupt": false,
+        });
+        for (flags, expected) in [
+            ("-server -bootstrap-expect=3 -retry-join=a", &[][..]),
+            ("-bootstrap-expect 5", &["bootstrap_expect"]),
+            ("-bootstrap -server=false", &["server", "bootstrap"]),
+            ("-hcl=leave_on_terminate=true", &["leave_on_terminate"]),
+            (
+                "-hcl=skip_leave_on_interrupt=true",
+                &["skip_leave_on_interrupt"],
+            ),
+        ] {
+            let overrides = with_flags(AgentConfig::default(), flags.split(' '));
+            assert_eq!(overridden(&overrides, &rendered), expected, "{flags}");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Renders the settings that convene adds to the agent's config, as one JSON object. The output is
+//! deterministic and contains no secrets.
+//!
+//! The agent receives the object as its last flag, `-hcl=…`, so it overrides the user's flags and
+//! files. `docs/reference/agent.md` lists the settings.
+
+use super::advertise::Advertised;
+use super::decide::{Rule, Start};
+use super::handle_unwritable_volume;
+use super::overrides::warn_about_overrides;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::peers::Discovery;
+use crate::settings::{Config, Role};
+use crate::volume::RENDERED_CONFIG;
+use convene_network::dns::Host;
+use convene_report::{Failure, Reason};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use tracing::{info, warn};
+
+/// The interval between join attempts. Consul's default of 30 s makes new clusters form slowly.
+const RETRY_INTERVAL: &str = "1s";
+/// How long the catalog keeps a failed client. Consul's default is 72 h.
+const RECONNECT_TIMEOUT: &str = "1h";
+
+/// Writes the rendered config, and returns the flag to append to the agent's command.
+pub(super) fn write_config(
+    context: &Context,
+    start: Start,
+    address: &Advertised,
+    discovery: &Discovery,
+) -> Result<OsString, Failure> {
+    let Context { config, data, .. } = context;
+    if start.rule == Rule::Bootstrap && start.bootstrap_expect.is_none() {
+        warn!(
+            reason = %Reason::ExpectUnknown,
+            "no cluster exists yet, and this server cannot form one without bootstrap_expect. It \
+             will join once another server has formed the cluster. Set bootstrap_expect or \
+             --expect=N on at least one server"
+        );
+    }
+    for failure in &discovery.failures {
+        warn!(
+            reason = %Reason::DiscoveryFailed, failure,
+            "starting the agent with a possibly incomplete list of servers"
+        );
+    }
+    // Finding no peers is expected for a single server, and only a hint for the first of several.
+    if config.role == Role::Server && config.expect != Some(1) {
+        for hint in discovery.hints(config) {
+            info!(reason = %Reason::NoServerFound, "{hint}");
+        }
+    }
+    let join = discovery.join_list(config);
+    info!(
+        rule = ?start.rule,
+        bootstrap_expect = start.bootstrap_expect,
+        advertise = address.ip.map(tracing::field::display),
+        join = join.join(" "),
+        "the agent can start now"
+    );
+    context.set_stable_address(address.outlives_pod);
+    let rendered = render(config, start.bootstrap_expect, address, &join);
+    warn_about_overrides(&config.overrides, &rendered);
+    data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
+        .or_else(|error| handle_unwritable_volume(context, error))?;
+    Ok(format!("-hcl={rendered}").into())
+}
+
+/// Builds the config. Without `bootstrap_expect`, a server joins an existing cluster. Without an IP
+/// in `address`, Consul picks the address to advertise.
+fn render(
+    config: &Config,
+    bootstrap_expect: Option<u32>,
+    address: &Advertised,
+    join: &[String],
+) -> Value {
+    let mut all = Map::new();
+    let mut set = |key: &str, value: Value| _ = all.insert(key.to_owned(), value);
+    // Consul appends this list to the user's `retry_join`, so omit duplicates.
+    let known: BTreeSet<_> = config
+        .agent
+        .joins()
+        .into_iter()
+        .filter_map(|join| host_and_port(join, config))
+        .collect();
+    let new = join.iter().filter(|join| {
+        host_and_port(join, config).is_none_or(|host_and_port| !known.contains(&host_and_port))
+    });
+    set("retry_join", new.cloned().collect());
+    if let Some(advertise) = address.ip {
+        set("advertise_addr", json!(advertise));
+    }
+    if config.role == Role::Server {
+        set("server", json!(true));
+        set("bootstrap", json!(false));
+        set("bootstrap_expect", json!(bootstrap_expect.unwrap_or(0)));
+        if config.namespace.is_some() {
+            set("leave_on_terminate", json!(false));
+            // Any server can be scaled down, and SIGINT is the only way to make it leave without an
+            // ACL token. convene stops a restarting server with SIGTERM.
+            set("skip_leave_on_interrupt", json!(false));
+        }
+    }
+    let is_set = |key: &str| config.agent.get(key).is_some();
+    let mut set_default = |key: &str, value: Value| {
+        if !is_set(key) {
+            set(key, value);
+        }
+    };
+    set_default("node_name", json!(config.node_name));
+    set_default("data_dir", json!(config.data_dir));
+    // Keep Consul's interval if the user limits the join attempts, which would otherwise run out
+    // too soon. Keep it for clients too: thousands may retry concurrently, and each attempt is
+    // logged.
+    if config.role == Role::Server && !config.has_unresolved_joins && !is_set("retry_max") {
+        set_default("retry_interval", json!(RETRY_INTERVAL));
+    }
+    // With the default of 0.0.0.0, Consul looks only for an IPv4 address.
+    if config.uses_ipv6() {
+        set_default("bind_addr", json!("::"));
+    }
+    if config.role == Role::Client && config.namespace.is_some() {
+        set_default("advertise_reconnect_timeout", json!(RECONNECT_TIMEOUT));
+    }
+    all.into()
+}
+
+/// Parses a join address into host and port. Like Consul, defaults to the agent's own Serf port.
+fn host_and_port(join: &str, config: &Config) -> Option<(String, u16)> {
+    let Host { name, port } = join.parse().ok()?;
+    Some((name, port.unwrap_or(config.serf_port)))
+}

@@ -1,0 +1,79 @@
+//! Replaces a damaged state file.
+//!
+//! The state file records which server owns the volume and whether its data is stale. A server
+//! therefore starts without it only if there is other evidence that it owns the volume.
+
+use super::decide::StartFacts;
+use crate::lifecycle::cluster::marker::MarkerStatus;
+use crate::lifecycle::context::Context;
+use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
+use convene_report::{Failure, Reason};
+use serde_json::Value;
+
+/// Moves a damaged state file aside, if that is safe. The start then writes a new one.
+pub(super) async fn replace_if_safe(
+    context: &Context,
+    facts: &mut StartFacts<'_>,
+) -> Result<(), Failure> {
+    let Some(damage) = &facts.state_file_error else {
+        return Ok(());
+    };
+    // Volume ownership is only checked on Kubernetes.
+    let needs_proof = facts.volume.has_data && context.config.namespace.is_some();
+    if needs_proof && !is_own_volume(context, facts).await {
+        return Ok(());
+    }
+    let message = format!(
+        "{STATE} is damaged ({damage}). Consul's data is untouched, and convene writes a new \
+         state file. The damaged file was renamed to {DAMAGED_STATE}"
+    );
+    context
+        .events
+        .warn(Reason::StateFileDamaged, &message)
+        .await;
+    if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
+        super::handle_unwritable_volume(context, error)?;
+    }
+    facts.state_file_error = None;
+    Ok(())
+}
+
+/// Whether this volume has this server's latest data.
+async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
+    let listed = facts
+        .discovery
+        .listed_id(facts.node_name)
+        .or_else(|| listed_by_marker(facts));
+    let is_listed = listed.is_some() && listed == facts.volume.node_id.as_ref();
+    match &facts.marker {
+        // A volume on a different PVC is a copy.
+        MarkerStatus::Present(marker) => {
+            let recorded = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
+            is_listed && recorded == context.pvc().await.map(|claim| &claim.uid)
+        }
+        // Without a marker, data is never considered stale.
+        MarkerStatus::Unused => {
+            is_listed || last_node_name(context).as_deref() == Some(facts.node_name)
+        }
+        MarkerStatus::Unreadable(_) => false,
+    }
+}
+
+/// Returns this server's node ID from the marker, if a peer lists that ID. After a full outage,
+/// peers list IDs without node names.
+fn listed_by_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
+    let id = facts.marker.marker()?.node_ids.get(facts.pod_name)?;
+    facts
+        .discovery
+        .in_cluster()
+        .flat_map(|(_, view)| view.servers())
+        .any(|server| server.id == *id)
+        .then_some(id)
+}
+
+/// Returns the node name from the config last rendered on this volume.
+fn last_node_name(context: &Context) -> Option<String> {
+    let rendered = context.data.read(RENDERED_CONFIG).ok()??;
+    let rendered: Value = serde_json::from_str(&rendered).ok()?;
+    Some(rendered.get("node_name")?.as_str()?.to_owned())
+}

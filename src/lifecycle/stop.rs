@@ -1,0 +1,406 @@
+//! Shuts down a server: determines the cause, runs the steps that precede stopping the agent, and
+//! reports them in one Event.
+//!
+//! A server that **leaves** is removed from the Raft configuration, which shrinks the quorum. A
+//! server that **stays** keeps its vote while it is down. Two decisions determine which happens:
+//!
+//! 1. [`cause::choose_mode`] selects a mode from the cause of the shutdown.
+//! 2. The [`rules`] decide when the server may stop, and cancel a leave that would harm the
+//!    cluster.
+//!
+//! The agent is stopped either way. Before a restart or a leave, the server takes the **restart
+//! lock**, a Lease that lets one server go down at a time. Without RBAC permissions there is no
+//! lock.
+//!
+//! Dependencies point one way: [`observation`], then [`progress`], then [`rules`], then the actions
+//! in `steps`, `leave` and [`leadership`]. Clients bypass all of this: see `self_leave`.
+
+pub mod cause;
+pub mod leadership;
+mod leave;
+pub mod observation;
+mod observer;
+pub mod progress;
+pub mod rules;
+mod self_leave;
+pub mod stall;
+mod steps;
+pub mod timing;
+
+use crate::lifecycle::cluster::confirm::disable_autopilot_cleanup;
+use crate::lifecycle::cluster::record::update_volume;
+use crate::lifecycle::cluster::remove::external_voters;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::LocalAgent;
+use crate::lifecycle::view::ServerAddrs;
+use crate::settings::Role;
+use crate::settings::args::{Leave, ShutdownArgs};
+use crate::volume::PersistedState;
+use cause::{
+    Cause, FoundCause, ShutdownMode, choose_mode, find_cause, force_leave_hint, leave_override,
+    stay_explanation,
+};
+use convene_consul::RaftServer;
+use convene_kubernetes::events::EventType;
+use convene_report::{Failure, Reason};
+use leave::LeaveStatus;
+use nix::sys::signal::Signal;
+use progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
+use rules::{StayReason, Verdict};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+use timing::{KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIMEOUT};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{info, warn};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What started a shutdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trigger {
+    /// `convene run` received this signal.
+    Signal(Signal),
+    /// `convene run` detected that the per-Pod Service has a new address.
+    AddressChanged,
+    /// `convene leave` runs as a preStop hook. The kubelet stops the agent afterwards.
+    PreStop,
+}
+
+impl Trigger {
+    /// The signal that convene would stop the agent with. `None` if the kubelet stops it.
+    fn signal(self) -> Option<Signal> {
+        match self {
+            Self::Signal(signal) => Some(signal),
+            Self::AddressChanged => Some(Signal::SIGTERM),
+            Self::PreStop => None,
+        }
+    }
+}
+
+/// The result of [`shut_down`], and how the caller should stop the agent.
+#[derive(Debug)]
+pub struct ShutdownOutcome {
+    /// The signal that stops the agent.
+    pub signal: Signal,
+    /// How long the agent may take to exit after the signal.
+    pub kill_after: Duration,
+    /// An error if the server should have left the cluster but could not.
+    pub result: Result<(), Failure>,
+    /// Set if the agent exited in the middle of its leave. A restarted agent can complete the leave
+    /// if its API is up before this time.
+    pub complete_before: Option<Instant>,
+}
+
+impl Default for ShutdownOutcome {
+    fn default() -> Self {
+        Self {
+            // SIGINT would make the agent leave.
+            signal: Signal::SIGTERM,
+            kill_after: KILL_AFTER,
+            result: Ok(()),
+            complete_before: None,
+        }
+    }
+}
+
+struct Shutdown<'a> {
+    context: &'a Context,
+    cause: Cause,
+    local: LocalAgent,
+    state: PersistedState,
+    started: Instant,
+    progress: ShutdownProgress,
+    /// The Raft peer with the first ordinal. Looked up only if the StatefulSet is not readable.
+    first_ordinal: OnceCell<Option<SocketAddr>>,
+    costs_quorum: bool,
+    leave_status: LeaveStatus,
+    /// A summary of each step, for the final Event.
+    steps: Vec<String>,
+    /// How long each step took, in seconds, for the metrics.
+    durations: BTreeMap<String, f64>,
+}
+
+/// Runs all steps that precede stopping the agent. The caller or the kubelet signals it afterwards.
+pub async fn shut_down(
+    context: &Context,
+    args: &ShutdownArgs,
+    started: Instant,
+    trigger: Trigger,
+) -> ShutdownOutcome {
+    let signal = trigger.signal();
+    // These agents leave the cluster on their own, so they need none of the steps below.
+    if context.config.role == Role::Client
+        || signal.is_some_and(|signal| context.config.leaves_on(signal))
+    {
+        let signal = signal.unwrap_or(Signal::SIGTERM);
+        let until = started + args.grace_period.saturating_sub(REPORT_TIMEOUT);
+        self_leave::leave_before_signal(context, signal, until).await;
+        return ShutdownOutcome {
+            signal,
+            kill_after: until - Instant::now(),
+            ..ShutdownOutcome::default()
+        };
+    }
+    let FoundCause {
+        mut cause,
+        pod,
+        is_unauthorized,
+    } = match trigger {
+        Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
+        Trigger::Signal(_) | Trigger::PreStop => {
+            let found = find_cause(context, started, args.grace_period);
+            let found = timeout(timing::deadline(args.grace_period), found).await;
+            found.unwrap_or(FoundCause::without_pod(Cause::Unknown))
+        }
+    };
+    let state = context.state();
+    let mut local = LocalAgent::new(&context.config, state.advertise);
+    local.agent = context.agent_client().await;
+    // `kubectl delete -k` deletes the ServiceAccount and the Role first. A cluster marker ID on the
+    // volume proves that this server once had its permissions.
+    let lost_access = is_unauthorized || cause == Cause::NoAccess && state.marker_id.is_some();
+    let external_voters = if cause == Cause::TornDown || lost_access {
+        healthy_external_voters(context, &local).await
+    } else {
+        ServerAddrs::new()
+    };
+    if !external_voters.is_empty() {
+        cause = Cause::Replaced;
+    }
+    let grace_period = pod
+        .as_ref()
+        .and_then(|pod| pod.metadata.deletion_grace_period_seconds?.try_into().ok())
+        .map_or(args.grace_period, Duration::from_secs);
+    // This can block only on publishing the Event about an invalid annotation.
+    let leave_annotation = timeout_at(
+        started + timing::deadline(grace_period),
+        leave_override(context, pod.as_ref()),
+    )
+    .await
+    .unwrap_or(None);
+    let leave = leave_annotation.unwrap_or(args.leave);
+    let mode = choose_mode(cause, leave, state.outlives_pod);
+    info!(?cause, plan = ?mode, "shutting down: {cause}");
+    if trigger == Trigger::PreStop && cause == Cause::NoAccess && leave == Leave::Auto {
+        info!(
+            reason = %Reason::KubernetesForbidden,
+            "no permission to read this Pod, so convene cannot tell a manual run from the preStop \
+             hook, and assumes that the Pod is being deleted"
+        );
+    }
+    let params = ShutdownParams {
+        mode,
+        grace_period,
+        is_in_pod: context.config.namespace.is_some(),
+        is_expected_back: !cause.is_final() && leave == Leave::Auto,
+        is_permanent: cause.is_final() || leave == Leave::Always,
+        address_changed: cause == Cause::AddressChanged,
+        external_voters,
+    };
+    let mut shutdown = Shutdown {
+        context,
+        cause,
+        local,
+        state,
+        started,
+        progress: ShutdownProgress::new(params, started.elapsed()),
+        first_ordinal: OnceCell::new(),
+        costs_quorum: false,
+        leave_status: LeaveStatus::StillVoter,
+        steps: Vec::new(),
+        durations: BTreeMap::new(),
+    };
+    let result = shutdown.execute(mode).await;
+    if mode == ShutdownMode::Leave {
+        shutdown.record_leave().await;
+    }
+    let reason = shutdown.report(trigger, &result).await;
+    // An operator who runs `convene leave` by hand expects a leave, so explain why there was none.
+    if trigger == Trigger::PreStop && (mode != ShutdownMode::Leave || reason == Reason::Restarting)
+    {
+        let fix = force_leave_hint(leave_annotation);
+        info!(
+            fix,
+            "this server stays in the cluster, because {}",
+            stay_explanation(cause, leave, mode)
+        );
+    }
+    let is_interrupted = shutdown.leave_status == LeaveStatus::Interrupted;
+    ShutdownOutcome {
+        result: result.map(drop),
+        complete_before: is_interrupted
+            .then(|| started + grace_period.saturating_sub(LEAVE_RESERVE)),
+        ..ShutdownOutcome::default()
+    }
+}
+
+/// Returns the voters outside this StatefulSet that keep the cluster running without it. Empty if
+/// there are none, if they report no leader, or if they do not need this server to leave.
+async fn healthy_external_voters(context: &Context, local: &LocalAgent) -> ServerAddrs {
+    let until = Instant::now() + QUICK_TIMEOUT;
+    let voters = timeout_at(until, external_voters(context, &local.agent)).await;
+    let voters: ServerAddrs = voters
+        .iter()
+        .flatten()
+        .filter_map(RaftServer::socket)
+        .collect();
+    while !voters.is_empty()
+        && !local
+            .cluster(&voters, Duration::ZERO)
+            .await
+            .external_voters_have_quorum(&voters)
+    {
+        if Instant::now() >= until {
+            return ServerAddrs::new();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    voters
+}
+
+fn not_left(why: &str) -> Failure {
+    Failure::new(
+        Reason::NotLeft,
+        format!("this server did not leave the cluster, because {why}"),
+    )
+}
+
+impl Shutdown<'_> {
+    async fn execute(&mut self, mode: ShutdownMode) -> Result<Reason, Failure> {
+        match mode {
+            ShutdownMode::Stop => {
+                // The other servers may keep running, for example if only this node is shutting
+                // down.
+                self.transfer_leadership_quickly().await;
+                return Ok(Reason::Stopping);
+            }
+            // Autopilot must not remove this server while it is down. In a new cluster, convene may
+            // not have had the token to disable dead server cleanup until now.
+            ShutdownMode::Restart => {
+                let _ = timeout(
+                    POLL_INTERVAL * 2,
+                    disable_autopilot_cleanup(self.context, &self.local.agent),
+                )
+                .await;
+            }
+            ShutdownMode::Leave => self.check_agent().await?,
+        }
+        let verdict = timeout_at(self.deadline(), self.run_rules()).await;
+        if self.progress.is_waiting_futile() {
+            self.steps
+                .push("stopped waiting because the cluster cannot commit writes".to_owned());
+        }
+        match verdict.unwrap_or(rules::verdict_at_deadline(&self.progress)) {
+            Verdict::Leave => self.leave().await,
+            Verdict::Restart => self.restart().await,
+            Verdict::RestartWithoutQuorum => {
+                self.costs_quorum = true;
+                self.steps
+                    .push("could not confirm a quorum without this server".to_owned());
+                self.restart().await
+            }
+            Verdict::NoCluster => Ok(Reason::Restarting),
+            Verdict::Stay(why) => Ok(self.stay(why).await),
+            Verdict::GiveUp => Err(not_left(&format!(
+                "the remaining voters would have no quorum: {}",
+                self.voter_summary()
+            ))),
+        }
+    }
+
+    async fn restart(&mut self) -> Result<Reason, Failure> {
+        let waiting_since = self.started + self.progress.lock.finished_at().unwrap_or_default();
+        if waiting_since.elapsed() >= POLL_INTERVAL * 2 {
+            self.record_step("voters", &self.voter_summary(), waiting_since);
+        }
+        let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
+        match self.progress.keep_vote_reason {
+            Some(KeepVoteReason::LockHeld) => {
+                return Err(not_left("another server holds the lock"));
+            }
+            Some(KeepVoteReason::FirstOrdinal) => {
+                let why = "this server has the first ordinal, which no scale-down removes, so it \
+                           keeps its vote";
+                self.steps.push(why.to_owned());
+            }
+            None => {}
+        }
+        Ok(Reason::Restarting)
+    }
+
+    async fn stay(&mut self, why: StayReason) -> Reason {
+        // In a cluster of five, the other three servers may keep running.
+        if why == StayReason::FirstOrdinalDown {
+            self.transfer_leadership_quickly().await;
+        }
+        self.steps.push(why.to_string());
+        Reason::Stopping
+    }
+
+    fn deadline(&self) -> Instant {
+        self.started + timing::deadline(self.progress.params.grace_period)
+    }
+
+    /// Summarizes the voters in the latest observation, for messages.
+    fn voter_summary(&self) -> String {
+        let cluster = &self.progress.observed.cluster;
+        if cluster.peers.is_none() {
+            return "neither the agent's API nor its RPC port responded".to_owned();
+        }
+        format!(
+            "{} other servers were caught up with a leader, and the cluster has {} voters",
+            cluster.healthy_voters().len(),
+            cluster.voters().len()
+        )
+    }
+
+    /// Records a step's summary for the final Event, and its duration for the metrics.
+    fn record_step(&mut self, name: &str, text: &str, started: Instant) {
+        let seconds = started.elapsed().as_secs_f64();
+        self.durations.insert(name.to_owned(), seconds);
+        self.steps.push(format!("{text} ({seconds:.1} s)"));
+    }
+
+    /// Reports all steps in one Event and one log line, and returns the reason used.
+    async fn report(&mut self, trigger: Trigger, result: &Result<Reason, Failure>) -> Reason {
+        let reason = result.clone().unwrap_or_else(|failure| {
+            self.steps.push(failure.message);
+            failure.reason
+        });
+        // This may be a container restart, or just an operator running `convene leave`.
+        let may_keep_running =
+            trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
+        if may_keep_running && self.steps.is_empty() {
+            info!(%reason, "{}: there is nothing to do", self.cause);
+            return reason;
+        }
+        let steps = if self.steps.is_empty() {
+            "the agent stops".to_owned()
+        } else {
+            self.steps.join("; ")
+        };
+        let message = format!("{}: {steps}", self.cause);
+        let took_ms = self.started.elapsed().as_millis() as u64;
+        let type_ = if result.is_err() || self.costs_quorum {
+            warn!(%reason, took_ms, "{message}");
+            EventType::Warning
+        } else {
+            info!(%reason, took_ms, "{message}");
+            EventType::Normal
+        };
+        let limit = self.deadline().max(Instant::now()) + REPORT_TIMEOUT;
+        let _ = timeout_at(limit, self.context.events.publish(type_, reason, &message)).await;
+        reason
+    }
+
+    fn update_state(&self, change: impl FnOnce(&mut PersistedState)) {
+        let written = update_volume(self.context, |volume| {
+            change(volume.state.get_or_insert_default());
+        });
+        if let Err(failure) = written.map_err(Failure::from) {
+            warn!(reason = %Reason::VolumeNotWritable, %failure, "could not write the state file");
+        }
+    }
+}

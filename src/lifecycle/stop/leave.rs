@@ -1,0 +1,247 @@
+//! Makes the agent leave, waits until it is removed from the Raft configuration, and records that.
+
+use super::leadership::{NextLeader, transfer};
+use super::rules::StayReason;
+use super::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
+use super::{POLL_INTERVAL, Shutdown, not_left};
+use crate::lifecycle::cluster::confirm::has_committed_peers;
+use crate::lifecycle::cluster::record::record;
+use crate::lifecycle::cluster::restart_lock;
+use crate::lifecycle::gossip;
+use crate::lifecycle::observe::vote::check_name;
+use crate::lifecycle::observe::{describe, port, unavailable_failure};
+use crate::lifecycle::view::ServerAddrs;
+use convene_consul::agent_command::RunningAgent;
+use convene_consul::{AgentSelf, Error};
+use convene_report::{Failure, Reason, error_chain};
+use futures_util::future::join_all;
+use nix::sys::signal::{Signal, kill};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::info;
+
+/// How often to repeat the request to remove this server.
+const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How far this server's leave has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaveStatus {
+    /// It has left, and its own log contains the removal.
+    Left,
+    /// It is still a voter, and may have the latest data.
+    StillVoter,
+    /// It requested the leave, but the removal is unconfirmed.
+    Unknown,
+    /// The agent exited in the middle of the leave, and its peers still list it. If a signal
+    /// started the leave, Consul exits on any further signal, even SIGPIPE (hashicorp/consul#4708).
+    Interrupted,
+}
+
+impl Shutdown<'_> {
+    /// Fails if no agent is running, or if the responding agent belongs to another server.
+    pub(super) async fn check_agent(&self) -> Result<(), Failure> {
+        match self.local.agent.agent_self().await {
+            Ok(described) => check_name(&described, Some(&self.state)),
+            Err(error) if error.is_refused() => Err(unavailable_failure(&error)),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Transfers leadership and leaves. This may use the whole remaining grace period, because the
+    /// other voters could lose quorum if the agent stopped before its removal.
+    pub(super) async fn leave(&mut self) -> Result<Reason, Failure> {
+        if let Some(since) = self.progress.yielding_since {
+            self.record_step(
+                "others",
+                "let other servers leave first",
+                self.started + since,
+            );
+        }
+        self.transfer_leadership(NextLeader::FirstOrdinal).await;
+        let described = describe(
+            &self.local.agent,
+            self.started + self.progress.lock_deadline(),
+        )
+        .await;
+        let agent_self = described.as_ref().ok();
+        if let Some(agent_self) = agent_self {
+            check_name(agent_self, Some(&self.state))?;
+        }
+        // Marks this server's data as possibly stale. A failure is harmless, because the result of
+        // the leave is recorded too.
+        let raft_peers = agent_self
+            .filter(|it| has_committed_peers(it))
+            .map(AgentSelf::raft_peers)
+            .unwrap_or_default();
+        let _ = record(self.context, |ledger| ledger.leave(&raft_peers)).await;
+
+        let started = Instant::now();
+        let until = self.started
+            + self
+                .progress
+                .params
+                .grace_period
+                .saturating_sub(REPORT_TIMEOUT);
+        let id = agent_self.map(|it| it.config.node_id.as_str());
+        let mut left = LeaveStatus::Unknown;
+        tokio::select! {
+            Err(failure) = self.request_leave(agent_self.is_some(), until - started) => return Err(failure),
+            _ = timeout_at(until, self.wait_until_removed(&mut left, id, until)) => {}
+        }
+        self.leave_status = left;
+        match left {
+            LeaveStatus::Left => {
+                self.record_step("leave", "left the cluster", started);
+                Ok(Reason::Left)
+            }
+            LeaveStatus::StillVoter => Ok(self.stay(StayReason::Last).await),
+            LeaveStatus::Unknown => Err(not_left("its removal was not confirmed in time")),
+            LeaveStatus::Interrupted => {
+                Err(not_left("its agent exited in the middle of the leave"))
+            }
+        }
+    }
+
+    /// Requests the leave through Consul's API, and falls back to a signal.
+    async fn request_leave(&self, api_responded: bool, limit: Duration) -> Result<(), Failure> {
+        match self.local.agent.leave(limit).await {
+            Err(
+                error @ Error::Status {
+                    status: 401 | 403 | 429,
+                    ..
+                },
+            ) => self.leave_by_signal(&error),
+            Err(error) if !api_responded => self.leave_by_signal(&error),
+            // An agent that has left may exit before it responds.
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the agent leave with SIGINT, which needs no ACL token. convene enables that for every
+    /// server in Kubernetes, but a flag can override it after `convene init`.
+    fn leave_by_signal(&self, api_error: &Error) -> Result<(), Failure> {
+        let signal_error = match RunningAgent::find(&self.context.data.path) {
+            None => "the agent's process is not in this container".to_owned(),
+            Some(agent) if !agent.leaves_on_interrupt() => {
+                "skip_leave_on_interrupt is set".to_owned()
+            }
+            Some(agent) => match kill(agent.pid, Signal::SIGINT) {
+                Ok(()) => {
+                    info!(signal = %Signal::SIGINT, "falling back to a signal to leave: {}", error_chain(api_error));
+                    return Ok(());
+                }
+                Err(error) => error.to_string(),
+            },
+        };
+        let message = format!(
+            "could not leave through Consul's API ({}) or with SIGINT ({signal_error}). With ACLs, \
+             set CONSUL_HTTP_TOKEN_FILE to a file with a token that has agent:write",
+            error_chain(api_error)
+        );
+        Err(Failure::new(Reason::NotLeft, message))
+    }
+
+    /// Waits until neither Raft nor gossip lists this server, it is the last server, or its agent
+    /// has exited. Keeps `left` up to date, so that the caller can cancel this at any time.
+    ///
+    /// The removal must also reach this server's own log, or its data would be unusable later.
+    /// Waiting for the response to the leave request instead would take several seconds longer.
+    async fn wait_until_removed(&self, left: &mut LeaveStatus, id: Option<&str>, until: Instant) {
+        let others = self.progress.observed.cluster.voters_with_leader();
+        let excludes_self =
+            |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own);
+        let mut next_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
+        let mut has_requested = false;
+        loop {
+            let reports = port::reports(&self.local.agent, &others, Duration::MAX).await;
+            let is_removed = reports.values().flat_map(|it| &it.peers).any(excludes_self);
+            let is_listed = !is_removed && !reports.is_empty();
+            // Gossip can lose the leave message. With two voters, the other one would then lose
+            // quorum when this agent exits. So request the removal explicitly, and retry because
+            // the request fails during an election.
+            if let Some(id) = id.filter(|_| is_listed && Instant::now() >= next_request) {
+                self.request_removal(&others, id).await;
+                next_request += REMOVAL_RETRY_INTERVAL;
+                has_requested = true;
+            }
+            match &self.local.raft_peers().await {
+                Ok(peers) if is_removed && excludes_self(peers) => {
+                    *left = LeaveStatus::Left;
+                    // If the agent exited before gossip had spread the leave, the catalog would
+                    // keep a failed node. A removal that convene did not request proves that it
+                    // has.
+                    if self
+                        .has_left_gossip(&others)
+                        .await
+                        .unwrap_or(!has_requested)
+                    {
+                        return;
+                    }
+                }
+                // The last server cannot be removed. It must still replicate the removal of the
+                // others to them.
+                Ok(peers) if peers.len() == 1 && !excludes_self(peers) => {
+                    *left = LeaveStatus::StillVoter;
+                    if reports.is_empty() {
+                        return;
+                    }
+                }
+                Ok(_) => *left = LeaveStatus::Unknown,
+                Err(error) if error.is_refused() => {
+                    if is_listed && *left == LeaveStatus::Unknown {
+                        *left = LeaveStatus::Interrupted;
+                    }
+                    return;
+                }
+                Err(_) => {}
+            }
+            // A terminating leader may have picked this server as its successor. A leader cannot
+            // remove itself, so pass leadership on.
+            let _ = transfer(
+                None,
+                &self.local,
+                NextLeader::FirstOrdinal,
+                &ServerAddrs::new(),
+            )
+            .await;
+            sleep(POLL_INTERVAL / 2).await;
+        }
+    }
+
+    async fn request_removal(&self, others: &ServerAddrs, id: &str) {
+        for peer in others {
+            let Err(error) = port::remove_peer(&self.local.agent, *peer, id).await else {
+                return;
+            };
+            info!(%peer, %error, "could not remove this leaving server's Raft peer");
+        }
+    }
+
+    /// Whether any peer's gossip no longer lists this server as alive. `None` if no peer responded.
+    async fn has_left_gossip(&self, others: &ServerAddrs) -> Option<bool> {
+        let config = &self.context.config;
+        let queries = others.iter().map(async |other| {
+            let other = SocketAddr::new(other.ip(), config.serf_port);
+            let members = gossip::members(self.context, other).await?;
+            let mut own = members.iter().filter(|it| it.name == config.node_name);
+            Some(!own.any(|member| member.is_alive()))
+        });
+        join_all(queries).await.into_iter().flatten().max()
+    }
+
+    /// Records a confirmed leave, and releases the restart lock if this server will not return.
+    pub(super) async fn record_leave(&self) {
+        let will_return = !self.cause.is_final();
+        if self.leave_status == LeaveStatus::Left
+            && let Err(error) = record(self.context, |ledger| ledger.left(will_return)).await
+        {
+            return info!(error = error_chain(&error), "could not record the leave");
+        }
+        if let Some(lock) = restart_lock(self.context).filter(|_| !will_return)
+            && let Err(error) = lock.release().await
+        {
+            info!(%error, "could not release the restart lock; the next server will take it over");
+        }
+    }
+}

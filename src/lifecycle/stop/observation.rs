@@ -1,0 +1,63 @@
+//! What a shutdown observes in each round, as plain data.
+
+use crate::lifecycle::view::{ClusterView, ServerAddrs};
+use crate::volume::SnapshotFile;
+
+/// The state of the cluster at one moment, with what Kubernetes and gossip add to it.
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    pub cluster: ClusterView,
+    pub siblings: Siblings,
+    pub pending_leave: PendingLeave,
+    /// Whether the servers are being uninstalled, so that waiting for the others cannot succeed.
+    pub is_uninstalled: bool,
+    /// The voters that accept no connections. Probed only when it could confirm a stall.
+    pub down: ServerAddrs,
+    /// The recent snapshots in this server's data directory.
+    pub snapshots: Vec<SnapshotFile>,
+    /// Whether Consul's temporary directory holds a snapshot that is being saved or restored.
+    pub has_temp_snapshot: bool,
+}
+
+/// What is known about the other servers of this StatefulSet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Siblings {
+    /// There is no sign that all of them are shutting down.
+    #[default]
+    MayKeepRunning,
+    /// The Kubernetes API reports that all their Pods are terminating.
+    AllTerminating,
+    /// Some respond at their Pod IPs, but not at their addresses in the Raft configuration.
+    AddressesChanged,
+    /// convene may not read the StatefulSet, and this server has the first ordinal.
+    ThisIsFirst,
+    /// convene may not read the StatefulSet, and the server with the first ordinal is running.
+    FirstRunning,
+    /// convene may not read the StatefulSet, and the server with the first ordinal is down.
+    FirstDown,
+}
+
+/// Whether another server is about to be removed from the Raft configuration.
+///
+/// A leaving server learns this from WAN gossip, which shows a leave 5 s before the removal. A
+/// restarting server checks whether a scaled-down server is still a Raft peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum PendingLeave {
+    #[default]
+    Unknown,
+    Absent,
+    InProgress,
+}
+
+/// The result of one attempt to take the restart lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LockResult {
+    Taken,
+    HeldBy(String),
+    /// There is no lock, or convene has no permission to take it.
+    Skipped,
+    /// The API server responded with 429.
+    Throttled,
+    /// The request failed for any other reason.
+    Unknown,
+}

@@ -1,0 +1,420 @@
+//! Collects an [`Observation`] from the agent, its peers, gossip and Kubernetes. Only reads.
+
+use super::cause::{Cause, ShutdownMode, is_service_gone};
+use super::observation::{LockResult, Observation, PendingLeave, Siblings};
+use super::timing::QUICK_TIMEOUT;
+use super::{POLL_INTERVAL, Shutdown};
+use crate::lifecycle::cluster::remove::scaled_down_peers;
+use crate::lifecycle::context::Context;
+use crate::lifecycle::gossip;
+use crate::lifecycle::observe::{port, replicas, temp_snapshot};
+use crate::lifecycle::peers::discover;
+use crate::lifecycle::view::{ClusterView, Commits, Replicas, ServerAddrs};
+use convene_consul::Member;
+use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
+use convene_kubernetes::{Error, pod};
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, SystemTime};
+use tokio::time::timeout;
+
+/// Consul's default for `ports.serf_wan`.
+const SERF_WAN_PORT: u16 = 8302;
+/// How long a follower may take to catch up with the leader's log before it counts as lagging.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Older snapshots are ignored, because Raft never deletes a partial one that a crash left behind.
+const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(15 * 60);
+
+impl Shutdown<'_> {
+    pub(super) async fn observe(&self) -> Observation {
+        let (params, is_uninstalled) = (&self.progress.params, self.is_uninstalled().await);
+        if is_uninstalled && params.mode == ShutdownMode::Restart {
+            return Observation {
+                is_uninstalled,
+                ..Observation::default()
+            };
+        }
+        let cluster = self.cluster().await;
+        let (siblings, pending_leave, down) = tokio::join!(
+            self.siblings(&cluster),
+            self.pending_leave(&cluster),
+            self.down_voters(&cluster)
+        );
+        let oldest = SystemTime::now() - MAX_SNAPSHOT_AGE;
+        Observation {
+            cluster,
+            siblings,
+            pending_leave,
+            is_uninstalled,
+            down,
+            snapshots: self
+                .context
+                .data
+                .snapshots_since(oldest)
+                .unwrap_or_default(),
+            has_temp_snapshot: self.looks_for_stall()
+                && temp_snapshot::size(&std::env::temp_dir(), oldest).is_some(),
+        }
+    }
+
+    /// Whether to run the probes that only serve to detect a stall. They can be slow, so a shutdown
+    /// that does not have to wait skips them.
+    fn looks_for_stall(&self) -> bool {
+        !self.progress.params.is_permanent && self.started.elapsed() >= QUICK_TIMEOUT
+    }
+
+    /// Returns the voters that accept no connections, if that could confirm a stall.
+    async fn down_voters(&self, cluster: &ClusterView) -> ServerAddrs {
+        let mut unresponsive = &cluster.voters() - &cluster.own;
+        unresponsive.retain(|voter| !cluster.others.contains_key(voter));
+        if !self.looks_for_stall()
+            || !matches!(cluster.commits(&unresponsive), Commits::StalledAt(_))
+        {
+            return ServerAddrs::new();
+        }
+        let probes = unresponsive
+            .iter()
+            .map(async |voter| (!port::accepts(*voter).await).then_some(*voter));
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    async fn cluster(&self) -> ClusterView {
+        // Keep querying servers that have left for as long as they respond.
+        let previous_peers = self
+            .progress
+            .observed
+            .cluster
+            .others
+            .keys()
+            .copied()
+            .collect();
+        let mut cluster = self.local.cluster(&previous_peers, CATCH_UP_TIMEOUT).await;
+        let Some(leader) = cluster.leader_status.leader() else {
+            return cluster;
+        };
+        // A connection timeout, as to a deleted Service, must not pass for a blocked leader.
+        if cluster.others.contains_key(&leader)
+            || cluster.is_leader() && self.looks_for_stall() && port::accepts(leader).await
+        {
+            cluster.is_leader_blocked = port::is_blocked(&self.local.agent, leader).await;
+        }
+        cluster
+    }
+
+    /// Whether the servers are being uninstalled: this server has lost both its API access and its
+    /// per-Pod Service. A 403 counts as well as a 401, because the API server keeps accepting the
+    /// token of a deleted ServiceAccount for 10 s.
+    async fn is_uninstalled(&self) -> bool {
+        let pod = self.context.kube.get::<Pod>(&self.context.config.pod_name);
+        let lost_access = match timeout(POLL_INTERVAL, pod).await {
+            Ok(Err(Error::Unauthorized(_))) => true,
+            Ok(Err(Error::Forbidden(_))) => self.state.marker_id.is_some(),
+            _ => false,
+        };
+        lost_access && is_service_gone(&self.context.config, &self.state).await
+    }
+
+    /// Returns the holder of the restart lock if it will never release it: it was scaled down, and
+    /// is no longer a Raft peer. A server that may not read its Pod keeps the lock after leaving,
+    /// because it expects to return.
+    pub(super) async fn departed_lock_holder(&self) -> Option<&str> {
+        let holder = self.progress.lock.holder()?;
+        let config = &self.context.config;
+        let ordinal = Ordinal::of_pod(holder)?.number;
+        let (start, replicas) = start_and_replicas(&self.context.stateful_set().await.ok()??);
+        if (start..start + replicas).contains(&ordinal) {
+            return None;
+        }
+        let peers = self.progress.observed.cluster.peers.as_ref()?;
+        let names = server_names(self).await;
+        // Node names may add a prefix or suffix to the Pod name.
+        let (prefix, suffix) = config.node_name.split_once(&config.pod_name)?;
+        let node_name = format!("{prefix}{holder}{suffix}");
+        is_absent(&node_name, peers, &names).then_some(holder)
+    }
+
+    async fn siblings(&self, cluster: &ClusterView) -> Siblings {
+        let Context { config, kube, .. } = self.context;
+        let params = &self.progress.params;
+        if params.address_changed && !cluster.allows_restart() {
+            let found = discover(config, kube, &self.context.own_addresses()).await;
+            if found.in_cluster().count() > cluster.voters_with_leader().len() {
+                return Siblings::AddressesChanged;
+            }
+        }
+        if params.mode != ShutdownMode::Leave || !params.is_expected_back {
+            return Siblings::MayKeepRunning;
+        }
+        if !self.first_ordinal.initialized() {
+            // The Pods matter only until the lock is requested, and a slow API server must not use
+            // up the time for the leave.
+            if !matches!(
+                self.progress.lock.result(),
+                None | Some(LockResult::Skipped)
+            ) {
+                return Siblings::MayKeepRunning;
+            }
+            match replicas(self.context).await {
+                Ok(replicas) if are_others_terminating(&replicas, &config.pod_name) => {
+                    return Siblings::AllTerminating;
+                }
+                Err(Error::Missing { .. }) => return Siblings::AllTerminating,
+                Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
+                _ => return Siblings::MayKeepRunning,
+            }
+        }
+        let Some(peers) = &cluster.peers else {
+            return Siblings::MayKeepRunning;
+        };
+        match *self
+            .first_ordinal
+            .get_or_init(|| find_first_ordinal(self, peers))
+            .await
+        {
+            None => Siblings::MayKeepRunning,
+            Some(first) if cluster.own.contains(&first) => Siblings::ThisIsFirst,
+            Some(first) if port::is_agent_running(&self.local.agent, first).await => {
+                Siblings::FirstRunning
+            }
+            Some(_) => Siblings::FirstDown,
+        }
+    }
+
+    async fn pending_leave(&self, cluster: &ClusterView) -> PendingLeave {
+        if self.progress.params.mode == ShutdownMode::Leave {
+            let (led, wan) = (
+                cluster.voters_with_leader(),
+                self.local.agent.wan_members().await,
+            );
+            return match wan {
+                Ok(wan) if !wan.is_empty() => pending_leave(&led, &wan),
+                // With ACLs and no token, the API returns an empty list.
+                _ => pending_leave_from_gossip(
+                    &led,
+                    &wan_members_from_gossip(self.context, &led).await,
+                ),
+            };
+        }
+        // A restart waits for a scale-down only before taking the lock, and only if the Kubernetes
+        // API is available.
+        if self.progress.lock.is_requested() || self.cause == Cause::Unknown {
+            return PendingLeave::Absent;
+        }
+        match scaled_down_peers(self.context, &self.local.agent)
+            .await
+            .as_deref()
+        {
+            Some([]) => PendingLeave::Absent,
+            Some(_) => PendingLeave::InProgress,
+            None => PendingLeave::Unknown,
+        }
+    }
+}
+
+async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Option<SocketAddr> {
+    let config = &shutdown.context.config;
+    let ordinal = config.ordinal.as_ref()?;
+    let names = server_names(shutdown).await;
+    let own = shutdown
+        .local
+        .own
+        .iter()
+        .find_map(|own| names.get(&own.ip()));
+    first_ordinal(ordinal, own.unwrap_or(&config.node_name), peers, &names)
+}
+
+/// Returns the node names of the servers in this agent's gossip, by IP address. If several servers
+/// have had an address, the live one takes precedence.
+async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
+    let mut servers = shutdown.local.agent.servers().await.unwrap_or_default();
+    // With ACLs and no token, the API returns an empty list.
+    if servers.is_empty()
+        && let Some(ip) = shutdown.state.advertise
+    {
+        let own = SocketAddr::new(ip, shutdown.context.config.serf_port);
+        servers = gossip::members(shutdown.context, own)
+            .await
+            .unwrap_or_default();
+    }
+    servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
+    servers
+        .into_iter()
+        .filter_map(|server| Some((server.ip()?, server.name)))
+        .collect()
+}
+
+/// Returns the Raft peer with the first ordinal. `None` if any peer may be outside the StatefulSet.
+///
+/// Every node name must be a Pod name with the same prefix and suffix as `own_name`, as with
+/// `-node=POD.NAMESPACE`. A trailing number is not enough, because Kubernetes node names have one
+/// too.
+fn first_ordinal(
+    own: &Ordinal,
+    own_name: &str,
+    peers: &ServerAddrs,
+    names: &BTreeMap<IpAddr, String>,
+) -> Option<SocketAddr> {
+    let (prefix, suffix) = own_name.split_once(&format!("{}-{}", own.stateful_set, own.number))?;
+    let numbered = peers.iter().map(|peer| {
+        let name = names.get(&peer.ip())?;
+        let pod = Ordinal::of_pod(name.strip_prefix(prefix)?.strip_suffix(suffix)?)?;
+        (pod.stateful_set == own.stateful_set).then_some((pod.number, *peer))
+    });
+    let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
+    numbered.into_iter().min().map(|(_, peer)| peer)
+}
+
+/// Whether no Raft peer has this node name. False if the name of any peer is unknown.
+fn is_absent(node_name: &str, peers: &ServerAddrs, names: &BTreeMap<IpAddr, String>) -> bool {
+    peers
+        .iter()
+        .all(|peer| names.get(&peer.ip()).is_some_and(|name| name != node_name))
+}
+
+/// Whether all other Pods are terminating or gone. This Pod may already have been replaced.
+fn are_others_terminating(replicas: &Replicas, own: &str) -> bool {
+    replicas.count != 1
+        && replicas
+            .pods
+            .iter()
+            .all(|pod| pod::is_terminating(pod) || pod.name_any() == own)
+}
+
+/// Determines from the WAN pool's `members` whether one of `servers` is leaving.
+fn pending_leave(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
+    let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
+        let mut members = members.iter();
+        members.any(|member| status(member) && member.ip() == Some(server.ip()))
+    };
+    let mut not_alive = servers
+        .iter()
+        .filter(|server| !has(server, Member::is_alive))
+        .peekable();
+    if not_alive.peek().is_none() {
+        PendingLeave::Absent
+    } else if not_alive.any(|server| has(server, Member::has_left)) {
+        PendingLeave::InProgress
+    } else {
+        PendingLeave::Unknown
+    }
+}
+
+/// Queries each server for its own entry in the WAN pool. That entry shows a leave half a second
+/// before its peers' gossip does.
+async fn wan_members_from_gossip(context: &Context, servers: &ServerAddrs) -> Vec<Member> {
+    let port = context.config.agent.number("ports.serf_wan");
+    let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
+        return Vec::new();
+    };
+    let queries = servers.iter().map(async |server| {
+        let own = SocketAddr::new(server.ip(), port);
+        let mut members = gossip::members(context, own).await.unwrap_or_default();
+        members.retain(|member| member.ip() == Some(own.ip()) && member.port == port);
+        members
+    });
+    join_all(queries).await.concat()
+}
+
+/// Like [`pending_leave`], but never rules out a leave: gossip lags the API by up to a second.
+fn pending_leave_from_gossip(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
+    match pending_leave(servers, members) {
+        PendingLeave::Absent => PendingLeave::Unknown,
+        found => found,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use convene_consul::gossip::{GossipMember, MemberState};
+    use serde_json::json;
+
+    fn at(host: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, host], 8300))
+    }
+
+    #[test]
+    fn leave_is_ruled_out_only_if_all_servers_are_alive() {
+        use PendingLeave::{Absent, InProgress, Unknown};
+        const ALIVE: u8 = 1;
+        const LEAVING: u8 = 2;
+        const FAILED: u8 = 4;
+        let member = |(host, status): &(u8, u8)| {
+            let member = json!({"Name": "a", "Addr": format!("10.0.0.{host}"), "Status": status});
+            serde_json::from_value(member).unwrap()
+        };
+        for (members, expected) in [
+            (&[(1, ALIVE), (2, ALIVE), (3, LEAVING)][..], Absent),
+            (&[(1, ALIVE), (2, LEAVING)], InProgress),
+            // Another server had this address before.
+            (&[(1, ALIVE), (2, LEAVING), (2, ALIVE)], Absent),
+            (&[(1, ALIVE), (2, FAILED)], Unknown),
+            (&[(1, ALIVE)], Unknown),
+            // The list is empty without a WAN pool or a token.
+            (&[], Unknown),
+        ] {
+            let listed: Vec<Member> = members.iter().map(member).collect();
+            let found = pending_leave(&[at(1), at(2)].into(), &listed);
+            assert_eq!(found, expected, "{members:?}");
+        }
+    }
+
+    #[test]
+    fn gossip_can_confirm_a_leave_but_not_rule_one_out() {
+        let member = |(host, state): &(u8, MemberState)| GossipMember {
+            name: String::new(),
+            addr: vec![10, 0, 0, *host].into(),
+            port: SERF_WAN_PORT,
+            meta: Vec::new().into(),
+            incarnation: 1,
+            state: *state,
+            vsn: Vec::new().into(),
+        };
+        for (members, expected) in [
+            (&[(1, MemberState::Left)][..], PendingLeave::InProgress),
+            (
+                &[(1, MemberState::Alive), (2, MemberState::Left)],
+                PendingLeave::Unknown,
+            ),
+            (
+                &[(1, MemberState::Left), (1, MemberState::Alive)],
+                PendingLeave::Unknown,
+            ),
+            (&[(1, MemberState::Dead)], PendingLeave::Unknown),
+        ] {
+            let listed: Vec<_> = members
+                .iter()
+                .filter_map(|it| member(it).to_api_member())
+                .collect();
+            let found = pending_leave_from_gossip(&[at(1)].into(), &listed);
+            assert_eq!(found, expected, "{members:?}");
+        }
+    }
+
+    #[test]
+    fn first_ordinal_requires_all_peers_in_this_stateful_set() {
+        for (names, expected) in [
+            (&["consul-10", "consul-2", "consul-3"][..], Some(at(1))),
+            (&["consul-1", "consul-2", "other-0"], None),
+            (&["consul-1", "consul-2", "machine"], None),
+            (&["consul-1", "consul-2"], None),
+            (
+                &["a-consul-2.b", "a-consul-10.b", "a-consul-1.b"],
+                Some(at(2)),
+            ),
+            (&["consul-2.a", "consul-1.a", "consul-0.b"], None),
+            // Kubernetes node names, not Pod names.
+            (&["node-2", "node-1", "node-0"], None),
+        ] {
+            let named = (0..).map(at).zip(names);
+            let named = named.map(|(peer, name)| (peer.ip(), name.to_string()));
+            let own = Ordinal::of_pod("consul-2").unwrap();
+            let own_name = names.iter().find(|name| name.contains('2')).unwrap();
+            let found = first_ordinal(&own, own_name, &[0, 1, 2].map(at).into(), &named.collect());
+            assert_eq!(found, expected, "{names:?}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! The state of a shutdown: its parameters, the history of its observations, and the steps it has
+//! taken. This is the only input of the [rules](super::rules). All times are measured from the
+//! start of the shutdown.
+
+use super::cause::ShutdownMode;
+use super::observation::{LockResult, Observation, PendingLeave, Siblings};
+use super::stall::StallDetector;
+use super::timing::{
+    KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE, last_throttle_extension,
+};
+use crate::lifecycle::view::{LeaderStatus, ServerAddrs};
+use std::time::Duration;
+
+/// What is fixed when a shutdown starts.
+#[derive(Debug, Clone, Default)]
+pub struct ShutdownParams {
+    pub mode: ShutdownMode,
+    pub grace_period: Duration,
+    /// Whether the server runs in a Pod, and so may receive requests through Services.
+    pub is_in_pod: bool,
+    /// Whether the server will return, and `--leave=auto` lets the rules cancel its leave.
+    pub is_expected_back: bool,
+    /// Whether the server may never return, so that a leave it gives up would be lost for good.
+    pub is_permanent: bool,
+    /// Whether the per-Pod Service has a new address.
+    pub address_changed: bool,
+    /// The healthy voters outside this StatefulSet if the whole StatefulSet is shutting down.
+    /// Otherwise empty.
+    pub external_voters: ServerAddrs,
+}
+
+/// How far the shutdown has got with the restart lock.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum LockPhase {
+    #[default]
+    NotRequested,
+    /// The request is being retried after this result.
+    Waiting(LockResult),
+    /// The shutdown moved on at time `at`, with or without the lock.
+    Finished { result: LockResult, at: Duration },
+}
+
+/// Why a server that was going to leave restarts instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeepVoteReason {
+    /// This server has the first ordinal, and may not read its StatefulSet.
+    FirstOrdinal,
+    /// Another server did not release the restart lock in time.
+    LockHeld,
+}
+
+/// The state of one shutdown.
+#[derive(Debug, Clone, Default)]
+pub struct ShutdownProgress {
+    pub params: ShutdownParams,
+    /// The time of the latest observation or lock request.
+    pub now: Duration,
+    /// The latest observation.
+    pub observed: Observation,
+    /// When the observations started, or when this server last tried to transfer leadership.
+    pub waiting_since: Duration,
+    /// When this server last had a leader, or may have had one.
+    last_leader: Duration,
+    /// When the agent last reported its Raft peers.
+    pub peers_known_at: Duration,
+    /// When it was last known whether another server is leaving.
+    pub pending_leave_known_at: Duration,
+    /// When the cluster last had no voter to spare, or had a server that was not a voter yet.
+    pub last_degraded: Option<Duration>,
+    /// When the other voters were last short of a majority. Tracked only once a lagging voter has
+    /// been the cause.
+    pub last_lag: Option<Duration>,
+    stall: StallDetector,
+    /// Whether any observation found the first ordinal down. It may have come back since.
+    pub first_was_down: bool,
+    /// Whether another server has been the leader at any time during this shutdown.
+    pub has_followed: bool,
+    /// Whether this server has tried to transfer leadership since it last became the leader.
+    pub has_tried_transfer: bool,
+    pub lock: LockPhase,
+    /// When the result of the lock requests last changed, ignoring failures.
+    lock_changed_at: Duration,
+    /// When the current run of failed lock requests started.
+    lock_failing_since: Option<Duration>,
+    /// When this server started to let other servers leave first.
+    pub yielding_since: Option<Duration>,
+    /// Set once the leave has been abandoned in favor of a restart.
+    pub keep_vote_reason: Option<KeepVoteReason>,
+}
+
+impl LockPhase {
+    /// The latest result. A failed request does not replace an earlier result.
+    pub fn result(&self) -> Option<&LockResult> {
+        match self {
+            Self::NotRequested => None,
+            Self::Waiting(result) | Self::Finished { result, .. } => Some(result),
+        }
+    }
+
+    /// The other server that holds the lock.
+    pub fn holder(&self) -> Option<&str> {
+        match self.result()? {
+            LockResult::HeldBy(holder) => Some(holder),
+            _ => None,
+        }
+    }
+
+    pub fn is_requested(&self) -> bool {
+        *self != Self::NotRequested
+    }
+
+    pub fn is_taken(&self) -> bool {
+        self.result() == Some(&LockResult::Taken)
+    }
+
+    pub fn finished_at(&self) -> Option<Duration> {
+        match self {
+            Self::Finished { at, .. } => Some(*at),
+            Self::NotRequested | Self::Waiting(_) => None,
+        }
+    }
+}
+
+impl ShutdownProgress {
+    pub fn new(params: ShutdownParams, now: Duration) -> Self {
+        Self {
+            params,
+            now,
+            waiting_since: now,
+            last_leader: now,
+            peers_known_at: now,
+            pending_leave_known_at: now,
+            ..Self::default()
+        }
+    }
+
+    /// Records an observation.
+    pub fn record(&mut self, observed: Observation, now: Duration) {
+        let cluster = &observed.cluster;
+        self.now = now;
+        self.first_was_down |= observed.siblings == Siblings::FirstDown;
+        self.has_followed |= cluster.leader_status.leader().is_some() && !cluster.is_leader();
+        self.has_tried_transfer &= cluster.is_leader();
+        if !matches!(
+            cluster.leader_status,
+            LeaderStatus::NoLeader | LeaderStatus::Refused
+        ) {
+            self.last_leader = now;
+        }
+        if cluster.peers.is_some() {
+            self.peers_known_at = now;
+        }
+        if observed.pending_leave != PendingLeave::Unknown {
+            self.pending_leave_known_at = now;
+        }
+        if cluster.has_joining() || !cluster.allows_restart() {
+            self.last_degraded = Some(now);
+        }
+        if !cluster.allows_restart()
+            && (self.last_lag.is_some() || !cluster.lagging_voters().is_empty())
+        {
+            self.last_lag = Some(now);
+        }
+        self.stall.update(&observed, now);
+        self.observed = observed;
+    }
+
+    /// Records an attempt to transfer leadership. A successful one counts as having followed
+    /// another leader, because leadership may come back before the next observation.
+    pub fn record_transfer(&mut self, succeeded: bool, now: Duration) {
+        self.has_tried_transfer = true;
+        self.has_followed |= succeeded;
+        self.waiting_since = now;
+    }
+
+    /// Records the result of a lock request, and finishes the wait unless a retry is worthwhile.
+    pub fn record_lock(&mut self, result: LockResult, now: Duration) {
+        self.now = now;
+        let failing_since = self.lock_failing_since.unwrap_or(now);
+        self.lock_failing_since = match result {
+            LockResult::Unknown => Some(failing_since),
+            LockResult::Throttled => {
+                let extended = now.min(last_throttle_extension(self.params.grace_period));
+                Some(failing_since.max(extended))
+            }
+            _ => None,
+        };
+        let result = if self.lock_failing_since.is_some() {
+            self.lock.result().cloned().unwrap_or(LockResult::Unknown)
+        } else {
+            result
+        };
+        if self.lock.result() != Some(&result) {
+            self.lock_changed_at = now;
+        }
+        let is_settled = matches!(result, LockResult::Taken | LockResult::Skipped);
+        self.lock = if is_settled || !self.may_retry_lock() {
+            LockPhase::Finished { result, at: now }
+        } else {
+            LockPhase::Waiting(result)
+        };
+    }
+
+    /// False without a quorum, because the lock's holder may then be waiting for this server.
+    fn may_retry_lock(&self) -> bool {
+        self.now < self.lock_deadline()
+            && !self.is_quorum_gone()
+            && self
+                .lock_failing_since
+                .is_none_or(|time| self.since(time) < KUBERNETES_TIMEOUT)
+    }
+
+    /// The time at which the wait for the restart lock times out.
+    pub fn lock_deadline(&self) -> Duration {
+        let reserve = match self.params.mode {
+            ShutdownMode::Leave => LEAVE_RESERVE + STOP_RESERVE,
+            ShutdownMode::Restart | ShutdownMode::Stop => STOP_RESERVE,
+        };
+        self.params.grace_period.saturating_sub(reserve)
+    }
+
+    /// The lock's holder, once this server has waited for it for half of the grace period.
+    pub fn overdue_holder(&self) -> Option<&str> {
+        let is_overdue = self.since(self.lock_changed_at) >= self.params.grace_period / 2;
+        self.lock.holder().filter(|_| is_overdue)
+    }
+
+    /// Whether this server stops waiting because the cluster [cannot commit](super::stall) anyway.
+    /// A server that will not return keeps waiting: a lost leave would cost quorum permanently.
+    pub fn is_waiting_futile(&self) -> bool {
+        self.stall.is_stalled() && !self.params.is_permanent
+    }
+
+    /// Whether the servers are being uninstalled, have had no leader for long, or cannot commit.
+    pub fn is_quorum_gone(&self) -> bool {
+        self.observed.is_uninstalled
+            || self.since(self.last_leader) >= LEADERLESS_TIMEOUT
+            || self.is_waiting_futile()
+    }
+
+    /// The time that has passed since `time`.
+    pub fn since(&self, time: Duration) -> Duration {
+        self.now.saturating_sub(time)
+    }
+
+    /// Whether no more than `reserve` is left of the grace period.
+    pub fn remains_at_most(&self, reserve: Duration) -> bool {
+        self.now + reserve >= self.params.grace_period
+    }
+}

@@ -1,0 +1,755 @@
+use super::ShutdownStep::{KeepVote, TakeLock, TransferLeadership, Wait, YieldToOtherLeaves};
+use super::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
+use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
+use super::*;
+use crate::lifecycle::quorum::tests::{self as views, at, servers};
+use crate::lifecycle::stop::observation::{LockResult, Observation};
+use crate::lifecycle::stop::progress::ShutdownParams;
+use crate::lifecycle::stop::timing::deadline;
+use crate::lifecycle::view::{ClusterView, ServerStatus};
+use crate::volume::SnapshotFile;
+
+/// Modifies the observation from a given second on.
+type Change = fn(&mut Observation);
+
+/// The observation of server 2 in a healthy cluster of three.
+fn healthy() -> Observation {
+    Observation {
+        cluster: views::healthy(3, 2, 0),
+        ..Observation::default()
+    }
+}
+
+/// The server that holds the restart lock, and never releases it.
+const STUCK: &str = "consul-0";
+
+fn held() -> LockResult {
+    LockResult::HeldBy(STUCK.to_owned())
+}
+
+fn in_pod() -> ShutdownParams {
+    ShutdownParams {
+        grace_period: Duration::from_secs(30),
+        is_in_pod: true,
+        is_expected_back: true,
+        mode: ShutdownMode::Leave,
+        ..ShutdownParams::default()
+    }
+}
+
+/// Simulates a shutdown with one observation per second, in which every lock request returns
+/// `lock`. Returns the verdict and the second in which it was reached.
+fn simulate(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)]) -> (Verdict, u64) {
+    let (mut progress, mut observed) = (ShutdownProgress::new(params, Duration::ZERO), healthy());
+    for second in 0..200 {
+        let now = Duration::from_secs(second);
+        for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
+            change(&mut observed);
+        }
+        progress.record(observed.clone(), now);
+        loop {
+            match next_step(&progress) {
+                Wait => break,
+                YieldToOtherLeaves => {
+                    progress.yielding_since.get_or_insert(now);
+                    break;
+                }
+                TransferLeadership(_) => progress.record_transfer(false, progress.now),
+                TakeLock => {
+                    let is_free = progress.overdue_holder() == Some(STUCK);
+                    progress.record_lock(
+                        if is_free {
+                            LockResult::Taken
+                        } else {
+                            lock.clone()
+                        },
+                        now,
+                    );
+                    if progress.lock.finished_at().is_none() {
+                        break;
+                    }
+                }
+                KeepVote(why) => progress.keep_vote_reason = Some(why),
+                ShutdownStep::Finish(last) => return (last, second),
+            }
+        }
+    }
+    panic!("the shutdown never finishes");
+}
+
+/// A description, the changes by second, and the expected verdict and its second.
+type Case<'a> = (&'a str, &'a [(u64, Change)], Verdict, u64);
+
+#[track_caller]
+fn assert_verdicts(params: &ShutdownParams, lock: LockResult, cases: &[Case]) {
+    for (case, changes, step, second) in cases {
+        let found = simulate(params.clone(), lock.clone(), changes);
+        assert_eq!(found, (*step, *second), "{case}");
+    }
+}
+
+const LEADS: Change = |it| it.cluster.leader_status = LeaderStatus::Leader(at(2));
+const ONE_IS_DOWN: Change = |it| it.cluster.others.retain(|server, _| *server != at(1));
+const NO_LEADER: Change =
+    |it| (it.cluster.leader_status, it.cluster.others) = (LeaderStatus::NoLeader, [].into());
+const UNOBSERVABLE: Change = |it| it.cluster = ClusterView::default();
+const FROZEN: Change = |it| {
+    it.cluster = ClusterView {
+        leader_status: LeaderStatus::TimedOut,
+        ..ClusterView::default()
+    };
+};
+const BLOCKED: Change = |it| it.cluster.is_leader_blocked = true;
+const ONE_LAGS: Change = |it| it.cluster.others.get_mut(&at(1)).unwrap().last_log = Some((1, 8));
+const RECOVERS: Change = |it| it.cluster = healthy().cluster;
+const JOINS: Change = |it| it.cluster.non_voters = servers(&[9]);
+const VOTES: Change = |it| it.cluster.non_voters.clear();
+const IS_FIRST: Change = |it| it.siblings = ThisIsFirst;
+const FIRST_RUNNING: Change = |it| it.siblings = FirstRunning;
+const FIRST_DOWN: Change = |it| it.siblings = FirstDown;
+const PENDING_LEAVE: Change = |it| it.pending_leave = PendingLeave::InProgress;
+const NO_PENDING_LEAVE: Change = |it| it.pending_leave = PendingLeave::Absent;
+const FIVE_VOTE: Change = |it| it.cluster = views::healthy(5, 2, 0);
+const TWO_VOTE: Change = |it| it.cluster.peers = Some(servers(&[0, 2]));
+
+#[test]
+fn leave_waits_until_the_remaining_voters_have_a_quorum() {
+    let uninstalled: Change = |it| it.is_uninstalled = true;
+    let last: Change = |it| {
+        it.cluster.peers = Some(servers(&[2, 9]));
+        it.cluster.non_voters = servers(&[9]);
+    };
+    let returns: Change = |it| *it = healthy();
+    let all_stop: Change = |it| it.siblings = AllTerminating;
+    let cases: &[(_, &[_], _, _)] = &[
+        ("healthy", &[], Leave, 2),
+        ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
+        ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
+        ("one stays down", &[(0, ONE_IS_DOWN)], GiveUp, 15),
+        ("one has lagged", &[(0, ONE_LAGS), (5, RECOVERS)], Leave, 7),
+        ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
+        ("frozen", &[(0, FROZEN)], GiveUp, 10),
+        (
+            "uninstall",
+            &[(0, ONE_IS_DOWN), (4, uninstalled)],
+            GiveUp,
+            4,
+        ),
+        ("one is promoted soon", &[(0, JOINS), (9, VOTES)], Leave, 9),
+        ("one is never promoted", &[(0, JOINS)], Leave, 15),
+        (
+            "replacements are promoted late",
+            &[(0, last), (22, returns)],
+            Leave,
+            22,
+        ),
+        ("replacements are never promoted", &[(0, last)], GiveUp, 25),
+        (
+            "all stop",
+            &[(1, all_stop)],
+            Stay(StayReason::AllTerminating),
+            2,
+        ),
+    ];
+    assert_verdicts(&in_pod(), LockResult::Taken, cases);
+    let held = simulate(in_pod(), held(), &[]);
+    assert_eq!(held, (Restart, 15));
+}
+
+#[test]
+fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
+    let (restarts, stays) = (Restart, Stay(StayReason::FirstOrdinalDown));
+    let (first, first_running) = ((0, IS_FIRST), (0, FIRST_RUNNING));
+    let cases: &[(_, &[_], _, _)] = &[
+        ("the first ordinal", &[first], restarts, 2),
+        ("the first ordinal leads", &[first, (0, LEADS)], restarts, 2),
+        (
+            "leadership comes to the first ordinal",
+            &[first, (1, LEADS)],
+            Stay(StayReason::LeaderTerminating),
+            2,
+        ),
+        (
+            "leadership comes to it, and three of five keep running",
+            &[first, (0, FIVE_VOTE), (1, LEADS)],
+            restarts,
+            2,
+        ),
+        (
+            "the first ordinal of two",
+            &[first, (0, TWO_VOTE)],
+            Leave,
+            2,
+        ),
+        (
+            "the first ordinal, while another leaves",
+            &[first, (0, PENDING_LEAVE), (6, NO_PENDING_LEAVE)],
+            restarts,
+            6,
+        ),
+        ("a scale-down", &[first_running], Leave, 5),
+        (
+            "one is never promoted",
+            &[first_running, (0, JOINS)],
+            Leave,
+            15,
+        ),
+        (
+            "one stays down",
+            &[first_running, (0, ONE_IS_DOWN)],
+            GiveUp,
+            15,
+        ),
+        ("all stop", &[first_running, (4, FIRST_DOWN)], stays, 4),
+        (
+            "the first ordinal has returned",
+            &[(0, FIRST_DOWN), (1, FIRST_RUNNING)],
+            stays,
+            2,
+        ),
+        (
+            "all stop, when the third one votes",
+            &[first_running, (0, JOINS), (8, VOTES), (9, FIRST_DOWN)],
+            stays,
+            9,
+        ),
+    ];
+    assert_verdicts(&in_pod(), LockResult::Skipped, cases);
+}
+
+#[test]
+fn short_grace_period_still_fits_a_leave() {
+    let short = ShutdownParams {
+        grace_period: Duration::from_secs(15),
+        ..in_pod()
+    };
+    assert_eq!(
+        simulate(short, LockResult::Skipped, &[(0, FIRST_RUNNING)]),
+        (Leave, 5)
+    );
+    let shorter = ShutdownParams {
+        grace_period: Duration::from_secs(10),
+        ..in_pod()
+    };
+    let cases: &[(_, &[_], _, _)] = &[
+        ("a scale-down", &[(0, FIRST_RUNNING)], Leave, 3),
+        ("the first ordinal", &[(0, IS_FIRST)], Restart, 0),
+        (
+            "all stop",
+            &[(0, FIRST_RUNNING), (3, FIRST_DOWN)],
+            Stay(StayReason::FirstOrdinalDown),
+            3,
+        ),
+        (
+            "leadership moves",
+            &[(0, NO_LEADER), (1, RECOVERS)],
+            Leave,
+            1,
+        ),
+    ];
+    assert_verdicts(&shorter, LockResult::Skipped, cases);
+}
+
+#[test]
+fn forced_leave_ignores_terminating_siblings() {
+    let must_leave = ShutdownParams {
+        is_expected_back: false,
+        ..in_pod()
+    };
+    let all_stop: Change = |it| it.siblings = AllTerminating;
+    for change in [IS_FIRST, FIRST_DOWN, all_stop] {
+        let found = simulate(must_leave.clone(), held(), &[(0, change)]);
+        assert_eq!(found, (Leave, 15));
+    }
+}
+
+#[test]
+fn leader_without_the_lock_leaves_last() {
+    let (leads, stays) = ((0, LEADS), Stay(StayReason::Last));
+    let last: Change = |it| it.cluster.peers = Some(servers(&[2]));
+    let alone: Change = |it| it.cluster.others.clear();
+    let follows: Change = |it| it.cluster.leader_status = LeaderStatus::Leader(at(0));
+    let cases: &[(_, &[_], _, _)] = &[
+        (
+            "a lower ordinal takes over",
+            &[leads, (1, follows)],
+            Leave,
+            2,
+        ),
+        ("nobody leaves", &[leads, (0, NO_PENDING_LEAVE)], Leave, 5),
+        ("gossip is inconclusive", &[leads], Leave, 11),
+        (
+            "all others leave",
+            &[leads, (8, last), (9, alone)],
+            stays,
+            9,
+        ),
+        ("they keep running", &[leads, (8, last)], stays, 11),
+    ];
+    assert_verdicts(&in_pod(), LockResult::Skipped, cases);
+}
+
+#[test]
+fn transfer_is_tried_once_per_leadership() {
+    let mut progress = ShutdownProgress::new(in_pod(), Duration::ZERO);
+    for (leader, expected) in [
+        (2, TransferLeadership(NextLeader::LowerOrdinal)),
+        (2, Wait),
+        (0, Wait),
+        (2, TransferLeadership(NextLeader::LowerOrdinal)),
+    ] {
+        progress.record(
+            Observation {
+                cluster: views::healthy(3, 2, leader),
+                ..healthy()
+            },
+            Duration::ZERO,
+        );
+        assert_eq!(next_step(&progress), expected);
+        if expected != Wait {
+            progress.record_transfer(false, progress.now);
+        }
+    }
+}
+
+#[test]
+fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
+    let replaced = ShutdownParams {
+        is_expected_back: false,
+        external_voters: servers(&[0, 1]),
+        ..in_pod()
+    };
+    let stays = Stay(StayReason::ExternalVotersTerminating);
+    let cases: &[(_, &[_], _, _)] = &[
+        ("they stay healthy", &[], Leave, 4),
+        ("one has left", &[(3, TWO_VOTE)], stays, 3),
+        ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
+    ];
+    assert_verdicts(&replaced, LockResult::Taken, cases);
+    let hurried = ShutdownParams {
+        grace_period: Duration::from_secs(10),
+        ..replaced
+    };
+    let cases: &[Case] = &[
+        ("they stay healthy", &[], Leave, 2),
+        ("one is down", &[(1, ONE_IS_DOWN)], stays, 1),
+    ];
+    assert_verdicts(&hurried, LockResult::Taken, cases);
+}
+
+#[test]
+fn restart_waits_for_the_lock_and_a_majority() {
+    let restart = ShutdownParams {
+        mode: ShutdownMode::Restart,
+        ..in_pod()
+    };
+    let no_leave = (0, NO_PENDING_LEAVE);
+    let exited: Change = |it| it.cluster.leader_status = LeaderStatus::Refused;
+    let moved: Change = |it| it.siblings = Siblings::AddressesChanged;
+    let cases: &[(_, &[_], _, _)] = &[
+        ("healthy", &[no_leave], Restart, 0),
+        ("the agent has exited", &[(0, exited)], NoCluster, 0),
+        (
+            "a scale-down",
+            &[(0, PENDING_LEAVE), (8, NO_PENDING_LEAVE)],
+            Restart,
+            8,
+        ),
+        (
+            "a scale-down that hangs",
+            &[(0, PENDING_LEAVE)],
+            Restart,
+            15,
+        ),
+        ("scale-down status unknown", &[], Restart, 5),
+        (
+            "one returns",
+            &[no_leave, (0, ONE_IS_DOWN), (7, RECOVERS)],
+            Restart,
+            7,
+        ),
+        (
+            "one stays down",
+            &[no_leave, (0, ONE_IS_DOWN)],
+            RestartWithoutQuorum,
+            25,
+        ),
+        (
+            "the leader's disk hangs",
+            &[no_leave, (0, BLOCKED), (20, RECOVERS)],
+            Restart,
+            22,
+        ),
+        (
+            "a follower's disk works for a moment",
+            &[
+                no_leave,
+                (0, ONE_LAGS),
+                (5, RECOVERS),
+                (6, ONE_LAGS),
+                (10, RECOVERS),
+            ],
+            Restart,
+            12,
+        ),
+        (
+            "the leader's disk works for a moment, and an election follows",
+            &[
+                no_leave,
+                (0, BLOCKED),
+                (5, RECOVERS),
+                (6, NO_LEADER),
+                (12, RECOVERS),
+            ],
+            Restart,
+            14,
+        ),
+        (
+            "one of five lags",
+            &[no_leave, (0, FIVE_VOTE), (0, ONE_LAGS)],
+            Restart,
+            0,
+        ),
+        (
+            "no leader",
+            &[no_leave, (0, NO_LEADER)],
+            RestartWithoutQuorum,
+            10,
+        ),
+        (
+            "agent cannot be queried",
+            &[no_leave, (0, UNOBSERVABLE)],
+            RestartWithoutQuorum,
+            10,
+        ),
+        ("frozen", &[no_leave, (0, FROZEN)], RestartWithoutQuorum, 10),
+        (
+            "frozen for a moment, while one is down",
+            &[
+                no_leave,
+                (0, FROZEN),
+                (9, RECOVERS),
+                (9, ONE_IS_DOWN),
+                (20, RECOVERS),
+            ],
+            Restart,
+            20,
+        ),
+        (
+            "other addresses changed too",
+            &[(0, ONE_IS_DOWN), (0, moved)],
+            Restart,
+            2,
+        ),
+    ];
+    assert_verdicts(&restart, LockResult::Taken, cases);
+    let cases: &[(_, &[_], _, _)] = &[
+        ("the lock is taken over", &[no_leave], Restart, 15),
+        (
+            "no leader",
+            &[no_leave, (0, NO_LEADER)],
+            RestartWithoutQuorum,
+            10,
+        ),
+        ("frozen", &[no_leave, (0, FROZEN)], RestartWithoutQuorum, 15),
+        (
+            "agent cannot be queried",
+            &[no_leave, (0, UNOBSERVABLE)],
+            RestartWithoutQuorum,
+            15,
+        ),
+    ];
+    assert_verdicts(&restart, held(), cases);
+    assert_eq!(
+        simulate(restart, LockResult::Unknown, &[no_leave]),
+        (Restart, 5)
+    );
+}
+
+/// This server leads, and neither follower has its last entry.
+const SICK_LEADER: Change = |it| {
+    it.cluster = views::healthy(3, 2, 2);
+    it.cluster.last_log = Some((1, 12));
+};
+/// Server 0 leads, and neither follower has its last entry.
+const SICK_OTHER_LEADER: Change = |it| report(it, 0).last_log = Some((1, 12));
+/// Server 0 has resigned, but this server still reports it as the leader.
+const RESIGNED: Change = |it| {
+    it.cluster = healthy().cluster;
+    for report in it.cluster.others.values_mut() {
+        report.leader = None;
+    }
+};
+const ELECTION: Change = |it| {
+    RESIGNED(it);
+    it.cluster.leader_status = LeaderStatus::NoLeader;
+};
+const RESTORING: Change = |it| it.snapshots = vec![snapshot(13, true)];
+/// The leader has restored a snapshot, which the followers are still installing.
+const RESTORED: Change = |it| {
+    it.snapshots = vec![snapshot(13, false)];
+    it.cluster.is_leader_blocked = false;
+    it.cluster.last_log = Some((1, 14));
+};
+
+fn report(observation: &mut Observation, server: u8) -> &mut ServerStatus {
+    observation.cluster.others.get_mut(&at(server)).unwrap()
+}
+
+fn snapshot(index: u64, is_partial: bool) -> SnapshotFile {
+    SnapshotFile {
+        term: 1,
+        index,
+        bytes: 1,
+        is_partial,
+    }
+}
+
+/// A restart with the chart's grace period. Its wait for the other voters times out after 115 s.
+fn rollout() -> ShutdownParams {
+    ShutdownParams {
+        mode: ShutdownMode::Restart,
+        grace_period: Duration::from_secs(120),
+        ..in_pod()
+    }
+}
+
+#[test]
+fn restart_stops_waiting_when_the_cluster_cannot_commit() {
+    let (idle, sick) = ((0, NO_PENDING_LEAVE), (0, SICK_LEADER));
+    let down: Change = |it| it.down = servers(&[1]);
+    let appends: Change = |it| it.cluster.last_log = Some((1, 20));
+    let replicates: Change = |it| report(it, 0).last_log = Some((1, 10));
+    let old_snapshot: Change = |it| it.snapshots = vec![snapshot(9, false)];
+    let resigning: Vec<_> = (0..120)
+        .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
+        .chain([idle])
+        .collect();
+    let gives_up = RestartWithoutQuorum;
+    let cases: &[Case] = &[
+        ("leader", &[idle, sick], gives_up, 10),
+        (
+            "only its log grows",
+            &[idle, sick, (5, appends)],
+            gives_up,
+            10,
+        ),
+        (
+            "last commit at 5 s",
+            &[idle, sick, (5, replicates)],
+            gives_up,
+            15,
+        ),
+        (
+            "old snapshot",
+            &[idle, sick, (0, old_snapshot)],
+            gives_up,
+            10,
+        ),
+        (
+            "scale-down pending",
+            &[(0, PENDING_LEAVE), sick],
+            gives_up,
+            10,
+        ),
+        (
+            "one follower is stalled and one is down",
+            &[idle, sick, (0, ONE_IS_DOWN), (0, down)],
+            gives_up,
+            10,
+        ),
+        (
+            "some queries are lost",
+            &[idle, sick, (4, ONE_IS_DOWN), (12, SICK_LEADER)],
+            gives_up,
+            12,
+        ),
+        ("follower", &[idle, (0, SICK_OTHER_LEADER)], gives_up, 30),
+        ("leaders keep resigning", &resigning, gives_up, 30),
+    ];
+    assert_verdicts(&rollout(), LockResult::Taken, cases);
+    assert_verdicts(&rollout(), held(), cases);
+    let blocked = [idle, (0, LEADS), (0, BLOCKED)];
+    assert_eq!(simulate(rollout(), held(), &blocked), (Restart, 10));
+    let at_pod_ip = ShutdownParams {
+        mode: ShutdownMode::Leave,
+        ..rollout()
+    };
+    assert_eq!(simulate(at_pod_ip, held(), &[sick]), (GiveUp, 10));
+}
+
+#[test]
+fn restart_keeps_waiting_without_evidence_of_a_stall() {
+    let (idle, sick) = ((0, NO_PENDING_LEAVE), (0, SICK_LEADER));
+    let down: Change = |it| it.down = servers(&[1]);
+    let unknown_log: Change = |it| {
+        it.cluster = views::healthy(3, 2, 2);
+        it.cluster.others.remove(&at(0));
+        report(it, 1).last_log = None;
+    };
+    let unknown_own_log: Change = |it| (it.cluster.last_log, report(it, 1).leader) = (None, None);
+    let trickles: Change = |it| {
+        it.cluster.last_log = Some((1, 999));
+        report(it, 0).last_log.as_mut().unwrap().1 += 1;
+    };
+    let slow: Vec<_> = [idle, sick]
+        .into_iter()
+        .chain((0..15).map(|round| (round * 8, trickles)))
+        .collect();
+    let uploading: Change = |it| it.has_temp_snapshot = true;
+    let cases: [(_, &[_]); 10] = [
+        ("snapshot upload", &[idle, sick, (0, uploading)]),
+        ("idle follower", &[idle, (0, ONE_IS_DOWN), (0, down)]),
+        (
+            "idle leader",
+            &[idle, (0, LEADS), (0, ONE_IS_DOWN), (0, down)],
+        ),
+        ("this server completes the majority", &[idle, (0, ONE_LAGS)]),
+        ("slow replication", &slow),
+        ("one follower may be fine", &[idle, sick, (0, ONE_IS_DOWN)]),
+        ("unknown logs", &[idle, (0, unknown_log)]),
+        (
+            "unknown own log",
+            &[idle, (0, SICK_OTHER_LEADER), (0, unknown_own_log)],
+        ),
+        ("the leader may be restoring", &[idle, (0, BLOCKED)]),
+        (
+            "snapshot install",
+            &[idle, (0, SICK_OTHER_LEADER), (0, RESTORING)],
+        ),
+    ];
+    for (case, changes) in cases {
+        let found = simulate(rollout(), LockResult::Taken, changes);
+        assert_eq!(found, (RestartWithoutQuorum, 115), "{case}");
+    }
+}
+
+#[test]
+fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
+    let installed: Change = |it| {
+        for report in it.cluster.others.values_mut() {
+            report.last_log = Some((1, 14));
+        }
+    };
+    let restore = [
+        (0, NO_PENDING_LEAVE),
+        (0, LEADS),
+        (0, BLOCKED),
+        (0, RESTORING),
+        (40, RESTORED),
+        (80, installed),
+    ];
+    assert_eq!(simulate(rollout(), held(), &restore), (Restart, 82));
+    assert_eq!(simulate(scale_down(), held(), &restore), (Leave, 82));
+}
+
+fn scale_down() -> ShutdownParams {
+    ShutdownParams {
+        mode: ShutdownMode::Leave,
+        is_expected_back: false,
+        is_permanent: true,
+        ..rollout()
+    }
+}
+
+#[test]
+fn scaled_down_server_outwaits_a_stall_to_leave() {
+    for stall in [SICK_LEADER, SICK_OTHER_LEADER] {
+        let found = simulate(
+            scale_down(),
+            LockResult::Taken,
+            &[(0, stall), (90, RECOVERS)],
+        );
+        assert_eq!(found, (Leave, 92));
+    }
+}
+
+#[test]
+fn throttled_lock_requests_are_retried_until_20_s_remain() {
+    for (grace, lock, second) in [
+        (120, LockResult::Throttled, 100),
+        (30, LockResult::Throttled, 10),
+        (20, LockResult::Throttled, 5),
+        (120, LockResult::Unknown, 5),
+    ] {
+        let params = ShutdownParams {
+            grace_period: Duration::from_secs(grace),
+            ..rollout()
+        };
+        let found = simulate(params, lock.clone(), &[(0, NO_PENDING_LEAVE)]);
+        assert_eq!(found, (Restart, second), "{grace} {lock:?}");
+    }
+}
+
+/// Whether any random shutdown misses its deadline if it overestimates the grace period by
+/// `surplus` seconds.
+fn is_any_shutdown_late(surplus: u64) -> bool {
+    let changes = [
+        LEADS,
+        ONE_IS_DOWN,
+        NO_LEADER,
+        UNOBSERVABLE,
+        FROZEN,
+        BLOCKED,
+        RECOVERS,
+        JOINS,
+        IS_FIRST,
+        FIRST_RUNNING,
+        FIRST_DOWN,
+        PENDING_LEAVE,
+        NO_PENDING_LEAVE,
+        FIVE_VOTE,
+        TWO_VOTE,
+    ];
+    let mut random = fastrand::Rng::with_seed(1);
+    (5..=120).flat_map(|grace| [grace; 16]).any(|grace| {
+        let params = ShutdownParams {
+            mode: random
+                .choice([ShutdownMode::Restart, ShutdownMode::Leave])
+                .unwrap(),
+            grace_period: Duration::from_secs(grace + surplus),
+            is_in_pod: random.u8(..4) > 0,
+            is_expected_back: random.bool(),
+            is_permanent: random.bool(),
+            address_changed: random.bool(),
+            external_voters: servers(if random.u8(..4) == 0 { &[0, 1] } else { &[] }),
+        };
+        let lock = random
+            .choice([
+                LockResult::Taken,
+                LockResult::Skipped,
+                LockResult::Unknown,
+                LockResult::Throttled,
+                held(),
+            ])
+            .unwrap();
+        let schedule = [0, 0, 3, grace, grace]
+            .map(|latest| (random.u64(..=latest), random.choice(changes).unwrap()));
+        let (_, second) = simulate(params, lock, &schedule);
+        let grace = Duration::from_secs(grace);
+        assert!(deadline(grace) + KILL_AFTER < grace);
+        Duration::from_secs(second) > deadline(grace)
+    })
+}
+
+#[test]
+fn shutdown_finishes_within_any_grace_period() {
+    assert!(!is_any_shutdown_late(0));
+    assert!(is_any_shutdown_late(2));
+}
+
+#[test]
+fn api_failures_do_not_delay_the_lock_takeover() {
+    let mut progress = ShutdownProgress::new(in_pod(), Duration::ZERO);
+    for (second, lock) in [
+        (0, held()),
+        (7, LockResult::Unknown),
+        (8, held()),
+        (15, LockResult::Unknown),
+    ] {
+        progress.record(healthy(), Duration::from_secs(second));
+        progress.record_lock(lock, progress.now);
+    }
+    assert_eq!(progress.overdue_holder(), Some(STUCK));
+    assert_eq!(next_step(&progress), KeepVote(KeepVoteReason::LockHeld));
+}

@@ -1,0 +1,81 @@
+//! Detects that the cluster cannot commit although this server is still running. Delaying the
+//! shutdown protects nothing then, and prolongs the outage if this server is the cause.
+//!
+//! A stall needs positive evidence. None of these is a stall:
+//!
+//! - An idle cluster, or a slow one whose majority still makes progress.
+//! - Logs that convene cannot read. They neither start nor end a stall.
+//! - A snapshot that is being written, restored or installed.
+//! - Another server that leads and is blocked. A follower cannot tell a hung disk from a snapshot
+//!   restore there, and restarting the follower would fix neither.
+
+use super::observation::Observation;
+use crate::lifecycle::view::Commits;
+use convene_consul::rpc::LogPosition;
+use std::time::Duration;
+
+/// How long commits must be stalled before the leader stops waiting.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a follower. It is longer so that a faulty leader is replaced first.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A log position, and when it was first observed.
+#[derive(Debug, Clone, Copy)]
+struct Unchanged {
+    end: LogPosition,
+    since: Duration,
+}
+
+impl Unchanged {
+    /// Records `end` in `slot`, and returns for how long it has had that value.
+    fn track(slot: &mut Option<Self>, end: LogPosition, now: Duration) -> Duration {
+        slot.take_if(|previous| previous.end != end);
+        now.saturating_sub(slot.get_or_insert(Self { end, since: now }).since)
+    }
+}
+
+/// Tracks how long commits have been stalled.
+#[derive(Debug, Clone, Default)]
+pub struct StallDetector {
+    majority_log: Option<Unchanged>,
+    own_log: Option<Unchanged>,
+    is_stalled: bool,
+}
+
+impl StallDetector {
+    pub fn update(&mut self, observed: &Observation, now: Duration) {
+        let cluster = &observed.cluster;
+        self.is_stalled = false;
+        let Some(own_end) = cluster.last_log else {
+            return;
+        };
+        let own_stall = Unchanged::track(&mut self.own_log, own_end, now);
+        match cluster.commits(&observed.down) {
+            Commits::StalledAt(end) if !is_snapshot_in_progress(observed, end.min(own_end)) => {
+                let stall = Unchanged::track(&mut self.majority_log, end, now);
+                self.is_stalled = if cluster.is_leader() {
+                    stall >= LEADER_TIMEOUT
+                } else {
+                    stall.min(own_stall) >= FOLLOWER_TIMEOUT
+                };
+            }
+            Commits::StalledAt(_) | Commits::Working => self.majority_log = None,
+            Commits::Unknown => {}
+        }
+    }
+
+    /// Whether the latest observation confirms a stall that has outlasted its timeout.
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+}
+
+/// Whether a snapshot is incomplete, or lies beyond `end`. An ordinary snapshot covers only
+/// committed entries, so one beyond the stalled log is still being restored or installed.
+fn is_snapshot_in_progress(observed: &Observation, end: LogPosition) -> bool {
+    observed.has_temp_snapshot
+        || observed
+            .snapshots
+            .iter()
+            .any(|snapshot| snapshot.is_partial || (snapshot.term, snapshot.index) > end)
+}

@@ -1,0 +1,164 @@
+//! The loop of a restart or a leave: observe, apply the [rules](super::rules), and run the step.
+
+use super::cause::{Cause, ShutdownMode};
+use super::leadership::{NextLeader, transfer};
+use super::observation::LockResult;
+use super::rules::{ShutdownStep, Verdict, next_step};
+use super::timing::QUICK_TIMEOUT;
+use super::{POLL_INTERVAL, Shutdown};
+use crate::lifecycle::cluster::remove::remove_scaled_down_peers;
+use crate::lifecycle::cluster::restart_lock;
+use crate::lifecycle::observe::port;
+use crate::lifecycle::view::ServerAddrs;
+use convene_kubernetes::Error;
+use convene_report::Reason;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::info;
+
+/// How long to wait for the per-Pod Service to start refusing connections.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Shutdown<'_> {
+    /// Runs steps until the rules reach a verdict.
+    pub(super) async fn run_rules(&mut self) -> Verdict {
+        loop {
+            let observed = self.observe().await;
+            self.progress.record(observed, self.started.elapsed());
+            match next_step(&self.progress) {
+                ShutdownStep::Wait => sleep(POLL_INTERVAL).await,
+                ShutdownStep::TransferLeadership(choice) => {
+                    let succeeded = self.transfer_leadership(choice).await;
+                    self.progress
+                        .record_transfer(succeeded, self.started.elapsed());
+                }
+                ShutdownStep::TakeLock => self.take_lock().await,
+                ShutdownStep::YieldToOtherLeaves => {
+                    self.progress
+                        .yielding_since
+                        .get_or_insert(self.progress.now);
+                    sleep(POLL_INTERVAL).await;
+                }
+                ShutdownStep::KeepVote(why) => self.progress.keep_vote_reason = Some(why),
+                ShutdownStep::Finish(end) => return end,
+            }
+        }
+    }
+
+    /// Makes one attempt to take the restart lock. The server releases it once it is ready again:
+    /// see [`crate::lifecycle::cluster::confirm`].
+    async fn take_lock(&mut self) {
+        // Scaled-down servers that are not running would still count toward the quorum size.
+        if !self.progress.lock.is_requested() && self.cause.is_final() {
+            remove_scaled_down_peers(self.context, &self.local.agent).await;
+        }
+        // Allow at least one attempt, even if the grace period is very short.
+        let limit = self
+            .progress
+            .lock_deadline()
+            .max(self.started.elapsed() + QUICK_TIMEOUT);
+        let lock = timeout_at(self.started + limit, self.request_lock())
+            .await
+            .unwrap_or(LockResult::Unknown);
+        if let LockResult::HeldBy(server) = &lock
+            && self.progress.lock.result() != Some(&lock)
+        {
+            info!(reason = %Reason::RestartLockHeld, server, "waiting for another server to release the restart lock");
+        }
+        self.progress
+            .record_lock(lock.clone(), self.started.elapsed());
+        match lock {
+            LockResult::Taken => {
+                self.record_step("lock", "restart lock taken", self.started);
+                self.update_state(|state| state.restarting = true);
+            }
+            LockResult::Skipped => {}
+            _ if self.progress.lock.finished_at().is_none() => sleep(POLL_INTERVAL).await,
+            _ => self.record_step("lock", "continued without the restart lock", self.started),
+        }
+    }
+
+    async fn request_lock(&self) -> LockResult {
+        let Some(lock) = restart_lock(self.context).filter(|_| self.cause != Cause::Unknown) else {
+            return LockResult::Skipped;
+        };
+        let stale_holder = match self.progress.overdue_holder() {
+            Some(holder) => Some(holder),
+            None => self.departed_lock_holder().await,
+        };
+        let error = match lock.take(stale_holder).await {
+            Ok(holder) => return holder.map_or(LockResult::Taken, LockResult::HeldBy),
+            Err(error) => error,
+        };
+        if self.context.may_log() {
+            info!(%error, "could not take the restart lock");
+        }
+        if error.is_forbidden()
+            || matches!(error, Error::Unauthorized(_) | Error::NamespaceTerminating)
+        {
+            return LockResult::Skipped;
+        }
+        if error.is_throttled() {
+            return LockResult::Throttled;
+        }
+        LockResult::Unknown
+    }
+
+    /// Runs the final steps of a restart, once it is this server's turn.
+    pub(super) async fn prepare_restart(&mut self) {
+        // A leader that cannot commit cannot transfer leadership either, and writes are down until
+        // it exits.
+        if !(self.progress.is_waiting_futile() && self.progress.observed.cluster.is_leader()) {
+            self.transfer_leadership(NextLeader::RestartsLast).await;
+            if self.progress.params.mode == ShutdownMode::Restart && self.cause != Cause::Unknown {
+                self.remove_from_service().await;
+            }
+        }
+        let steps = std::mem::take(&mut self.durations);
+        self.update_state(|state| state.last_restart = steps);
+    }
+
+    /// Transfers leadership with a short timeout, because the other servers may be stopping too.
+    pub(super) async fn transfer_leadership_quickly(&mut self) {
+        let limit = self.deadline().min(Instant::now() + QUICK_TIMEOUT);
+        let _ = timeout_at(limit, self.transfer_leadership(NextLeader::RestartsLast)).await;
+    }
+
+    /// Transfers leadership if this server is the leader. Returns whether another server took over.
+    pub(super) async fn transfer_leadership(&mut self, choice: NextLeader) -> bool {
+        let started = Instant::now();
+        // Only connections through a per-Pod Service can hang after a restart.
+        let kube = self
+            .context
+            .kube
+            .client()
+            .ok()
+            .filter(|_| self.state.outlives_pod);
+        let transferred = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
+        let text = match &transferred {
+            Ok(None) => return false,
+            Ok(Some(name)) => format!("leadership transferred to {name}"),
+            Err(error) => format!("leadership not transferred: {error}"),
+        };
+        self.record_step("leadership", &text, started);
+        transferred.is_ok()
+    }
+
+    /// Removes this Pod from its per-Pod Service, so that connections from peers are refused
+    /// immediately instead of hanging.
+    async fn remove_from_service(&mut self) {
+        let has_service = self.state.outlives_pod && self.progress.params.is_in_pod;
+        let Some(address) = self.local.advertised.filter(|_| has_service) else {
+            return;
+        };
+        let started = Instant::now();
+        if let Err(error) = self.context.set_reachable(false).await {
+            info!(%error, "could not remove this Pod from its Service");
+            return;
+        }
+        while started.elapsed() < WITHDRAW_TIMEOUT && port::accepts(address).await {
+            sleep(POLL_INTERVAL / 5).await;
+        }
+        self.record_step("service", "this Pod was removed from its Service", started);
+    }
+}

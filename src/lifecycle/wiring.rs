@@ -1,0 +1,211 @@
+//! Diagnoses mistakes in the manifest that keep a server from joining or forming a cluster.
+//!
+//! A waiting start, the monitor, `convene check ready` and `convene discover` all report the
+//! diagnosis from here, and `convene doctor` repeats it. A diagnosis is only reported. It never
+//! affects a decision.
+
+use crate::lifecycle::kubernetes::KubeApi;
+use crate::lifecycle::peers::{Discovery, Peer, PeerStatus};
+use crate::settings::{Config, Role};
+use convene_consul::access::{HTTP_PORT, HTTPS_PORT};
+use convene_consul::agent_config::SERVER_PORT;
+use convene_consul::quorum::bootstrap_expect;
+use convene_consul::rpc::connect;
+use convene_consul::source::Source;
+use convene_kubernetes::Error;
+use convene_report::{Failure, Reason};
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
+
+/// The ports that users mistake for the LAN gossip port, with their defaults.
+const OTHER_PORTS: [(&str, u16); 6] = [
+    ("ports.server", SERVER_PORT),
+    ("ports.serf_wan", 8302),
+    ("ports.http", HTTP_PORT),
+    ("ports.https", HTTPS_PORT),
+    ("ports.grpc", 8502),
+    ("ports.dns", 8600),
+];
+
+/// Diagnoses a server that has no leader. Unlike [`diagnose_discovery`], this also tests the peers'
+/// gossip ports, which can take over a second.
+pub async fn diagnose(
+    config: &Config,
+    discovery: &Discovery,
+    was_in_cluster: bool,
+) -> Option<Failure> {
+    match diagnose_discovery(config, discovery, was_in_cluster) {
+        None if config.role == Role::Server => gossip_blocked(config, discovery).await,
+        diagnosis => diagnosis,
+    }
+}
+
+/// Diagnoses a server that has no leader from the result of discovery alone.
+pub fn diagnose_discovery(
+    config: &Config,
+    discovery: &Discovery,
+    was_in_cluster: bool,
+) -> Option<Failure> {
+    if config.role == Role::Client {
+        return None;
+    }
+    if let Some(failure) = wrong_gossip_port(config, discovery) {
+        return Some(failure);
+    }
+    let expected = bootstrap_expect(config.expect, discovery.replicas);
+    // A single server needs no peers, Consul's cloud auto-join may find others, and a peer in a
+    // cluster proves that discovery works.
+    if expected == Some(1) || config.has_unresolved_joins || discovery.in_cluster().next().is_some()
+    {
+        return None;
+    }
+    let with_address = |peer: &&Peer| !peer.addresses.is_empty();
+    let found = 1 + discovery.peers.iter().filter(with_address).count();
+    let has_enough = expected.map_or(found > 1, |expected| found >= expected as usize);
+    if !has_enough && !discovery.failures.is_empty() {
+        let message = format!("discovery failed: {}", discovery.failures.join("; "));
+        return Some(Failure::new(Reason::DiscoveryFailed, message));
+    }
+    if !discovery.includes_self && !discovery.peers.iter().any(responds) {
+        return Some(no_server_found(config, discovery));
+    }
+    if let Some(failure) = peers_unreachable(config, discovery) {
+        return Some(failure);
+    }
+    match expected {
+        Some(expected) if !has_enough => Some(too_few_servers(config, discovery, found, expected)),
+        None if !was_in_cluster => Some(Failure::new(
+            Reason::ExpectUnknown,
+            "no cluster exists yet, and this server does not know how many servers must form it: \
+             pass --expect=N to convene, where N is the StatefulSet's replicas",
+        )),
+        _ => None,
+    }
+}
+
+/// Tests whether this Pod can use the Kubernetes API. Missing RBAC or a Pod without a token is a
+/// supported setup, and no failure.
+pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure> {
+    let Err(error @ Error::Failed(_)) = kube.get::<Pod>(&config.pod_name).await else {
+        return None;
+    };
+    let message = format!(
+        "this Pod cannot use the Kubernetes API: {error}. If a NetworkPolicy restricts egress, \
+         allow the address and port that `kubectl get endpoints kubernetes -n default` shows"
+    );
+    Some(Failure::new(Reason::KubernetesUnavailable, message))
+}
+
+/// Whether Consul or convene responded at the peer's server port.
+fn responds(peer: &Peer) -> bool {
+    !matches!(
+        peer.status,
+        PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
+    )
+}
+
+fn wrong_gossip_port(config: &Config, discovery: &Discovery) -> Option<Failure> {
+    // Outside of Kubernetes, agents share a host and use each other's default ports.
+    config.namespace.as_ref()?;
+    let port = discovery.peers.first()?.serf_port?;
+    let all_use_it = discovery.peers.iter().all(|it| it.serf_port == Some(port));
+    if !all_use_it || port == config.serf_port {
+        return None;
+    }
+    let (setting, _) = OTHER_PORTS
+        .into_iter()
+        .find(|(setting, default)| config.agent.port(setting).unwrap_or(*default) == port)?;
+    let message = format!(
+        "--discover or retry_join uses port {port}, which is Consul's {setting}. Servers join each \
+         other at the gossip port: remove the port, or use {}",
+        config.serf_port
+    );
+    Some(Failure::new(Reason::GossipUnreachable, message))
+}
+
+/// Reports running peers if none of them accepts a connection at its gossip port.
+async fn gossip_blocked(config: &Config, discovery: &Discovery) -> Option<Failure> {
+    let addresses: Vec<_> = discovery
+        .peers
+        .iter()
+        .filter(|peer| peer.is_discovered && peer.is_running())
+        .filter_map(|peer| peer.gossip_address(config.serf_port))
+        .collect();
+    let address = addresses.first()?;
+    let results = join_all(addresses.iter().copied().map(connect)).await;
+    if results.iter().any(Result::is_ok) {
+        return None;
+    }
+    let port = config.serf_port;
+    let fix = if address.port() == port {
+        format!("allow TCP and UDP port {port} between the servers in your NetworkPolicy")
+    } else {
+        format!("remove the port from --discover or retry_join, or use {port}")
+    };
+    let message =
+        format!("other servers are running, but the gossip port {address} is unreachable: {fix}");
+    Some(Failure::new(Reason::GossipUnreachable, message))
+}
+
+fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {
+    let Some(peer) = discovery.peers.first() else {
+        return Failure::new(Reason::NoServerFound, discovery.hints(config).join("; "));
+    };
+    let fix = match config.sources.first() {
+        Some(Source::Pods(_)) => "Compare the selector with `kubectl get pods --show-labels`",
+        Some(Source::StatefulSet) => {
+            "The StatefulSet needs podManagementPolicy: Parallel, and its serviceName must be a \
+             Service with clusterIP: None and publishNotReadyAddresses: true"
+        }
+        _ => {
+            "Check the name. A Service for discovery needs clusterIP: None, \
+             publishNotReadyAddresses: true, and a selector that matches the servers"
+        }
+    };
+    let sources: Vec<_> = config.sources.iter().map(ToString::to_string).collect();
+    let message = format!(
+        "found no running server through {}: {} {}. {fix}",
+        sources.join(", "),
+        peer.name,
+        peer.status
+    );
+    Failure::new(Reason::NoServerFound, message)
+}
+
+/// Reports peers that time out, unless another peer responds.
+fn peers_unreachable(config: &Config, discovery: &Discovery) -> Option<Failure> {
+    if discovery.peers.iter().any(responds) {
+        return None;
+    }
+    let mut peers = discovery.peers.iter();
+    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::Unknown(_)))?;
+    let message = format!(
+        "no other server responds: {} {}. If you use a NetworkPolicy, allow TCP port {} and TCP \
+         and UDP port {} between the servers",
+        peer.name, peer.status, config.server_port, config.serf_port
+    );
+    Some(Failure::new(Reason::PeerUnreachable, message))
+}
+
+fn too_few_servers(config: &Config, discovery: &Discovery, found: usize, expected: u32) -> Failure {
+    let is_first_pod = config.ordinal.as_ref().is_some_and(|it| it.number == 0);
+    let fix = match discovery.replicas {
+        Some(replicas) if replicas < expected => format!(
+            "The StatefulSet has only {replicas} replicas: scale it to {expected}, or set \
+             --expect={replicas}"
+        ),
+        _ if found == 1 && is_first_pod => "If this is the only Pod, set podManagementPolicy: \
+             Parallel in the StatefulSet: with OrderedReady, Kubernetes waits for this Pod to be \
+             ready, which needs the others. Otherwise look for Pending Pods, and compare --expect \
+             with the replicas"
+            .to_owned(),
+        _ => "Look for Pending Pods, and make --expect or bootstrap_expect match the \
+              StatefulSet's replicas"
+            .to_owned(),
+    };
+    let message = format!("found {found} of {expected} expected servers. {fix}");
+    Failure::new(Reason::TooFewServers, message)
+}
+
+#[cfg(test)]
+mod tests;

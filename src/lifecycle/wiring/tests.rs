@@ -1,0 +1,179 @@
+use super::*;
+use crate::lifecycle::peers::PeerView;
+use crate::settings::Container;
+use crate::settings::args::StartArgs;
+use convene_consul::agent_command::AgentCommand;
+use convene_kubernetes::stateful_set::Ordinal;
+use std::ffi::OsString;
+use std::net::{IpAddr, TcpListener};
+
+/// The first Pod of a StatefulSet with `--expect=3`.
+fn config(source: &str) -> Config {
+    let words = ["consul", "agent", "-server", "-data-dir=/tmp"].map(OsString::from);
+    let command = AgentCommand::read(words.to_vec()).unwrap();
+    Config {
+        namespace: Some("demo".to_owned()),
+        ordinal: Ordinal::of_pod("consul-0"),
+        sources: vec![source.parse().unwrap()],
+        expect: Some(3),
+        ..Config::read(&StartArgs::default(), &command, Container::Agent)
+    }
+}
+
+/// A working discovery that returns this server, and one peer for each status.
+fn found(statuses: &[PeerStatus]) -> Discovery {
+    let peers = (1..).zip(statuses).map(|(number, status)| Peer {
+        name: format!("consul-{number}"),
+        addresses: [IpAddr::from([127, 0, 0, number])].into(),
+        service: Vec::new(),
+        serf_port: None,
+        is_discovered: true,
+        node_name: None,
+        status: status.clone(),
+    });
+    Discovery {
+        peers: peers.collect(),
+        includes_self: true,
+        ..Discovery::default()
+    }
+}
+
+fn without_self(statuses: &[PeerStatus]) -> Discovery {
+    Discovery {
+        includes_self: false,
+        ..found(statuses)
+    }
+}
+
+fn at_port(port: u16, mut discovery: Discovery) -> Discovery {
+    for peer in &mut discovery.peers {
+        peer.serf_port = Some(port);
+    }
+    discovery
+}
+
+fn failed(discovery: Discovery) -> Discovery {
+    Discovery {
+        failures: vec!["forbidden".to_owned()],
+        ..discovery
+    }
+}
+
+const NEW: PeerStatus = PeerStatus::Uninitialized;
+const REFUSED: PeerStatus = PeerStatus::NotRunning(String::new());
+const TIMED_OUT: PeerStatus = PeerStatus::Unknown(String::new());
+
+#[test]
+fn each_mistake_has_its_reason_and_names_the_setting() {
+    use Reason::*;
+    const DNS: &str = "dns:consul";
+    const SELECTOR: &str = "k8s:app=consul";
+    let one_replica = Discovery {
+        replicas: Some(1),
+        ..found(&[])
+    };
+    let cases = [
+        ("dns:consull", without_self(&[]), NoServerFound, "consull"),
+        (DNS, without_self(&[]), NoServerFound, "publishNotReady"),
+        (DNS, without_self(&[REFUSED]), NoServerFound, "clusterIP"),
+        (DNS, without_self(&[TIMED_OUT]), NoServerFound, "clusterIP"),
+        (SELECTOR, without_self(&[]), NoServerFound, "app=consul"),
+        (SELECTOR, without_self(&[REFUSED]), NoServerFound, "labels"),
+        (
+            SELECTOR,
+            failed(without_self(&[])),
+            DiscoveryFailed,
+            "forbidden",
+        ),
+        (DNS, found(&[]), TooFewServers, "podManagementPolicy"),
+        (SELECTOR, found(&[]), TooFewServers, "podManagementPolicy"),
+        (DNS, found(&[NEW]), TooFewServers, "--expect"),
+        ("statefulset", one_replica, TooFewServers, "--expect=1"),
+        (DNS, found(&[TIMED_OUT; 2]), PeerUnreachable, "8300"),
+        (
+            DNS,
+            at_port(8300, found(&[NEW; 2])),
+            GossipUnreachable,
+            "8301",
+        ),
+        (
+            DNS,
+            at_port(8500, found(&[PeerStatus::InCluster(PeerView::default())])),
+            GossipUnreachable,
+            "8301",
+        ),
+    ];
+    for (source, discovery, reason, setting) in cases {
+        let failure = diagnose_discovery(&config(source), &discovery, false).unwrap();
+        assert_eq!(failure.reason, reason, "{source} {discovery:?}");
+        assert!(failure.message.contains(setting), "{failure}");
+    }
+}
+
+#[test]
+fn correct_wiring_has_no_diagnosis() {
+    for discovery in [
+        found(&[NEW; 2]),
+        // The other Pods are still starting.
+        found(&[REFUSED; 2]),
+        found(&[PeerStatus::Empty, TIMED_OUT]),
+        // The peers run in another StatefulSet, or use another gossip port.
+        without_self(&[NEW; 2]),
+        at_port(9301, found(&[NEW; 2])),
+        // Another source found all servers.
+        failed(found(&[NEW; 2])),
+        // An existing cluster has lost a server.
+        found(&[PeerStatus::InCluster(PeerView::default())]),
+    ] {
+        let diagnosis = diagnose_discovery(&config("dns:consul"), &discovery, false);
+        assert_eq!(diagnosis, None, "{discovery:?}");
+    }
+}
+
+#[test]
+fn clients_single_servers_and_cloud_auto_join_need_no_peers() {
+    let client = Config {
+        role: Role::Client,
+        ..config("dns:consul")
+    };
+    let single = Config {
+        expect: Some(1),
+        ..config("dns:consul")
+    };
+    let cloud = Config {
+        has_unresolved_joins: true,
+        ..config("statefulset")
+    };
+    for config in [client, single, cloud] {
+        assert_eq!(diagnose_discovery(&config, &without_self(&[]), false), None);
+    }
+}
+
+#[test]
+fn only_a_new_cluster_needs_expect() {
+    let config = Config {
+        expect: None,
+        ..config("dns:consul")
+    };
+    let reason = |was_in_cluster| {
+        diagnose_discovery(&config, &found(&[NEW; 2]), was_in_cluster).map(|it| it.reason)
+    };
+    assert_eq!(reason(false), Some(Reason::ExpectUnknown));
+    assert_eq!(reason(true), None);
+}
+
+#[tokio::test]
+async fn gossip_is_unreachable_only_if_no_running_peer_accepts_a_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let config = config("dns:consul");
+    for (statuses, expected) in [
+        // Only the first peer has the listener's address.
+        ([NEW, NEW], None),
+        ([PeerStatus::Empty, NEW], Some(Reason::GossipUnreachable)),
+        ([PeerStatus::Empty, PeerStatus::Empty], None),
+    ] {
+        let diagnosis = diagnose(&config, &at_port(port, found(&statuses)), false).await;
+        assert_eq!(diagnosis.map(|it| it.reason), expected, "{statuses:?}");
+    }
+}
