@@ -24,10 +24,10 @@ const KEYS: usize = 50;
 /// infinite.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(180);
 
-type Repair = fn(&TestNamespace);
+type RecoveryMethod = fn(&TestNamespace);
 
 fn main() -> ExitCode {
-    let repairs: [(&str, Repair); 2] = [
+    let repairs: [(&str, RecoveryMethod); 2] = [
         ("`convene rescue --yes`", by_rescue),
         ("HashiCorp's steps", by_hand),
     ];
@@ -61,7 +61,7 @@ fn by_hand(servers: &TestNamespace) {
 }
 
 /// Returns the seconds until the first write, and until all servers vote.
-fn measure(repair: Repair) -> [f64; 2] {
+fn measure(repair: RecoveryMethod) -> [f64; 2] {
     let mut servers = TestNamespace::new(&[]);
     servers.name = "consul".to_owned();
     servers.poll = Duration::from_millis(100);

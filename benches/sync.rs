@@ -28,7 +28,7 @@ const NODE_LOST: Duration = Duration::from_secs(40);
 const ROLLOUT_S: u64 = 60;
 const WEB: &str = include_str!("../tests/e2e/web.yaml");
 
-type Disturbance = fn(&TestNamespace);
+type Scenario = fn(&TestNamespace);
 
 /// Statistics of the client's queries during one disturbance.
 #[derive(Default)]
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
         }
     }
     apply(&servers, WEB);
-    let disturbances: [(&str, Disturbance); 4] = [
+    let disturbances: [(&str, Scenario); 4] = [
         ("all clients replaced", |servers| {
             roll(servers, "daemonset/consul-client")
         }),
@@ -160,7 +160,7 @@ fn kill_sync(servers: &TestNamespace) {
 }
 
 /// Measures the client's queries during a disturbance and for [`SETTLE`] afterwards.
-fn measure(servers: &TestNamespace, disturb: Disturbance) -> QueryStats {
+fn measure(servers: &TestNamespace, disturb: Scenario) -> QueryStats {
     let mut stats = QueryStats {
         fewest: REPLICAS,
         ..QueryStats::default()

@@ -4,8 +4,8 @@
 
 use super::started;
 use crate::cli::RecoverArgs;
-use crate::recover::{accept_move, adopt, recover as recover_cluster};
 use crate::lifecycle::context::Context;
+use crate::recover::{accept_move, adopt, recover as recover_cluster};
 use crate::settings::Config;
 use crate::volume::PersistedState;
 use convene_report::{Code, Failure};

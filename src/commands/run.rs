@@ -10,7 +10,9 @@ use crate::lifecycle::monitor::observer::AgentObserver;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::run::probes::{ProbePort, Probes};
 use crate::lifecycle::run::process::{Launch, SignalReceiver, exec, find};
-use crate::lifecycle::run::{Preparation, prepare_start, run as run_agent, run_unprepared, stand_in};
+use crate::lifecycle::run::{
+    Preparation, prepare_start, run as run_agent, run_unprepared, stand_in,
+};
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::AgentCommand;

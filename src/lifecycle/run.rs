@@ -17,7 +17,7 @@ use crate::lifecycle::monitor::observer::AgentObserver;
 use crate::lifecycle::monitor::restart_cause::RestartCause;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::start::{Prepared, prepare};
-use crate::lifecycle::stop::rules::KILL_AFTER;
+use crate::lifecycle::stop::timing::KILL_AFTER;
 use crate::lifecycle::stop::{ShutdownOutcome, Trigger, shut_down};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
@@ -367,14 +367,14 @@ impl Supervisor<'_> {
         let Context {
             config,
             events,
-            start_blocker: obstacle,
+            start_blocker: blocker,
             ..
         } = &*self.monitor.context;
         if let RestartCause::DiskHung(_) = restart {
             // SIGKILL stops the heartbeats. A thread that is blocked on the disk survives it,
             // though, and keeps the ports open.
             self.process.kill();
-            obstacle.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
+            blocker.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
         }
         events.warn(restart.reason(), &restart.to_string()).await;
         match restart {

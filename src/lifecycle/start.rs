@@ -139,10 +139,10 @@ async fn wait_for_start<'a>(
         let mut facts = observe(context, marker, own, start_time).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
         cancel_obsolete_recovery(context, &mut facts)?;
-        if let Some(obstacle) = &fatal_recovery
+        if let Some(blocker) = &fatal_recovery
             && facts.volume.has_peers_json
         {
-            progress.wait(obstacle.clone()).await;
+            progress.wait(blocker.clone()).await;
             continue;
         }
         if !has_announced
@@ -157,21 +157,21 @@ async fn wait_for_start<'a>(
         if let Decision::Start(start) = decision {
             decision = record_start(context, start, &facts, address).await?;
         }
-        let obstacle = match decision {
+        let blocker = match decision {
             Decision::Start(start) => return Ok((start, facts)),
-            Decision::Refuse(obstacle) => return Err(obstacle),
-            Decision::Wait(obstacle) => obstacle,
-            Decision::RemovePredecessor { leader, obstacle } => {
+            Decision::Refuse(blocker) => return Err(blocker),
+            Decision::Wait(blocker) => blocker,
+            Decision::RemovePredecessor { leader, blocker } => {
                 remove_predecessor(context, &facts.own_addresses, leader).await;
-                obstacle
+                blocker
             }
         };
-        let obstacle = identity::explain(obstacle, &context.config, &facts);
-        progress.set_cause(find_cause(context, &facts, obstacle.reason).await);
-        if should_suggest_start_now(&facts, &obstacle) {
-            progress.wait_and_suggest_start_now(obstacle).await;
+        let blocker = identity::explain(blocker, &context.config, &facts);
+        progress.set_cause(find_cause(context, &facts, blocker.reason).await);
+        if should_suggest_start_now(&facts, &blocker) {
+            progress.wait_and_suggest_start_now(blocker).await;
         } else {
-            progress.wait(obstacle).await;
+            progress.wait(blocker).await;
         }
     }
 }
@@ -264,9 +264,9 @@ fn cancel_obsolete_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Re
 /// Decides how to start, honoring an operator's request to skip the wait.
 async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decision, Failure> {
     let decision = decide(facts);
-    if let Decision::Wait(obstacle) | Decision::RemovePredecessor { obstacle, .. } = &decision
-        && let Some(start) = start_now(facts, obstacle)
-        && is_start_forced(context, obstacle).await?
+    if let Decision::Wait(blocker) | Decision::RemovePredecessor { blocker, .. } = &decision
+        && let Some(start) = start_now(facts, blocker)
+        && is_start_forced(context, blocker).await?
     {
         return Ok(Decision::Start(start));
     }
@@ -274,13 +274,13 @@ async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decis
 }
 
 /// Returns whether the operator has forced the start, and publishes a warning if so.
-async fn is_start_forced(context: &Context, obstacle: &Failure) -> Result<bool, Failure> {
+async fn is_start_forced(context: &Context, blocker: &Failure) -> Result<bool, Failure> {
     if context.data.read(START_NOW)?.is_none() {
         return Ok(false);
     }
     let message = format!(
-        "starting on the operator's request instead of waiting ({}: {obstacle})",
-        obstacle.reason
+        "starting on the operator's request instead of waiting ({}: {blocker})",
+        blocker.reason
     );
     context.events.warn(Reason::WaitOverridden, &message).await;
     Ok(true)

@@ -16,7 +16,7 @@ use std::path::Path;
 /// A rule of a Role.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Rule {
+struct RbacRule {
     resources: Vec<String>,
     #[serde(default)]
     resource_names: Vec<String>,
@@ -228,11 +228,11 @@ fn rules(file: &str) -> Vec<Vec<String>> {
             continue;
         };
         if !rule.is_empty() {
-            let Rule {
+            let RbacRule {
                 resources,
                 resource_names,
                 verbs,
-            } = serde_saphyr::from_str::<Vec<Rule>>(&std::mem::take(&mut rule))
+            } = serde_saphyr::from_str::<Vec<RbacRule>>(&std::mem::take(&mut rule))
                 .unwrap()
                 .remove(0);
             let names = match &resource_names[..] {

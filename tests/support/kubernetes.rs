@@ -20,11 +20,11 @@ const WATCH_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub struct Kubernetes {
     pub address: SocketAddr,
-    store: Arc<Mutex<ObjectStore>>,
+    store: Arc<Mutex<MockObjects>>,
 }
 
 #[derive(Default)]
-struct ObjectStore {
+struct MockObjects {
     /// The objects by resource and name, such as `pods/consul-server-0`.
     objects: BTreeMap<String, Value>,
     /// Every change as a watch event, along with its resource type.
@@ -205,12 +205,12 @@ impl Kubernetes {
         );
     }
 
-    fn lock(&self) -> MutexGuard<'_, ObjectStore> {
+    fn lock(&self) -> MutexGuard<'_, MockObjects> {
         self.store.lock().unwrap()
     }
 }
 
-impl ObjectStore {
+impl MockObjects {
     fn answer(&mut self, request: &MockRequest) -> (u16, Value) {
         if request.path == "/readyz" {
             let is_starting = self

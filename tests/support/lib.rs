@@ -1,8 +1,9 @@
 //! The test harness shared by the tests, the benches and the demo. Its functions panic on failure.
 //!
-//! A [`server::Server`] is a local process, and [`namespace::Servers`] are Pods on Kubernetes. Both
-//! provide an [`agent::Agent`] client for each server. [`writer::Writer`] uses these clients to
-//! generate write load, and [`whole_state::WholeState`] to verify that no data was lost.
+//! A [`server::LocalServer`] is a local process, and a [`namespace::TestNamespace`] holds Pods on
+//! Kubernetes. Both provide an [`agent::AgentApi`] client for each server. [`writer::Writer`] uses
+//! these clients to generate write load, and [`whole_state::WholeState`] to verify that no data was
+//! lost.
 //!
 //! [`kubernetes`], [`dns`], [`http`] and [`rpc`] are mocks of the services that convene calls.
 

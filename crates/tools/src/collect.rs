@@ -1,4 +1,4 @@
-//! Collects the [`ClusterView`]. Collection is read-only, and a failed request yields an unknown
+//! Collects the [`ClusterState`]. Collection is read-only, and a failed request yields an unknown
 //! value, never a conclusion.
 
 mod files;
@@ -8,7 +8,7 @@ pub mod pod;
 
 use crate::agent::remote::Remote;
 use crate::cluster::objects::{Objects, joined_command, runs_consul};
-use crate::cluster::{ClusterView, DataCounts, RaftRole, Server, WriteAvailability};
+use crate::cluster::{ClusterState, DataCounts, RaftRole, Server, WriteAvailability};
 use crate::kubectl::{Kubectl, connect, supports_interactive};
 use convene_consul::access::Secret;
 use convene_consul::env_var;
@@ -90,7 +90,7 @@ impl Collector {
 
     /// Collects what is needed to determine whether Consul is available, and if not, why. Fails if
     /// the StatefulSet or its Pods cannot be read.
-    pub async fn collect(&mut self) -> Result<ClusterView, Failure> {
+    pub async fn collect(&mut self) -> Result<ClusterState, Failure> {
         let kube = &self.inspector.kube;
         let Some(stateful_set) = kube.get(&self.name).await? else {
             return Err(not_found(kube, &self.name).await);
@@ -123,7 +123,7 @@ impl Collector {
 
     /// Like [`Self::collect`], plus the objects that only `doctor` examines. This can be expensive
     /// in a large Kubernetes cluster.
-    pub async fn collect_all(&mut self) -> Result<ClusterView, Failure> {
+    pub async fn collect_all(&mut self) -> Result<ClusterState, Failure> {
         let kube = self.inspector.kube.clone();
         let (view, more) = tokio::join!(self.collect(), kubernetes::read_doctor_objects(&kube));
         let mut view = view?;
@@ -140,7 +140,7 @@ impl Collector {
     }
 
     /// Collects convene's own diagnosis from each Pod with a running agent.
-    async fn read_diagnoses(&self, view: &mut ClusterView) {
+    async fn read_diagnoses(&self, view: &mut ClusterState) {
         let container = &view.objects.container;
         let running = view.servers.iter_mut().filter(|server| {
             let has_convene = server.uses_convene() || convene_program(container) != "convene";
@@ -158,7 +158,7 @@ impl Collector {
     }
 
     /// Re-queries the servers that lag behind the leader, and marks those whose logs are stalled.
-    pub async fn find_stalled(&mut self, view: &mut ClusterView) {
+    pub async fn find_stalled(&mut self, view: &mut ClusterState) {
         let Some(leaders_end) = view.leader().and_then(Server::last_log) else {
             return;
         };
@@ -183,7 +183,7 @@ impl Collector {
         }
     }
 
-    async fn query(&mut self, view: &mut ClusterView, should_query: impl Fn(&Server) -> bool) {
+    async fn query(&mut self, view: &mut ClusterState, should_query: impl Fn(&Server) -> bool) {
         let (inspector, objects) = (&self.inspector, &view.objects);
         let servers = view.servers.iter_mut().chain(&mut view.extra);
         let queries = servers.filter(|server| should_query(server)).map(|server| {
@@ -201,7 +201,7 @@ impl Collector {
 
     /// Counts user data on leaders only, because other servers may not have applied their whole
     /// log.
-    async fn count_stored(&self, view: &mut ClusterView) {
+    async fn count_stored(&self, view: &mut ClusterState) {
         let leaders: Vec<_> = view
             .all()
             .filter(|server| view.role(server) == RaftRole::Leader)

@@ -1,6 +1,6 @@
 //! Test helpers shared by the doctor checks and the rescue rules.
 
-use crate::cluster::{AgentState, ClusterView, DiskState, Known};
+use crate::cluster::{AgentState, ClusterState, DiskState, Known};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ pub fn merge<T: Serialize + DeserializeOwned>(object: &mut T, change: &Value) {
     *object = typed(value);
 }
 
-pub fn changed(mut view: ClusterView, change: impl FnOnce(&mut ClusterView)) -> ClusterView {
+pub fn changed(mut view: ClusterState, change: impl FnOnce(&mut ClusterState)) -> ClusterState {
     change(&mut view);
     view
 }
@@ -28,11 +28,11 @@ pub fn known<T>(fact: &mut Known<T>) -> &mut T {
     fact
 }
 
-pub fn agent(view: &mut ClusterView, number: usize) -> &mut AgentState {
+pub fn agent(view: &mut ClusterState, number: usize) -> &mut AgentState {
     known(&mut view.servers[number].agent)
 }
 
-pub fn disk(view: &mut ClusterView, number: usize) -> &mut DiskState {
+pub fn disk(view: &mut ClusterState, number: usize) -> &mut DiskState {
     known(&mut view.servers[number].disk)
 }
 

@@ -1,7 +1,7 @@
 //! The operator tools: `doctor`, `rescue` and `inject`. Servers do not depend on them to start or
 //! stop.
 //!
-//! `collect` builds a [`cluster::ClusterView`], which is the only input to `problems`, `rescue` and
+//! `collect` builds a [`cluster::ClusterState`], which is the only input to `problems`, `rescue` and
 //! `show`.
 
 mod agent;

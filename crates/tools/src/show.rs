@@ -2,7 +2,7 @@
 //! output is not a terminal.
 
 use crate::cluster::objects::image;
-use crate::cluster::{ClusterView, Server, WriteAvailability};
+use crate::cluster::{ClusterState, Server, WriteAvailability};
 use crate::problems::{Check, DoctorReport, Finding, Problem, Severity};
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ const RED: Style = AnsiColor::Red.on_default().bold();
 const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
 
 /// Returns the status summary, headed by the context, namespace and StatefulSet.
-pub fn status_with_header(view: &ClusterView) -> String {
+pub fn status_with_header(view: &ClusterState) -> String {
     let context = view.kubectl.context.iter();
     let context: String = context.map(|name| format!("context {name}   ")).collect();
     let (namespace, name) = (&view.kubectl.namespace, &view.name);
@@ -35,7 +35,7 @@ pub fn status_with_header(view: &ClusterView) -> String {
 }
 
 /// Returns the status summary: whether Consul accepts writes, and one line per server.
-pub fn status(view: &ClusterView) -> String {
+pub fn status(view: &ClusterState) -> String {
     let (color, headline) = headline(view);
     let rows: Vec<_> = view.all().map(|server| row(view, server)).collect();
     let mut text = format!("{color}● {headline}{color:#}");
@@ -52,7 +52,7 @@ pub fn status(view: &ClusterView) -> String {
     text
 }
 
-fn headline(view: &ClusterView) -> (Style, String) {
+fn headline(view: &ClusterState) -> (Style, String) {
     match view.writes() {
         WriteAvailability::Accepted => {
             let voting = view
@@ -100,7 +100,7 @@ fn headline(view: &ClusterView) -> (Style, String) {
 }
 
 /// Returns the leader's name, or else its address. Empty if no leader is known.
-fn leader(view: &ClusterView) -> String {
+fn leader(view: &ClusterState) -> String {
     let address = view.most_current().and_then(|(_, agent)| agent.leader);
     view.leader()
         .map(|leader| leader.name.clone())
@@ -108,7 +108,7 @@ fn leader(view: &ClusterView) -> String {
         .unwrap_or_default()
 }
 
-fn row(view: &ClusterView, server: &Server) -> [String; 5] {
+fn row(view: &ClusterState, server: &Server) -> [String; 5] {
     let mut details = vec![view.role_text(server)];
     details.extend(lag(view, server).map(|lag| format!("{lag} behind")));
     if !view.accepts_writes() {
@@ -134,7 +134,7 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
 }
 
 /// Whether the last log indexes differ, and some server has no leader to catch up from.
-fn should_show_last_index(view: &ClusterView) -> bool {
+fn should_show_last_index(view: &ClusterState) -> bool {
     let ends: BTreeSet<_> = view.all().filter_map(Server::last_log).collect();
     ends.len() > 1 && view.with_data().any(|server| !server.reports_leader())
 }
@@ -144,7 +144,7 @@ fn keys(server: &Server) -> Option<usize> {
 }
 
 /// The version of Consul, from gossip or else from the image.
-fn version<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
+fn version<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
     server.version().or_else(|| {
         let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
         image(containers.find(|one| one.name == view.objects.container.name)?).1
@@ -152,7 +152,7 @@ fn version<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
 }
 
 /// Returns a server's replication lag in log entries, if it is above normal.
-fn lag(view: &ClusterView, server: &Server) -> Option<u64> {
+fn lag(view: &ClusterState, server: &Server) -> Option<u64> {
     let health = view.most_current()?.1.health.as_ref()?;
     let newest = health.iter().map(|one| one.last_index).max()?;
     let own = health
@@ -178,7 +178,7 @@ pub fn finding((check, finding): &(&Check, Finding)) -> String {
 }
 
 /// Returns what `convene doctor` prints.
-pub fn report(view: &ClusterView, report: &DoctorReport) -> String {
+pub fn report(view: &ClusterState, report: &DoctorReport) -> String {
     let mut lines = vec![format!("{}\n", status_with_header(view))];
     lines.extend(report.findings.iter().map(finding));
     for why in &report.not_checked {
@@ -189,7 +189,7 @@ pub fn report(view: &ClusterView, report: &DoctorReport) -> String {
     lines.join("\n")
 }
 
-pub fn report_json(view: &ClusterView, report: &DoctorReport) -> Value {
+pub fn report_json(view: &ClusterState, report: &DoctorReport) -> Value {
     let findings = report.findings.iter().map(|(check, finding)| {
         json!({
             "reason": check.reason,
@@ -209,7 +209,7 @@ pub fn report_json(view: &ClusterView, report: &DoctorReport) -> Value {
     })
 }
 
-pub fn status_json(view: &ClusterView, report: &DoctorReport) -> Value {
+pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
     let servers = view.all().map(|server| {
         json!({
             "name": server.name,

@@ -65,7 +65,7 @@ impl FromStr for ProbePort {
 /// The state that the probe server reads.
 #[derive(Clone)]
 pub struct Probes {
-    obstacle: watch::Receiver<Option<Failure>>,
+    blocker: watch::Receiver<Option<Failure>>,
     /// Replaced for each run of the agent, so that no result outlives the agent it came from.
     pub observer: watch::Sender<Arc<AgentObserver>>,
 }
@@ -112,7 +112,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
             METRICS
                 .log_stalled
                 .set(state.replication.stalled_for().as_secs().cast_signed());
-            METRICS.set_waiting(probes.obstacle.borrow().as_ref().map(|it| it.reason));
+            METRICS.set_waiting(probes.blocker.borrow().as_ref().map(|it| it.reason));
             (METRICS_TYPE, Ok(METRICS.text()))
         }
         "disk" => (
@@ -154,11 +154,11 @@ impl Probes {
     /// Starts the server in the background. Does nothing without a port.
     pub fn start(
         port: Option<ProbePort>,
-        obstacle: watch::Receiver<Option<Failure>>,
+        blocker: watch::Receiver<Option<Failure>>,
         observer: Arc<AgentObserver>,
     ) -> Self {
         let this = Self {
-            obstacle,
+            blocker,
             observer: watch::Sender::new(observer),
         };
         if let Some(port) = port {
@@ -178,11 +178,11 @@ impl Probes {
     }
 
     async fn evaluate(&self, probe: Probe) -> Result<String, Failure> {
-        match self.obstacle.borrow().clone() {
+        match self.blocker.borrow().clone() {
             Some(_) if probe == Probe::Live => {
                 return Ok("live: waiting to start the agent\n".to_owned());
             }
-            Some(obstacle) => return Err(obstacle),
+            Some(blocker) => return Err(blocker),
             None => {}
         }
         // Spawned so that a slow query keeps running for the next probe, and a panic is contained.

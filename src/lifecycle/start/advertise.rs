@@ -2,7 +2,9 @@
 //! the Pod IP.
 
 use crate::lifecycle::kubernetes::KubeApi;
-use crate::lifecycle::peers::{EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses};
+use crate::lifecycle::peers::{
+    EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses,
+};
 use crate::settings::{Advertise, Config};
 use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};

@@ -129,7 +129,7 @@ pub enum Decision {
     /// Like `Wait`, but `leader` can now safely remove this server's previous Raft peer.
     RemovePredecessor {
         leader: IpAddr,
-        obstacle: Failure,
+        blocker: Failure,
     },
     /// Fail, because waiting cannot help.
     Refuse(Failure),
@@ -315,11 +315,11 @@ fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
 /// Returns the start to use if the operator overrides this wait, or `None` if it cannot be
 /// overridden. An empty server never bootstraps this way, but may take over its predecessor's vote.
 /// Stale data and another server's volume are never started.
-pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
+pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<Start> {
     let may_start = if facts.volume.has_data {
-        obstacle.reason == Reason::ClusterMarkerUnreadable
+        blocker.reason == Reason::ClusterMarkerUnreadable
     } else {
-        obstacle.reason.can_be_overridden()
+        blocker.reason.can_be_overridden()
     };
     let start = Rule::StartNow.start();
     let is_safe = facts.state_file_error.is_none() && !would_lead_second_cluster(facts, start);
@@ -329,8 +329,8 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
 /// Whether to suggest [`start_now`] to the operator. Without a leader, an empty server helps only
 /// if it completes a majority in its predecessor's place. It cannot help a cluster that has not
 /// formed yet.
-pub fn should_suggest_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
-    let helps = match obstacle.reason {
+pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bool {
+    let helps = match blocker.reason {
         Reason::ClusterMarkerExists => false,
         Reason::PeerUnknown | Reason::DiscoveryFailed => {
             facts.marker.has_cluster() || facts.discovery.in_cluster().next().is_some()
@@ -338,7 +338,7 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> b
         Reason::NoLeader => inherits_vote(facts) && vote::completes_majority(facts),
         _ => true,
     };
-    helps && start_now(facts, obstacle).is_some()
+    helps && start_now(facts, blocker).is_some()
 }
 
 /// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
@@ -428,7 +428,7 @@ fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
     }
-    let obstacle = Failure::new(
+    let blocker = Failure::new(
         Reason::StateFileDamaged,
         format!(
             "{STATE} is damaged ({damage}), so convene cannot verify that this volume has the \
@@ -441,8 +441,8 @@ fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
     );
     match &facts.marker {
         // Once readable, the marker may prove that this server owns the volume.
-        MarkerStatus::Unreadable(_) => Decision::Wait(obstacle),
-        MarkerStatus::Present(_) | MarkerStatus::Unused => Decision::Refuse(obstacle),
+        MarkerStatus::Unreadable(_) => Decision::Wait(blocker),
+        MarkerStatus::Present(_) | MarkerStatus::Unused => Decision::Refuse(blocker),
     }
 }
 

@@ -6,14 +6,14 @@ use crate::settings::Config;
 use convene_report::{Failure, Reason};
 use tracing::warn;
 
-/// Replaces `obstacle` with a more specific failure if one of these flags caused it.
-pub(super) fn explain(obstacle: Failure, config: &Config, facts: &StartFacts<'_>) -> Failure {
-    let cause = match obstacle.reason {
+/// Replaces `blocker` with a more specific failure if one of these flags caused it.
+pub(super) fn explain(blocker: Failure, config: &Config, facts: &StartFacts<'_>) -> Failure {
+    let cause = match blocker.reason {
         Reason::VolumeOutdated => diagnose_changed_id(facts),
         Reason::PredecessorListed => diagnose_duplicate_identity(config, facts),
         _ => None,
     };
-    cause.unwrap_or(obstacle)
+    cause.unwrap_or(blocker)
 }
 
 /// Warns if the configured node ID differs from the one stored with the data.

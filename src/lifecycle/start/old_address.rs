@@ -54,15 +54,15 @@ enum GossipStep {
     /// No peer would reject the new address.
     Done,
     /// A member is still listed as alive, but the peers may soon suspect it.
-    Wait(GossipObstacle),
+    Wait(GossipBlocker),
     /// Announce that the members at these addresses have left, unless one accepts connections.
     Announce(BTreeSet<SocketAddr>),
-    GiveUp(GossipObstacle),
+    GiveUp(GossipBlocker),
 }
 
 /// Why the peers may reject the new address.
 #[derive(Debug, thiserror::Error)]
-enum GossipObstacle {
+enum GossipBlocker {
     #[error("convene cannot read the gossip keys in {KEYRING} or in the setting encrypt")]
     KeysUnreadable,
     #[error("no peer responded on its gossip port: {0}")]
@@ -87,8 +87,8 @@ struct Announcement<'a> {
     member_lists: BTreeMap<SocketAddr, Vec<GossipMember>>,
     /// The addresses that have been announced as left.
     announced: BTreeSet<SocketAddr>,
-    /// The obstacle to report on a timeout.
-    pending: GossipObstacle,
+    /// The blocker to report on a timeout.
+    pending: GossipBlocker,
 }
 
 /// Makes the peers accept the address `advertise` immediately. `node_id` belongs to the data that
@@ -106,11 +106,11 @@ pub(super) async fn announce(
     match announcement.run_with_timeout(context).await {
         Ok(()) => {}
         // Peers that are not running have no member list to update.
-        Err(GossipObstacle::NoResponse(_))
+        Err(GossipBlocker::NoResponse(_))
             if !facts.discovery.peers.iter().any(Peer::is_running) => {}
-        Err(obstacle) => warn!(
+        Err(blocker) => warn!(
             reason = %Reason::OldAddressKept,
-            "peers may reject this server's new address for a minute: {obstacle}"
+            "peers may reject this server's new address for a minute: {blocker}"
         ),
     }
 }
@@ -169,7 +169,7 @@ fn decide(this: &MovedServer, members: &[&GossipMember]) -> GossipStep {
     // A gossip leave message identifies a member by name only, so it would also evict another node
     // with this name.
     if members.iter().any(|member| this.is_name_conflict(member)) {
-        return GossipStep::GiveUp(GossipObstacle::OtherNodeId);
+        return GossipStep::GiveUp(GossipBlocker::OtherNodeId);
     }
     let (old, occupants): (Vec<&GossipMember>, Vec<&GossipMember>) = members
         .iter()
@@ -177,7 +177,7 @@ fn decide(this: &MovedServer, members: &[&GossipMember]) -> GossipStep {
         .partition(|member| member.name == this.name);
     let is_alive = |member: &&GossipMember| member.state == MemberState::Alive;
     if occupants.iter().any(is_alive) {
-        return GossipStep::Wait(GossipObstacle::NewAddressTaken);
+        return GossipStep::Wait(GossipBlocker::NewAddressTaken);
     }
     if !occupants.is_empty() {
         return GossipStep::Announce([this.gossip].into());
@@ -186,13 +186,13 @@ fn decide(this: &MovedServer, members: &[&GossipMember]) -> GossipStep {
         return GossipStep::Done;
     }
     if old.iter().any(is_alive) {
-        return GossipStep::Wait(GossipObstacle::MayStillRun);
+        return GossipStep::Wait(GossipBlocker::MayStillRun);
     }
     let mut dead = old
         .iter()
         .filter(|member| member.state == MemberState::Dead);
     if dead.any(|dead| shares_address(dead, members)) {
-        return GossipStep::GiveUp(GossipObstacle::OldAddressTaken);
+        return GossipStep::GiveUp(GossipBlocker::OldAddressTaken);
     }
     GossipStep::Announce(old.iter().filter_map(|member| member.address()).collect())
 }
@@ -241,7 +241,7 @@ impl<'a> Announcement<'a> {
                 .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
                 .collect(),
             announced: BTreeSet::new(),
-            pending: GossipObstacle::NotConfirmed,
+            pending: GossipBlocker::NotConfirmed,
         })
     }
 
@@ -259,12 +259,9 @@ impl<'a> Announcement<'a> {
     }
 
     /// Calls [`Self::run`] with a timeout, and logs the announced addresses if it succeeds.
-    async fn run_with_timeout(&mut self, context: &Context) -> Result<(), GossipObstacle> {
+    async fn run_with_timeout(&mut self, context: &Context) -> Result<(), GossipBlocker> {
         let Ok(result) = timeout(TIMEOUT, self.run(context)).await else {
-            return Err(mem::replace(
-                &mut self.pending,
-                GossipObstacle::NotConfirmed,
-            ));
+            return Err(mem::replace(&mut self.pending, GossipBlocker::NotConfirmed));
         };
         result?;
         for old in self
@@ -282,23 +279,23 @@ impl<'a> Announcement<'a> {
 
     /// Polls and updates the peers until none of them lists a member that must leave. An entry can
     /// change between a poll and an update, so only the next poll confirms the update.
-    async fn run(&mut self, context: &Context) -> Result<(), GossipObstacle> {
+    async fn run(&mut self, context: &Context) -> Result<(), GossipBlocker> {
         if self.member_lists.is_empty() {
             return Ok(());
         }
-        let encryption = encryption(context).ok_or(GossipObstacle::KeysUnreadable)?;
+        let encryption = encryption(context).ok_or(GossipBlocker::KeysUnreadable)?;
         loop {
             self.exchange(&encryption, &BTreeSet::new()).await?;
             let members: Vec<&GossipMember> = self.member_lists.values().flatten().collect();
             match decide(&self.this, &members) {
                 GossipStep::Done => return Ok(()),
-                GossipStep::GiveUp(obstacle) => return Err(obstacle),
-                GossipStep::Wait(obstacle) => self.pending = obstacle,
+                GossipStep::GiveUp(blocker) => return Err(blocker),
+                GossipStep::Wait(blocker) => self.pending = blocker,
                 GossipStep::Announce(addresses) if any_accepts(&addresses).await => {
-                    return Err(GossipObstacle::MayStillRun);
+                    return Err(GossipBlocker::MayStillRun);
                 }
                 GossipStep::Announce(addresses) => {
-                    self.pending = GossipObstacle::NotConfirmed;
+                    self.pending = GossipBlocker::NotConfirmed;
                     self.exchange(&encryption, &addresses).await?;
                     self.announced.extend(addresses);
                 }
@@ -313,7 +310,7 @@ impl<'a> Announcement<'a> {
         &mut self,
         encryption: &Encryption,
         addresses: &BTreeSet<SocketAddr>,
-    ) -> Result<(), GossipObstacle> {
+    ) -> Result<(), GossipBlocker> {
         let exchanges = self.member_lists.iter().map(async |(peer, members)| {
             let updates: Vec<GossipMember> = members
                 .iter()
@@ -329,7 +326,7 @@ impl<'a> Announcement<'a> {
                 // The next poll shows whether the update was applied.
                 Err(_) if !addresses.is_empty() => continue,
                 Err(error) if self.member_lists.len() == 1 => {
-                    return Err(GossipObstacle::NoResponse(error));
+                    return Err(GossipBlocker::NoResponse(error));
                 }
                 Err(_) => self.member_lists.remove(&peer),
             };

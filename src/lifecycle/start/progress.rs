@@ -18,13 +18,13 @@ const EVENT_DELAY: Duration = Duration::from_secs(5);
 /// How often the Event is republished. Kubernetes deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
-/// Reports one wait during startup. Dropping it clears the reported obstacle.
+/// Reports one wait during startup. Dropping it clears the reported blocker.
 pub(super) struct WaitReporter<'a> {
     context: &'a Context,
     /// The current reason for waiting, first observed at `since`.
     reason: Option<Reason>,
     since: Instant,
-    /// The wiring mistake behind the obstacle, if there is one.
+    /// The wiring mistake behind the blocker, if there is one.
     cause: Option<Failure>,
     log: LogRateLimiter,
     next_event: Instant,
@@ -43,7 +43,7 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    /// Sets the cause that is reported with the following obstacles. A new one is logged without
+    /// Sets the cause that is reported with the following blockers. A new one is logged without
     /// delay.
     pub(super) fn set_cause(&mut self, cause: Option<Failure>) {
         let reason = |cause: &Option<Failure>| cause.as_ref().map(|it| it.reason);
@@ -53,14 +53,14 @@ impl<'a> WaitReporter<'a> {
         self.cause = cause;
     }
 
-    /// Reports an obstacle, and sleeps until the next retry.
-    pub(super) async fn wait(&mut self, obstacle: Failure) {
-        self.wait_with(obstacle, "").await;
+    /// Reports a blocker, and sleeps until the next retry.
+    pub(super) async fn wait(&mut self, blocker: Failure) {
+        self.wait_with(blocker, "").await;
     }
 
     /// Like [`Self::wait`], but also suggests [`START_NOW`].
-    pub(super) async fn wait_and_suggest_start_now(&mut self, obstacle: Failure) {
-        self.wait_with(obstacle, &self.override_help()).await;
+    pub(super) async fn wait_and_suggest_start_now(&mut self, blocker: Failure) {
+        self.wait_with(blocker, &self.override_help()).await;
     }
 
     /// Returns the instructions for forcing the start.

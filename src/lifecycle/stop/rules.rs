@@ -64,7 +64,6 @@
 use super::cause::ShutdownMode;
 use super::observation::{PendingLeave, Siblings};
 use super::progress::{KeepVoteReason, LockPhase, ShutdownProgress};
-pub use super::timing::KILL_AFTER;
 use super::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REMOVAL_TIME,
     STOP_RESERVE,

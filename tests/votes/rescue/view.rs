@@ -4,7 +4,7 @@ use super::world::{self, RescueWorld, SERVERS, ServerFault};
 use crate::raft::{ConfigPeer, RaftCluster, ip, socket};
 use convene_kubernetes::LogLine;
 use convene_tools::cluster::{
-    AgentState, Claim, ClusterView, DataCounts, DiskState, Known, Member, PodState, Rollout,
+    AgentState, Claim, ClusterState, DataCounts, DiskState, Known, Member, PodState, Rollout,
     Server, Storage,
 };
 use k8s_openapi::jiff::Timestamp;
@@ -20,12 +20,12 @@ pub fn time(seconds: i64) -> Timestamp {
 }
 
 impl RescueWorld {
-    pub fn view(&self) -> ClusterView {
+    pub fn view(&self) -> ClusterState {
         let (revisions, has_claims) = (
             self.revisions,
             self.setup.storage == world::VolumeKind::Claim,
         );
-        ClusterView {
+        ClusterState {
             name: "consul".to_owned(),
             now: time(self.now),
             servers: (0..self.replicas).map(|at| self.server_view(at)).collect(),
@@ -43,7 +43,7 @@ impl RescueWorld {
                     .collect(),
                 ..Rollout::default()
             },
-            ..ClusterView::default()
+            ..ClusterState::default()
         }
     }
 

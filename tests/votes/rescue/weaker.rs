@@ -6,7 +6,7 @@ use super::schedule::Move;
 use super::world::{RescueWorld, ServerFault};
 use crate::raft::RaftCluster;
 use convene_tools::cluster::{
-    ClusterView, DataCounts, Known, PodState, Storage, WriteAvailability,
+    ClusterState, DataCounts, Known, PodState, Storage, WriteAvailability,
 };
 use convene_tools::rescue::{
     Action, Loss, RescueDecision, RescueHistory, RescueRequest, RescueStep, next, plan,
@@ -53,7 +53,7 @@ impl RuleSet {
                     .any(|it| matches!(it, Move::World(WorldEvent::DeleteClaims(_))))
     }
 
-    pub fn view(self, world: &RescueWorld) -> ClusterView {
+    pub fn view(self, world: &RescueWorld) -> ClusterState {
         let mut view = world.view();
         let best = view.most_current().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
@@ -104,7 +104,7 @@ impl RuleSet {
 
     pub fn next(
         self,
-        view: &ClusterView,
+        view: &ClusterState,
         request: &RescueRequest,
         history: &RescueHistory,
     ) -> RescueDecision {

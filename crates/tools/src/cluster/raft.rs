@@ -3,7 +3,7 @@
 
 use super::known::Known;
 use super::server::{PodState, Server};
-use super::view::ClusterView;
+use super::view::ClusterState;
 use crate::agent::AgentState;
 use convene_consul::quorum::{is_majority, quorum_size};
 use convene_consul::survivors::name_of_peer;
@@ -63,7 +63,7 @@ impl Voter {
     }
 }
 
-impl ClusterView {
+impl ClusterState {
     pub fn writes(&self) -> WriteAvailability {
         match self.leaders().len() {
             0 => {}

@@ -3,7 +3,7 @@
 //! the server's data or config.
 
 use super::server::{PodState, Server};
-use super::view::ClusterView;
+use super::view::ClusterState;
 use convene_kubernetes::pod::has_terminated;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
@@ -25,7 +25,7 @@ const CREATED_BY_SECURE: [&str; 4] = [
     "consul-server-tls",
 ];
 
-impl ClusterView {
+impl ClusterState {
     /// Whether Kubernetes is still starting a server's Pod: the Pod is new, and nothing in it has
     /// failed or needs the operator.
     pub fn is_slow(&self, server: &Server) -> bool {

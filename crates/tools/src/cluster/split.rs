@@ -1,11 +1,11 @@
 //! Determines whether the servers' data belongs to one cluster or to several.
 
 use super::server::Server;
-use super::view::ClusterView;
+use super::view::ClusterState;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::Membership;
 
-impl ClusterView {
+impl ClusterState {
     /// Groups the servers that have data by cluster. The error is a server whose cluster is
     /// unknown.
     pub fn clusters(&self) -> Result<Vec<Vec<&Server>>, &Server> {

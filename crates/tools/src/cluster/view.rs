@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default)]
-pub struct ClusterView {
+pub struct ClusterState {
     pub kubectl: Kubectl,
     /// The name of the StatefulSet.
     pub name: String,
@@ -56,7 +56,7 @@ impl RescueRecord {
     pub const ANNOTATION: &str = "convene.dev/rescue";
 }
 
-impl ClusterView {
+impl ClusterState {
     pub fn all(&self) -> impl Iterator<Item = &Server> {
         self.servers.iter().chain(&self.extra)
     }

@@ -39,9 +39,9 @@ pub struct PodSession {
     rpc: Option<Tunnel>,
 }
 
-/// A transport to a Pod's port.
-enum Transport {
-    Kept(Tunnel),
+/// A way to reach a Pod's port.
+enum PortAccess {
+    Open(Tunnel),
     Forward,
     Pipe(IpAddr),
 }
@@ -258,17 +258,17 @@ async fn query_through_tunnel(
     } = *shell;
     let mut why = None;
     for transport in [
-        kept.take().map(Transport::Kept),
-        Some(Transport::Forward),
-        ip.map(Transport::Pipe),
+        kept.take().map(PortAccess::Open),
+        Some(PortAccess::Forward),
+        ip.map(PortAccess::Pipe),
     ]
     .into_iter()
     .flatten()
     {
         let tunnel = match transport {
-            Transport::Kept(tunnel) => Ok(tunnel),
-            Transport::Forward => kubectl.forward(pod, port).await,
-            Transport::Pipe(ip) => kubectl.pipe(pod, container, ip, port).await,
+            PortAccess::Open(tunnel) => Ok(tunnel),
+            PortAccess::Forward => kubectl.forward(pod, port).await,
+            PortAccess::Pipe(ip) => kubectl.pipe(pod, container, ip, port).await,
         };
         match tunnel {
             Err(error) => _ = why.insert(error.to_string()),

@@ -4,7 +4,7 @@
 
 use super::pod;
 use crate::cluster::objects::{Objects, dedicated_claim, is_temporary};
-use crate::cluster::{Claim, ClusterView, Known, RescueRecord, Rollout, Server, Storage};
+use crate::cluster::{Claim, ClusterState, Known, RescueRecord, Rollout, Server, Storage};
 use convene_kubernetes::stateful_set::{marker_name, start_and_replicas};
 use convene_kubernetes::{Error, Kube};
 use futures_util::future::{OptionFuture, join_all, try_join_all};
@@ -29,14 +29,14 @@ const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// Builds a view from the StatefulSet alone.
-pub fn view_of(object: StatefulSet) -> ClusterView {
+pub fn view_of(object: StatefulSet) -> ClusterState {
     let (name, (first, replicas)) = (object.name_any(), start_and_replicas(&object));
     let status = object.status.clone().unwrap_or_default();
     let objects = Objects::of(object);
     let strategy = objects.stateful_set.update_strategy.clone();
     let strategy = strategy.unwrap_or_default();
     let has_claim_templates = objects.claim_templates().next().is_some();
-    ClusterView {
+    ClusterState {
         now: Timestamp::now(),
         servers: (first..first.saturating_add(replicas))
             .map(|ordinal| server(&name, ordinal))
@@ -55,7 +55,7 @@ pub fn view_of(object: StatefulSet) -> ClusterView {
             .and_then(|note| serde_json::from_str(note).ok()),
         name,
         objects,
-        ..ClusterView::default()
+        ..ClusterState::default()
     }
 }
 
@@ -69,7 +69,7 @@ fn server(stateful_set: &str, ordinal: u32) -> Server {
     }
 }
 
-pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView, Error> {
+pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState, Error> {
     let mut view = view_of(stateful_set);
     let (name, objects) = (&view.name, &mut view.objects);
     let (selector, marker, of_name) = (
@@ -130,7 +130,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
 }
 
 /// Returns the servers outside the replica range that have a Pod or a PVC.
-fn extra(view: &ClusterView, pods: &[Pod]) -> Vec<Server> {
+fn extra(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
     let mut names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
     for template in view.objects.claim_templates() {
         names.extend(view.objects.claims.seen().iter().filter_map(|claim| {
@@ -193,7 +193,7 @@ async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
 
 /// Determines where each server's data is stored. Call this after querying the agents, which
 /// provides the data directory.
-pub async fn read_storage(kube: &Kube, view: &mut ClusterView) {
+pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
     let servers = view.servers.iter_mut().chain(&mut view.extra);
     join_all(
         servers.map(async |server| server.storage = storage(kube, server, &view.objects).await),
@@ -203,7 +203,7 @@ pub async fn read_storage(kube: &Kube, view: &mut ClusterView) {
 }
 
 /// Determines, for each empty server, whether a replacement PVC would get a volume.
-async fn read_replaceable(kube: &Kube, view: &mut ClusterView) {
+async fn read_replaceable(kube: &Kube, view: &mut ClusterState) {
     let mut empty: Vec<_> = view
         .servers
         .iter_mut()

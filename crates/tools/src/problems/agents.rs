@@ -6,7 +6,7 @@ use super::logged::last_errors;
 use super::pods::{marker_refused, volumes_empty};
 use super::setup::{self, has_stable_addresses};
 use super::wiring::has_not_formed;
-use crate::cluster::{ClusterView, RaftRole, Server, Voter, WriteAvailability, names};
+use crate::cluster::{ClusterState, RaftRole, Server, Voter, WriteAvailability, names};
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
 
@@ -17,13 +17,13 @@ const IDLE_CONNECTION_BUG_VERSIONS: [&str; 2] = ["2.0.4", "2.1.0"];
 /// Consul's default for `suspicion_mult` (1.22.6).
 const DEFAULT_SUSPICION_MULT: u64 = 4;
 
-pub fn two_clusters(view: &ClusterView) -> Option<Finding> {
+pub fn two_clusters(view: &ClusterState) -> Option<Finding> {
     let clusters = view.clusters().ok().filter(|all| all.len() > 1)?;
     let details: Vec<_> = clusters.into_iter().map(names).collect();
     Some(view.finding(details.join(" | "), view.rescue_command()))
 }
 
-pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
+pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
     view.most_current()
         .filter(|(server, _)| !server.reports_leader())?;
     let (reachable, voters) = (view.with_data().count(), view.voters().len());
@@ -42,7 +42,7 @@ pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details, view.wait_or_rescue()))
 }
 
-pub fn no_leader(view: &ClusterView) -> Option<Finding> {
+pub fn no_leader(view: &ClusterState) -> Option<Finding> {
     let may_have_leader = match view.writes() {
         WriteAvailability::Accepted => true,
         WriteAvailability::Refused | WriteAvailability::SeveralLeaders => false,
@@ -84,7 +84,7 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
-pub fn servers_not_tracking_leader(view: &ClusterView) -> Vec<&Server> {
+pub fn servers_not_tracking_leader(view: &ClusterState) -> Vec<&Server> {
     // After a restart, a server can hear from the leader before learning about it through gossip.
     (view.servers.iter())
         .filter(|server| server.is_leader_untracked())
@@ -92,7 +92,7 @@ pub fn servers_not_tracking_leader(view: &ClusterView) -> Vec<&Server> {
         .collect()
 }
 
-pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
+pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
     let leader = view.leader()?;
     let servers = servers_not_tracking_leader(view);
     servers.first()?;
@@ -120,7 +120,7 @@ pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(objects.join(" "), details, fix))
 }
 
-pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
+pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     // In a new cluster, the servers need time to start and discover each other.
     if view.most_current().is_some() || !view.changing().is_empty() {
@@ -168,7 +168,7 @@ pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
 
 /// Finds lost voters: no live server has the voter's node ID, and no stopped server of the
 /// StatefulSet could be the voter.
-pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
+pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
     let (_, agent) = view
         .most_current()
         .filter(|(server, _)| server.reports_leader())?;
@@ -215,7 +215,7 @@ pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
 
 /// Finds non-voters whose node ID no live member has. Reports nothing while a server of the
 /// StatefulSet is down, because the peer could be that server.
-pub fn dead_non_voter(view: &ClusterView) -> Option<Finding> {
+pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
     let (_, agent) = view
         .most_current()
         .filter(|(server, _)| server.reports_leader())?;
@@ -243,7 +243,7 @@ pub fn dead_non_voter(view: &ClusterView) -> Option<Finding> {
     (!fix.is_empty()).then(|| view.finding(addresses.join(", "), fix.join("\n")))
 }
 
-pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
+pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
     view.most_current()
         .filter(|(server, _)| server.reports_leader())?;
     let voters = view.voters().len();
@@ -260,7 +260,7 @@ pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
     (voters < view.servers.len()).then(|| view.finding(format!("voters: {voters}"), fix))
 }
 
-pub fn autopilot_cleanup(view: &ClusterView) -> Option<Finding> {
+pub fn autopilot_cleanup(view: &ClusterState) -> Option<Finding> {
     view.agents().find(|(_, agent)| {
         agent.cleanup_dead_servers == Some(true)
             && agent
@@ -272,7 +272,7 @@ pub fn autopilot_cleanup(view: &ClusterView) -> Option<Finding> {
     (has_stable_addresses(view) && view.servers.len() >= 3).then(|| view.finding("", fix))
 }
 
-pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
+pub fn writes_fail(view: &ClusterState) -> Option<Finding> {
     let runtime_config = view
         .agents()
         .flat_map(|(_, agent)| &agent.runtime_config)
@@ -291,7 +291,7 @@ pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
 
 /// Finds a raised `suspicion_mult` that clients defeat. Any member can declare a server failed for
 /// the whole pool, so the shortest timeout wins.
-pub fn locks_with_clients(view: &ClusterView) -> Option<Finding> {
+pub fn locks_with_clients(view: &ClusterState) -> Option<Finding> {
     let clients = view
         .agents()
         .flat_map(|(_, agent)| &agent.runtime_config)

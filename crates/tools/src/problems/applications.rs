@@ -1,7 +1,7 @@
 //! Checks of the applications that `convene sync` registers.
 
 use super::check::Finding;
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use crate::cluster::objects::joined_command;
 use convene_kubernetes::pod::{annotation, has_terminated};
 use k8s_openapi::api::core::v1::Pod;
@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use std::collections::BTreeSet;
 
 /// Finds Pods with Consul service annotations on nodes that run neither `sync` nor katalog-sync.
-pub fn not_synced(view: &ClusterView) -> Option<Finding> {
+pub fn not_synced(view: &ClusterState) -> Option<Finding> {
     let node = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
     let pods = || {
         view.objects
@@ -71,7 +71,7 @@ pub(super) mod tests {
 
     /// Two Pods with annotations for Consul, `web-1` on node1 and `web-2` on `other_node`. `convene
     /// sync` runs only on node1.
-    fn applications(view: &mut ClusterView, other_node: &str) {
+    fn applications(view: &mut ClusterState, other_node: &str) {
         let pod = |name: &str, node: &str, change: Value| {
             let mut pod = typed::<Pod>(json!({
                 "metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": node, "containers": []}

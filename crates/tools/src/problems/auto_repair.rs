@@ -2,11 +2,11 @@
 
 use super::check::Finding;
 use super::setup::{Setup, option};
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use convene_kubernetes::auto_repair::{ANNOTATION, parse};
 use convene_kubernetes::pod::annotation;
 
-pub fn disabled(view: &ClusterView) -> Option<Finding> {
+pub fn disabled(view: &ClusterState) -> Option<Finding> {
     // Only `convene run` stays alongside the agent, so the other setups have nothing to turn off.
     if Setup::of(&view.objects) != Setup::Run {
         return None;
@@ -52,7 +52,7 @@ pub(super) mod tests {
         }),
     ];
 
-    fn annotate(view: &mut ClusterView, number: usize, value: &str) {
+    fn annotate(view: &mut ClusterState, number: usize, value: &str) {
         let annotations = json!({"convene.dev/auto-repair": value});
         pod(
             view,
@@ -61,7 +61,7 @@ pub(super) mod tests {
         );
     }
 
-    fn disable_by_flag(view: &mut ClusterView) {
+    fn disable_by_flag(view: &mut ClusterState) {
         let command = view.objects.container.command.as_mut().unwrap();
         command.insert(2, "--auto-repair=false".to_owned());
     }

@@ -1,7 +1,7 @@
 //! Checks of the CronJob that saves backups: see deploy/components/backup.
 
 use super::check::Finding;
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;
@@ -10,7 +10,7 @@ use serde_json::json;
 const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(30);
 
 /// Finds a CronJob that is suspended, or whose last run did not succeed.
-pub fn backup_overdue(view: &ClusterView) -> Option<Finding> {
+pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
     view.objects.backups.seen().iter().find_map(|backup| {
         let object = format!("cronjob/{}", backup.name_any());
         if backup.spec.as_ref()?.suspend == Some(true) {
@@ -42,7 +42,7 @@ pub fn backup_overdue(view: &ClusterView) -> Option<Finding> {
 
 /// Finds backups on a volume that would be deleted with its PVC. No annotation prevents `kubectl`
 /// from pruning the PVC.
-pub fn backups_prunable(view: &ClusterView) -> Option<Finding> {
+pub fn backups_prunable(view: &ClusterState) -> Option<Finding> {
     let volume = view.objects.prunable.as_ref()?;
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
     let name = volume.name_any();
@@ -87,7 +87,7 @@ pub(super) mod tests {
     ];
 
     /// Adds a backup CronJob whose last run has just started.
-    fn backup(view: &mut ClusterView, status: Value) {
+    fn backup(view: &mut ClusterState, status: Value) {
         let mut backup = typed(json!({
             "metadata": {"name": "consul-backup"},
             "spec": {"schedule": "@hourly", "jobTemplate": {}},

@@ -1,7 +1,7 @@
 //! The definition of a check and its three-valued result: no, yes or unknown.
 
 use super::Problem;
-use crate::cluster::{ClusterView, PodState, Server};
+use crate::cluster::{ClusterState, PodState, Server};
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -77,11 +77,11 @@ pub struct Check {
     /// The problem and its consequence, as shown in every finding and in the docs.
     pub description: &'static str,
     pub(super) needs: &'static [Need],
-    pub(super) find: fn(&ClusterView) -> Option<Finding>,
+    pub(super) find: fn(&ClusterState) -> Option<Finding>,
 }
 
 impl Check {
-    pub fn run(&self, view: &ClusterView) -> CheckOutcome {
+    pub fn run(&self, view: &ClusterState) -> CheckOutcome {
         if let Some(mut finding) = (self.find)(view) {
             let message = format!("{}\n{}", self.description, finding.message);
             message.trim_end().clone_into(&mut finding.message);
@@ -102,7 +102,7 @@ impl Check {
 
 impl Need {
     /// Returns why this input is unavailable, or `None` if it is available.
-    fn missing(self, view: &ClusterView) -> Option<String> {
+    fn missing(self, view: &ClusterState) -> Option<String> {
         let objects = &view.objects;
         let mut running = view
             .servers

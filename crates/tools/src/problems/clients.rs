@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::setup::sources;
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use crate::cluster::objects::{Objects, consul_container, runs_consul};
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -11,7 +11,7 @@ use kube::ResourceExt;
 /// The labels that Helm charts use to identify a release.
 const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
 
-pub fn clients_crash(view: &ClusterView) -> Option<Finding> {
+pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
     let crashing: Vec<_> = (view.objects.all_pods.seen().iter())
         .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
@@ -38,7 +38,7 @@ pub fn clients_crash(view: &ClusterView) -> Option<Finding> {
 
 /// Returns the name of the Consul container if the Pod is a client of these servers: it shares
 /// their namespace and release, or joins a DNS name in their namespace.
-fn client_container(view: &ClusterView, pod: &Pod) -> Option<String> {
+fn client_container(view: &ClusterState, pod: &Pod) -> Option<String> {
     let pod_spec = pod.spec.clone()?;
     let objects = Objects {
         container: consul_container(&pod_spec, &[]),
@@ -102,7 +102,7 @@ pub(super) mod tests {
     ];
 
     /// Adds a client that joins `name`, and whose container has restarted and is now in `state`.
-    fn client(view: &mut ClusterView, namespace: &str, name: &str, state: Value) {
+    fn client(view: &mut ClusterState, namespace: &str, name: &str, state: Value) {
         let args = json!(["agent", format!("-retry-join={name}")]);
         known(&mut view.objects.all_pods).push(typed(json!({
             "metadata": {"name": "client", "namespace": namespace},

@@ -2,12 +2,12 @@
 //! when the StatefulSet is scaled up. Missing per-Pod Services are reported by `services.rs`.
 
 use super::check::Finding;
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::rbac::v1::Role;
 use kube::ResourceExt;
 
-pub fn server_not_in_role(view: &ClusterView) -> Option<Finding> {
+pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
     let roles = view.objects.roles.seen();
     let (marker, first) = (marker_name(&view.name), view.servers.first()?);
     // A Role that names no Pod applies to all of them.
@@ -89,7 +89,7 @@ pub(super) mod tests {
         })
     }
 
-    fn roles(view: &mut ClusterView, roles: impl IntoIterator<Item = Value>) {
+    fn roles(view: &mut ClusterState, roles: impl IntoIterator<Item = Value>) {
         view.objects.roles = Known::Is(roles.into_iter().map(typed).collect());
     }
 

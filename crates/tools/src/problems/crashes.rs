@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::diagnosis::probe_kills_servers;
 use super::fixes::doubled;
 use crate::cluster::slow::missing_object;
-use crate::cluster::{ClusterView, PodState, Server};
+use crate::cluster::{ClusterState, PodState, Server};
 use crate::collect::pod::{is_out_of_memory, last_termination};
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
@@ -30,7 +30,7 @@ const NON_DATA_ERRORS: [(LogPattern, &str); 3] = [
     ),
 ];
 
-pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
+pub fn out_of_memory(view: &ClusterState) -> Option<Finding> {
     let resources = view.objects.container.resources.clone().unwrap_or_default();
     let limit = resources.limits.unwrap_or_default().remove("memory");
     let advice = "see docs/operate.md#how-much-memory-and-disk";
@@ -53,7 +53,7 @@ pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Whether the server was OOM-killed, either recently or without running again since.
-pub(super) fn was_oom_killed(view: &ClusterView, server: &Server) -> bool {
+pub(super) fn was_oom_killed(view: &ClusterState, server: &Server) -> bool {
     last_termination(server, &view.objects.container.name).is_some_and(|terminated| {
         let is_recent =
             (terminated.finished_at.iter()).any(|end| view.is_within(OOM_REPORT_WINDOW, end.0));
@@ -62,7 +62,7 @@ pub(super) fn was_oom_killed(view: &ClusterView, server: &Server) -> bool {
 }
 
 /// Returns why a server is down, if the cause is known and unrelated to its data.
-pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> {
+pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str> {
     if server.agent.get().is_some() {
         return None;
     }
@@ -95,7 +95,7 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
 
 /// Returns what keeps Kubernetes from starting a server's container, unless the cause may be the
 /// server's disk.
-fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> {
+fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str> {
     match &server.state {
         PodState::Missing if view.extra.iter().all(|extra| extra.name != server.name) => {
             let mut events = view.objects.events.seen().iter();
@@ -166,7 +166,7 @@ pub(super) mod tests {
     )];
 
     /// Marks a running server as previously OOM-killed at `time`.
-    fn killed(view: &mut ClusterView, time: &str) {
+    fn killed(view: &mut ClusterState, time: &str) {
         let end = json!({"exitCode": 137, "reason": "OOMKilled", "finishedAt": time});
         container(view, json!({"running": {}}), json!({"terminated": end}));
     }

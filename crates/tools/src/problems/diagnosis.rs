@@ -5,7 +5,7 @@ use super::check::Finding;
 use super::fixes::{commented_out, doubled};
 use super::logs::wrong_datacenter;
 use super::manifests::{needs_leader, selects};
-use crate::cluster::{ClusterView, PodState, Server, WriteAvailability, names};
+use crate::cluster::{ClusterState, PodState, Server, WriteAvailability, names};
 use convene_consul::log::LogPattern;
 use convene_consul::survivors::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;
@@ -32,13 +32,13 @@ const PROBE_FAILURE_WINDOW: SignedDuration = SignedDuration::from_mins(6);
 /// Kubernetes' default `failureThreshold` for probes.
 const DEFAULT_FAILURE_THRESHOLD: i32 = 3;
 
-pub fn disk_full(view: &ClusterView) -> Option<Finding> {
+pub fn disk_full(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         Some((why_full(view, server)?, disk_space_fix(view, server)))
     })
 }
 
-fn why_full(view: &ClusterView, server: &Server) -> Option<String> {
+fn why_full(view: &ClusterState, server: &Server) -> Option<String> {
     // The Raft log tries to create its next segment only once, so the error may be stale. Check the
     // current free space.
     let line = view.latest(server, LogPattern::NoSpace);
@@ -65,7 +65,7 @@ fn has_room(server: &Server) -> Option<bool> {
 }
 
 /// Returns the log line showing that the running agent's Raft log is sealed and rejects writes.
-fn why_sealed<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a LogLine> {
+fn why_sealed<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a LogLine> {
     server.agent.get()?;
     let lines = server.log.seen().iter().rev();
     lines
@@ -76,13 +76,13 @@ fn why_sealed<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a LogLine>
 }
 
 /// Returns the servers whose disks were full, and that need a restart before they can write again.
-pub fn servers_with_sealed_log(view: &ClusterView) -> Vec<&Server> {
+pub fn servers_with_sealed_log(view: &ClusterState) -> Vec<&Server> {
     (view.servers.iter())
         .filter(|server| why_sealed(view, server).is_some() && why_full(view, server).is_none())
         .collect()
 }
 
-pub fn log_sealed(view: &ClusterView) -> Option<Finding> {
+pub fn log_sealed(view: &ClusterState) -> Option<Finding> {
     let servers = servers_with_sealed_log(view);
     let line = why_sealed(view, servers.first()?)?;
     let fix = format!(
@@ -93,7 +93,7 @@ pub fn log_sealed(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(format!("{}: {}", names(servers), line.text), fix))
 }
 
-pub fn not_storing(view: &ClusterView) -> Option<Finding> {
+pub fn not_storing(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         // After a server restarts, the leader's backoff can delay replication by 10 s.
         let has_just_started = server.started.is_some_and(|time| view.is_recent(time));
@@ -120,7 +120,7 @@ fn used(server: &Server) -> Option<u8> {
     server.disk.get()?.used
 }
 
-pub fn disk_nearly_full(view: &ClusterView) -> Option<Finding> {
+pub fn disk_nearly_full(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         let used = used(server)
             .filter(|used| *used >= NEARLY_FULL_PERCENT && why_full(view, server).is_none())?;
@@ -133,7 +133,7 @@ pub fn disk_nearly_full(view: &ClusterView) -> Option<Finding> {
 
 /// Returns the fix for a full disk. It backs up with a KV export, because a snapshot would need
 /// space on the same disk.
-fn disk_space_fix(view: &ClusterView, server: &Server) -> String {
+fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
     let (name, data) = (view.reachable_server(), view.objects.data_path());
     let save = format!(
         "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
@@ -174,7 +174,7 @@ fn disk_space_fix(view: &ClusterView, server: &Server) -> String {
     format!("{save}\n# then expand the PVCs: docs/operate.md#larger-disks\n{enlarge}")
 }
 
-pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
+pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
     // Certificates contain the name of the datacenter.
     if wrong_datacenter(view).is_some() {
         return None;
@@ -234,7 +234,7 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
 
 /// Returns the servers whose certificates may be invalid: those with an expired certificate or
 /// without a leader, or else all servers.
-fn suspects(view: &ClusterView) -> Vec<&Server> {
+fn suspects(view: &ClusterState) -> Vec<&Server> {
     let suspects: Vec<_> = view
         .servers
         .iter()
@@ -249,7 +249,7 @@ fn suspects(view: &ClusterView) -> Vec<&Server> {
     suspects
 }
 
-fn certificate_locations(view: &ClusterView, servers: &[&Server]) -> String {
+fn certificate_locations(view: &ClusterState, servers: &[&Server]) -> String {
     let places: BTreeSet<_> = servers
         .iter()
         .filter_map(|server| certificate_location(view, server))
@@ -261,7 +261,7 @@ fn certificate_locations(view: &ClusterView, servers: &[&Server]) -> String {
 }
 
 /// Describes where a server's certificate is stored: its file, and its Secret if any.
-fn certificate_location(view: &ClusterView, server: &Server) -> Option<String> {
+fn certificate_location(view: &ClusterState, server: &Server) -> Option<String> {
     let file = server.settings.servers_tls.as_ref()?.cert_file.as_deref()?;
     let secret = view
         .objects
@@ -288,7 +288,7 @@ fn certificate_location(view: &ClusterView, server: &Server) -> Option<String> {
 
 /// Finds a certificate in the last quarter of its lifetime. cert-manager renews when a third is
 /// left, so short-lived certificates alone do not trigger this.
-pub fn certificate_expiring(view: &ClusterView) -> Option<Finding> {
+pub fn certificate_expiring(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         let disk = server.disk.get()?;
         let end = disk.certificate_expiry.filter(|end| *end >= view.now)?;
@@ -302,7 +302,7 @@ pub fn certificate_expiring(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-pub fn ca_expiring(view: &ClusterView) -> Option<Finding> {
+pub fn ca_expiring(view: &ClusterState) -> Option<Finding> {
     let end = view
         .servers
         .iter()
@@ -315,7 +315,7 @@ pub fn ca_expiring(view: &ClusterView) -> Option<Finding> {
     ))
 }
 
-pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
+pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
     if view.accepts_writes() {
         return None;
     }
@@ -370,7 +370,7 @@ pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the command that patches a NetworkPolicy to allow traffic between the servers.
-fn allow_servers(view: &ClusterView, policy: &NetworkPolicy) -> String {
+fn allow_servers(view: &ClusterState, policy: &NetworkPolicy) -> String {
     let spec = json!(policy.spec);
     let mut change = serde_json::Map::new();
     // Rules for a direction that the policy does not list have no effect.
@@ -389,7 +389,7 @@ fn allow_servers(view: &ClusterView, policy: &NetworkPolicy) -> String {
 }
 
 /// Returns the log line showing that an agent lacks permission to open its data.
-pub fn data_permission_error<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
+pub fn data_permission_error<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
     let data = view.objects.data_path();
     let mut lines = server
         .unresolved_log()
@@ -399,7 +399,7 @@ pub fn data_permission_error<'a>(view: &ClusterView, server: &'a Server) -> Opti
     line.filter(|_| server.agent.get().is_none())
 }
 
-pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
+pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let (mount, _) = objects.data_volume(&objects.pod_spec_of(""))?;
     let own = objects
@@ -433,7 +433,7 @@ pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
+pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
     // A probe that needs a leader fails during every outage, so it is a symptom and not the cause.
     let needs_leader = needs_leader(&view.objects.container.liveness_probe);
     let liveness = view.objects.container.liveness_probe.as_ref()?;
@@ -483,7 +483,7 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
 
 /// Returns the node affinity of an unscheduled Pod's volume, if another server's volume has the
 /// same affinity and Pod anti-affinity blocks scheduling.
-pub fn shared_nodes<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a String> {
+pub fn shared_nodes<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a String> {
     let PodState::Unscheduled(why) = &server.state else {
         return None;
     };
@@ -494,7 +494,7 @@ pub fn shared_nodes<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a St
     (is_shared && why.contains("anti-affinity")).then_some(own)
 }
 
-pub fn volumes_on_one_node(view: &ClusterView) -> Option<Finding> {
+pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
     let rule = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     let patch = view.patch_pods(&json!({"spec": {"affinity": rule}}));
     let fix = format!(
@@ -511,7 +511,7 @@ pub fn volumes_on_one_node(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-pub fn data_diverged(view: &ClusterView) -> Option<Finding> {
+pub fn data_diverged(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         let (own, leaders) = (server.last_log()?, view.leader()?.last_log()?);
         let give_up = format!("{} --lost={}", view.rescue_command(), server.name);

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::manifests::selects;
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use convene_consul::access::HTTP_PORT;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
@@ -24,11 +24,11 @@ const SECURE: &str =
     "# or enable ACLs to deny requests without a token: docs/security.md#turn-on-security";
 
 /// Finds a Service or Ingress that exposes the API without any restriction.
-pub fn open_api(view: &ClusterView) -> Option<Finding> {
+pub fn open_api(view: &ClusterState) -> Option<Finding> {
     open_service(view, |spec| !limits_networks(spec)).or_else(|| open_ingress(view))
 }
 
-pub fn open_to_some_networks(view: &ClusterView) -> Option<Finding> {
+pub fn open_to_some_networks(view: &ClusterState) -> Option<Finding> {
     open_service(view, limits_networks).filter(|_| open_api(view).is_none())
 }
 
@@ -38,7 +38,7 @@ fn limits_networks(spec: &ServiceSpec) -> bool {
     !ranges.is_empty() && !ranges.iter().any(|range| range.trim().ends_with("/0"))
 }
 
-fn open_service(view: &ClusterView, counts: fn(&ServiceSpec) -> bool) -> Option<Finding> {
+fn open_service(view: &ClusterState, counts: fn(&ServiceSpec) -> bool) -> Option<Finding> {
     let service = view.objects.services.seen().iter().find(|service| {
         service.spec.as_ref().is_some_and(|spec| {
             let is_outside = matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
@@ -58,7 +58,7 @@ fn open_service(view: &ClusterView, counts: fn(&ServiceSpec) -> bool) -> Option<
     Some(Finding::new(object, "", format!("{close}\n{SECURE}")))
 }
 
-fn open_ingress(view: &ClusterView) -> Option<Finding> {
+fn open_ingress(view: &ClusterState) -> Option<Finding> {
     let ingress = view.objects.ingresses.seen().iter().find(|ingress| {
         let mut annotations = ingress.annotations().keys();
         let is_guarded = annotations.any(|key| GUARDS.iter().any(|guard| key.contains(guard)));
@@ -81,7 +81,7 @@ fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressServiceBackend> {
         .flat_map(|backend| &backend.service)
 }
 
-fn is_open(view: &ClusterView, backend: &IngressServiceBackend) -> bool {
+fn is_open(view: &ClusterState, backend: &IngressServiceBackend) -> bool {
     let wanted = backend.port.clone().unwrap_or_default();
     let services = view.objects.services.seen().iter();
     services
@@ -94,7 +94,7 @@ fn is_open(view: &ClusterView, backend: &IngressServiceBackend) -> bool {
 
 /// Returns the Service ports that give full access without a token.
 fn open_ports<'a>(
-    view: &'a ClusterView,
+    view: &'a ClusterState,
     service: &'a Service,
 ) -> impl Iterator<Item = &'a ServicePort> {
     let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
@@ -116,14 +116,14 @@ fn open_ports<'a>(
     })
 }
 
-fn selects_servers(view: &ClusterView, service: &Service) -> bool {
+fn selects_servers(view: &ClusterState, service: &Service) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone());
     let mut pods = view.servers.iter().flat_map(|server| &server.pod);
     selector.is_some() && pods.any(|pod| selects(&selector, pod.labels()))
 }
 
 /// Resolves a Service port to its container port.
-pub(super) fn target(view: &ClusterView, port: &ServicePort) -> Option<u16> {
+pub(super) fn target(view: &ClusterState, port: &ServicePort) -> Option<u16> {
     let mut declared = view.objects.container.ports.iter().flatten();
     let number = match &port.target_port {
         Some(IntOrString::Int(number)) => *number,

@@ -7,7 +7,7 @@ use super::check::Finding;
 use super::logged::SETTLE_TIME;
 use crate::cluster::objects::dedicated_claim;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
-use crate::cluster::{ClusterView, Server, WriteAvailability};
+use crate::cluster::{ClusterState, Server, WriteAvailability};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::this_pod::is_in_pod;
@@ -48,7 +48,7 @@ fn program() -> String {
     }
 }
 
-impl ClusterView {
+impl ClusterState {
     pub(super) fn finding(&self, details: impl Into<String>, fix: impl Into<String>) -> Finding {
         Finding::new(self.object(), details, fix)
     }

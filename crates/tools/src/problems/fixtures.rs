@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 pub use serde_json::{Value, json};
 use std::net::SocketAddr;
 
-pub type Change = fn(&mut ClusterView);
+pub type Change = fn(&mut ClusterState);
 /// A check's name, a fault that only this check reports, and a similar but harmless change that no
 /// check reports.
 pub type Case = (&'static str, Change, Change);
@@ -35,7 +35,7 @@ pub fn running(
     stateful_set: Value,
     services: Vec<Service>,
     budgets: Vec<PodDisruptionBudget>,
-) -> ClusterView {
+) -> ClusterState {
     let object: StatefulSet = typed(stateful_set);
     let mut view = view_of(object);
     view.now = NOW.parse().unwrap();
@@ -124,7 +124,7 @@ pub fn address(number: usize) -> SocketAddr {
     format!("10.244.0.{number}:8300").parse().unwrap()
 }
 
-pub fn findings(view: &ClusterView) -> Vec<(&'static Check, Finding)> {
+pub fn findings(view: &ClusterState) -> Vec<(&'static Check, Finding)> {
     examine(view).findings
 }
 
@@ -136,7 +136,7 @@ pub fn manifests<T: DeserializeOwned>(text: &str) -> Vec<T> {
         .collect()
 }
 
-pub fn deploy_server(replicas: u32) -> ClusterView {
+pub fn deploy_server(replicas: u32) -> ClusterState {
     let mut stateful_set: Value =
         manifests(include_str!("../../../../deploy/server/statefulset.yaml")).remove(0);
     stateful_set["spec"]["replicas"] = json!(replicas);
@@ -150,14 +150,14 @@ pub fn deploy_server(replicas: u32) -> ClusterView {
     )
 }
 
-pub fn reasons(view: &ClusterView) -> Vec<&'static str> {
+pub fn reasons(view: &ClusterState) -> Vec<&'static str> {
     findings(view)
         .into_iter()
         .map(|(check, _)| check.reason)
         .collect()
 }
 
-pub fn agents(view: &mut ClusterView) -> impl Iterator<Item = &mut AgentState> {
+pub fn agents(view: &mut ClusterState) -> impl Iterator<Item = &mut AgentState> {
     let servers = view
         .servers
         .iter_mut()
@@ -165,11 +165,11 @@ pub fn agents(view: &mut ClusterView) -> impl Iterator<Item = &mut AgentState> {
     servers.map(|server| known(&mut server.agent))
 }
 
-pub fn runtime_config(view: &mut ClusterView, number: usize) -> &mut RuntimeConfig {
+pub fn runtime_config(view: &mut ClusterState, number: usize) -> &mut RuntimeConfig {
     agent(view, number).runtime_config.as_mut().unwrap()
 }
 
-pub fn pod(view: &mut ClusterView, number: usize, change: Value) {
+pub fn pod(view: &mut ClusterState, number: usize, change: Value) {
     change_pod(&mut view.servers[number], &change);
 }
 
@@ -182,7 +182,7 @@ pub fn service(found: &mut Known<Option<Service>>, change: Value) {
     merge(known(found).as_mut().unwrap(), &change);
 }
 
-pub fn lose_leader(view: &mut ClusterView) {
+pub fn lose_leader(view: &mut ClusterState) {
     agents(view).for_each(|agent| (agent.leader, agent.commits) = (None, Some(false)));
 }
 
@@ -202,17 +202,17 @@ pub fn convene_warning(reason: Reason) -> Event {
 }
 
 /// Enables ACLs with a default-deny policy.
-pub fn acls(view: &mut ClusterView) {
+pub fn acls(view: &mut ClusterState) {
     agents(view).for_each(|agent| agent.runtime_config.as_mut().unwrap().is_open = false);
 }
 
-pub fn set_variable(view: &mut ClusterView, name: &str, value: &str) {
+pub fn set_variable(view: &mut ClusterState, name: &str, value: &str) {
     let variables = view.objects.container.env.get_or_insert_default();
     variables.push(typed(json!({"name": name, "value": value})));
 }
 
 /// Adds the PersistentVolumeClaim of the first server, with more metadata.
-pub fn claim(view: &mut ClusterView, mut metadata: Value) {
+pub fn claim(view: &mut ClusterState, mut metadata: Value) {
     let name = format!("data-{}", view.servers[0].name);
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
     pod(view, 0, json!({"spec": {"volumes": [volume]}}));
@@ -221,7 +221,7 @@ pub fn claim(view: &mut ClusterView, mut metadata: Value) {
     known(&mut view.objects.claims).push(typed(claim));
 }
 
-pub fn args(view: &mut ClusterView, args: &[&str]) {
+pub fn args(view: &mut ClusterState, args: &[&str]) {
     (view.objects.container.command, view.objects.container.args) =
         (None, Some(args.iter().map(ToString::to_string).collect()));
 }
@@ -231,7 +231,7 @@ pub fn warning(message: &str) -> Event {
 }
 
 /// Puts server 1 into CrashLoopBackOff, with `message` as its log.
-pub fn crash(view: &mut ClusterView, message: &str) {
+pub fn crash(view: &mut ClusterState, message: &str) {
     let state = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 5m0s"}});
     container(view, state, json!({"terminated": {"exitCode": 1}}));
     view.servers[1].agent = Known::default();
@@ -239,13 +239,13 @@ pub fn crash(view: &mut ClusterView, message: &str) {
 }
 
 /// Makes server 1 unschedulable.
-pub fn unscheduled(view: &mut ClusterView, message: &str) {
+pub fn unscheduled(view: &mut ClusterState, message: &str) {
     let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
     pod(view, 1, json!({"status": {"conditions": [condition]}}));
 }
 
 /// Adds deploy/components/secure, which creates the Secrets and tokens.
-pub fn secure(view: &mut ClusterView) {
+pub fn secure(view: &mut ClusterState) {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     view.objects.secure = Some(typed(ready));
     let secret = json!({"secret": {"name": "consul-gossip"}});
@@ -253,17 +253,17 @@ pub fn secure(view: &mut ClusterView) {
     view.objects.pod_spec.volumes.as_mut().unwrap()[0] = typed(volume);
 }
 
-pub fn cpu(view: &mut ClusterView, limit: &str) {
+pub fn cpu(view: &mut ClusterState, limit: &str) {
     let container = json!({"name": "consul", "resources": {"limits": {"cpu": limit}}});
     pod(view, 1, json!({"spec": {"containers": [container]}}));
 }
 
 /// Makes server 1 log a line repeatedly, for over a minute and until now.
-pub fn log(view: &mut ClusterView, message: &str) {
+pub fn log(view: &mut ClusterState, message: &str) {
     log_at(view, &["2026-01-01T11:58:40Z", JUST_NOW], message);
 }
 
-pub fn log_at(view: &mut ClusterView, times: &[&str], message: &str) {
+pub fn log_at(view: &mut ClusterState, times: &[&str], message: &str) {
     let at = |time: &&str| {
         let time = time.parse().unwrap();
         let lines = message.lines().map(str::to_owned);
@@ -272,32 +272,32 @@ pub fn log_at(view: &mut ClusterView, times: &[&str], message: &str) {
     view.servers[1].log = Known::Is(times.iter().flat_map(at).collect());
 }
 
-pub fn cleanup(view: &mut ClusterView, convene_can_remove_peers: bool) {
+pub fn cleanup(view: &mut ClusterState, convene_can_remove_peers: bool) {
     agent(view, 0).cleanup_dead_servers = Some(true);
     runtime_config(view, 0).convene_can_remove_peers = convene_can_remove_peers;
 }
 
 /// Sets the current and last state of server 1's container.
-pub fn container(view: &mut ClusterView, state: Value, last: Value) {
+pub fn container(view: &mut ClusterState, state: Value, last: Value) {
     let status = json!({"name": "consul", "state": state, "lastState": last});
     pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
 }
 
-pub fn liveness(view: &mut ClusterView, command: &[&str]) {
+pub fn liveness(view: &mut ClusterState, command: &[&str]) {
     merge(
         view.objects.container.liveness_probe.as_mut().unwrap(),
         &json!({"exec": {"command": command}}),
     );
 }
 
-pub fn retention(view: &mut ClusterView, policy: &str) {
+pub fn retention(view: &mut ClusterState, policy: &str) {
     view.objects
         .stateful_set
         .persistent_volume_claim_retention_policy = Some(typed(json!({ "whenScaled": policy })));
 }
 
 /// Makes server 1 unschedulable, with its volume bound to `node` and that of server 0 to node0.
-pub fn volume_on(view: &mut ClusterView, node: &str) {
+pub fn volume_on(view: &mut ClusterState, node: &str) {
     for (server, node) in view.servers.iter_mut().zip(["node0", node]) {
         let nodes = Known::Is(Some(format!("kubernetes.io/hostname in ({node})")));
         server.storage = Storage::Claim(Claim {
@@ -309,19 +309,19 @@ pub fn volume_on(view: &mut ClusterView, node: &str) {
     view.servers[1].node = None;
 }
 
-pub fn make_all_unreachable(view: &mut ClusterView) {
+pub fn make_all_unreachable(view: &mut ClusterState) {
     for server in &mut view.servers {
         server.agent = Known::default();
     }
 }
 
-pub fn all_waiting(view: &mut ClusterView, reason: Reason) {
+pub fn all_waiting(view: &mut ClusterState, reason: Reason) {
     for server in &mut view.servers {
         waiting(server, JUST_NOW, reason);
     }
 }
 
-pub fn severities(view: &ClusterView, reason: &str) -> Vec<Severity> {
+pub fn severities(view: &ClusterState, reason: &str) -> Vec<Severity> {
     let found = findings(view).into_iter();
     found
         .inspect(|(check, _)| assert_eq!(check.reason, reason))
@@ -330,7 +330,7 @@ pub fn severities(view: &ClusterView, reason: &str) -> Vec<Severity> {
 }
 
 /// Replaces a server's Pod with one created at `created`, whose container is waiting.
-pub fn replace(view: &mut ClusterView, number: usize, created: &str, reason: &str, message: &str) {
+pub fn replace(view: &mut ClusterState, number: usize, created: &str, reason: &str, message: &str) {
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     let container = json!({"name": "consul", "state": {"waiting": {"reason": reason}}});
     let change = json!({
@@ -344,6 +344,6 @@ pub fn replace(view: &mut ClusterView, number: usize, created: &str, reason: &st
     (server.events, server.agent) = (Known::Is(vec![event]), Known::default());
 }
 
-pub fn advises(view: &ClusterView, words: &str) -> bool {
+pub fn advises(view: &ClusterState, words: &str) -> bool {
     (findings(view).iter()).any(|(_, finding)| finding.fix.contains(words))
 }

@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::setup::sources;
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use crate::cluster::objects::{Objects, consul_container, runs_consul};
 use convene_consul::source::Source;
 use convene_kubernetes::pod::{addresses, has_terminated};
@@ -12,7 +12,7 @@ use kube::ResourceExt;
 
 /// A cluster can legitimately span several StatefulSets or VMs. So this reports only Pods in
 /// another namespace, and only if neither manifest discovers servers outside its own namespace.
-pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
+pub fn foreign_servers(view: &ClusterState) -> Option<Finding> {
     let own = &view.objects;
     let service = own.stateful_set.service_name.as_deref();
     if !stays_in_namespace(own, &view.kubectl.namespace, service) {
@@ -42,7 +42,7 @@ pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details.join("\n"), fix))
 }
 
-fn is_foreign(view: &ClusterView, pod: &Pod) -> bool {
+fn is_foreign(view: &ClusterState, pod: &Pod) -> bool {
     let namespace = pod.namespace().unwrap_or_default();
     let pod_spec = pod.spec.clone().unwrap_or_default();
     let objects = Objects {
@@ -105,7 +105,7 @@ pub(super) mod tests {
 
     /// Adds three Pods in the namespace `other` as Raft peers. `own` is this cluster's `--discover`
     /// value, and `flag` is passed to the other servers.
-    fn merge_with(view: &mut ClusterView, own: &str, flag: &str) {
+    fn merge_with(view: &mut ClusterState, own: &str, flag: &str) {
         set_variable(view, "CONVENE_DISCOVER", own);
         for number in 10..13 {
             agents(view).for_each(|agent| agent.peers.push(address(number)));

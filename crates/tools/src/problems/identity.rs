@@ -3,14 +3,14 @@
 use super::check::Finding;
 use super::fixes::commented_out;
 use super::logs::refused_member;
-use crate::cluster::{ClusterView, Server, Settings, names};
+use crate::cluster::{ClusterState, Server, Settings, names};
 use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
 
 const REMOVE_ID: &str = "remove -node-id or node_id from the Consul configuration";
 
-pub fn waits_with_new_id(view: &ClusterView) -> Option<Finding> {
+pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
     let waiting = view.names(|server| server.is_waiting_for(Reason::NodeIdChanged));
     waiting.first()?;
     Some(view.finding(
@@ -19,7 +19,7 @@ pub fn waits_with_new_id(view: &ClusterView) -> Option<Finding> {
     ))
 }
 
-pub fn started_with_new_id(view: &ClusterView) -> Option<Finding> {
+pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::NodeIdChanged.to_string();
     let started = view.names(|server| {
         let mut log = server.log.seen().iter();
@@ -30,7 +30,7 @@ pub fn started_with_new_id(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(started.join(", "), fix))
 }
 
-pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
+pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
     let configured = sharing(view, |settings| settings.node_id.as_ref());
     let flag = view.objects.flag(" -node-id");
     let removal = flag.map(|id| view.replace_flag(&format!("-node-id={id}"), &[]));
@@ -60,13 +60,13 @@ pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
 
 /// Returns the command that deletes a server's `node-id` file, if the server has never been part of
 /// a cluster. convene persists a configured ID there, so removing the flag is not enough.
-fn remove_id_command(view: &ClusterView, server: &Server) -> Option<String> {
+fn remove_id_command(view: &ClusterState, server: &Server) -> Option<String> {
     let is_saved = server.disk.get()?.node_id == server.settings.node_id;
     let file = quoted(&format!("{}/node-id", server.settings.data_dir));
     (is_saved && server.is_empty()).then(|| view.exec(&server.name, &format!("rm {file}")))
 }
 
-pub fn same_node_name(view: &ClusterView) -> Option<Finding> {
+pub fn same_node_name(view: &ClusterState) -> Option<Finding> {
     let servers = sharing(view, |settings| settings.node_name.as_ref());
     servers.first()?;
     Some(view.finding(
@@ -77,7 +77,7 @@ pub fn same_node_name(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the servers that share the value of `setting` with another server.
-fn sharing(view: &ClusterView, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
+fn sharing(view: &ClusterState, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
     view.servers
         .iter()
         .filter(|server| {
@@ -120,13 +120,13 @@ pub(super) mod tests {
         ),
     ];
 
-    fn set_ids(view: &mut ClusterView, ids: [&str; 3]) {
+    fn set_ids(view: &mut ClusterState, ids: [&str; 3]) {
         for (server, id) in view.servers.iter_mut().zip(ids) {
             server.settings.node_id = Some(id.to_owned());
         }
     }
 
-    fn set_names(view: &mut ClusterView, names: [&str; 3]) {
+    fn set_names(view: &mut ClusterState, names: [&str; 3]) {
         for (server, name) in view.servers.iter_mut().zip(names) {
             server.settings.node_name = Some(name.to_owned());
         }

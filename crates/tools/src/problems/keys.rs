@@ -1,18 +1,18 @@
 //! Detects clusters in which only some servers have a gossip key. No Consul command can reconnect
 //! the two groups.
 
-use crate::cluster::{ClusterView, Server, names};
+use crate::cluster::{ClusterState, Server, names};
 use convene_consul::quorum::is_majority;
 
 pub struct KeySplit<'a> {
-    view: &'a ClusterView,
+    view: &'a ClusterState,
     with_key: Vec<&'a Server>,
     without_key: Vec<&'a Server>,
 }
 
 impl<'a> KeySplit<'a> {
     /// Returns `None` unless there are servers of both kinds.
-    pub fn of(view: &'a ClusterView) -> Option<Self> {
+    pub fn of(view: &'a ClusterState) -> Option<Self> {
         let those = |has_key| {
             let servers = view.agents().map(|(server, _)| server);
             Vec::from_iter(servers.filter(|server| server.has_gossip_key() == Some(has_key)))

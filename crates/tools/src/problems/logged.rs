@@ -1,7 +1,7 @@
 //! Helpers for finding ongoing problems in the servers' logs, and for telling how long they have
 //! lasted.
 
-use crate::cluster::{ClusterView, Server};
+use crate::cluster::{ClusterState, Server};
 use convene_consul::log::LogPattern;
 use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::unmet_condition;
@@ -23,7 +23,7 @@ pub fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// Returns each server's latest unresolved error, prefixed with the server's name.
-pub fn last_errors(view: &ClusterView) -> Vec<String> {
+pub fn last_errors(view: &ClusterState) -> Vec<String> {
     view.servers
         .iter()
         .filter_map(|server| {
@@ -33,7 +33,7 @@ pub fn last_errors(view: &ClusterView) -> Vec<String> {
         .collect()
 }
 
-impl ClusterView {
+impl ClusterState {
     pub(super) fn is_recent(&self, time: Timestamp) -> bool {
         self.is_within(SETTLE_TIME, time)
     }

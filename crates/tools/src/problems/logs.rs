@@ -4,7 +4,7 @@
 use super::check::Finding;
 use super::keys::KeySplit;
 use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use crate::cluster::objects::runs_consul;
 use convene_consul::log::{self, LogPattern, is_gossip_key_error, sender_ip};
 use convene_kubernetes::pod::{addresses, is_ready};
@@ -14,7 +14,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
+pub fn wrong_datacenter(view: &ClusterState) -> Option<Finding> {
     let (_, line) = refused_member(view, LogPattern::WrongDatacenter)?;
     let fix = format!(
         "{}\n\
@@ -27,7 +27,7 @@ pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
 
 /// Returns a server that its peers reject for `reason`, and the log line that shows it. Ignores
 /// clients, which do not affect quorum.
-pub(super) fn refused_member(view: &ClusterView, reason: LogPattern) -> Option<(&str, &str)> {
+pub(super) fn refused_member(view: &ClusterState, reason: LogPattern) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
         let line = view.server_join_error(|line| {
             reason.matches(line) && log::rejected_member(line) == Some(&server.node_name)
@@ -36,11 +36,11 @@ pub(super) fn refused_member(view: &ClusterView, reason: LogPattern) -> Option<(
     })
 }
 
-fn is_server(view: &ClusterView, address: IpAddr) -> bool {
+fn is_server(view: &ClusterState, address: IpAddr) -> bool {
     view.all().any(|server| server.addresses.contains(&address))
 }
 
-pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
+pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
     // This finding is more specific.
     if stale_key_blocks_join(view).is_some() {
         return None;
@@ -62,7 +62,7 @@ pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Finds clients that cannot join because the servers cannot decrypt their gossip messages.
-pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
+pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
     let (mut objects, mut copies, mut restarts) = (Vec::new(), BTreeSet::new(), Vec::new());
     for address in refused_clients(view) {
         let Some(pod) = client_at(view, address) else {
@@ -102,7 +102,7 @@ pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the addresses of non-server agents with a mismatched gossip key.
-fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
+fn refused_clients(view: &ClusterState) -> BTreeSet<IpAddr> {
     let mut senders: BTreeSet<_> = view
         .servers
         .iter()
@@ -124,12 +124,12 @@ fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
 
 /// Whether the servers get their gossip key from a Secret, while this client's Pod uses no Secret
 /// at all.
-fn has_no_secret(view: &ClusterView, client: &Pod) -> bool {
+fn has_no_secret(view: &ClusterState, client: &Pod) -> bool {
     let spec = json!(client.spec).to_string();
     mounts_gossip_secret(&view.objects.pod_spec) && !spec.contains("\"secret")
 }
 
-fn client_at(view: &ClusterView, address: IpAddr) -> Option<&Pod> {
+fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
     view.objects.all_pods.seen().iter().find(|pod| {
         // A sidecar can be an init container.
         let mut containers = (pod.spec.iter()).flat_map(|spec| {
@@ -143,7 +143,7 @@ fn client_at(view: &ClusterView, address: IpAddr) -> Option<&Pod> {
     })
 }
 
-fn copy_gossip_secret(view: &ClusterView, namespace: &str) -> String {
+fn copy_gossip_secret(view: &ClusterState, namespace: &str) -> String {
     let read = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
     // The API server would reject a copy that has these three fields.
     let drop = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
@@ -151,7 +151,7 @@ fn copy_gossip_secret(view: &ClusterView, namespace: &str) -> String {
     format!("{read} | {drop} | {kubectl} -n {namespace} apply --server-side --force-conflicts -f -")
 }
 
-pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
+pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
     // A server that has not joined the cluster has no tokens at all.
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {
         return None;

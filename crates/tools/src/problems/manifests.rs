@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
 use super::setup::{Setup, has_stable_addresses, lacks_token, option};
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use crate::cluster::objects::{is_temporary, joined_command};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
@@ -24,11 +24,11 @@ const VOTER_PROBES: [&str; 2] = ["/ready", "/serving"];
 /// heartbeats.
 const MIN_CPU_MILLICORES: u32 = 1000;
 
-type Labels = BTreeMap<String, String>;
+type LabelMap = BTreeMap<String, String>;
 
 /// Whether `matchLabels` matches these labels. An empty selector counts as a match, because it may
 /// use `matchExpressions`.
-pub fn selects(selector: &Option<Labels>, labels: &Labels) -> bool {
+pub fn selects(selector: &Option<LabelMap>, labels: &LabelMap) -> bool {
     selector
         .iter()
         .flatten()
@@ -36,11 +36,11 @@ pub fn selects(selector: &Option<Labels>, labels: &Labels) -> bool {
 }
 
 /// Whether there is more than one server. Quorum checks do not apply to a single server.
-pub fn has_multiple_servers(view: &ClusterView) -> bool {
+pub fn has_multiple_servers(view: &ClusterState) -> bool {
     view.servers.len() > 1
 }
 
-pub fn updates_paused(view: &ClusterView) -> Option<Finding> {
+pub fn updates_paused(view: &ClusterState) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
     let patch = view.kubectl(&format!("patch {} -p '{change}'", view.object()));
     Some(view.finding("", format!("# once all servers are voters\n{patch}")))
@@ -76,7 +76,7 @@ pub fn needs_leader(probe: &Option<Probe>) -> bool {
         || probe_target == "/joined"
 }
 
-pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
+pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
     let is_parallel =
         view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
     if is_parallel
@@ -97,7 +97,7 @@ pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
     ))
 }
 
-pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
+pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
     let probe = probe_target(&view.objects.container.readiness_probe);
     let checks_voter = ["check ready", "operator"]
         .iter()
@@ -129,7 +129,7 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details, fix))
 }
 
-pub fn probe_port(view: &ClusterView) -> Option<Finding> {
+pub fn probe_port(view: &ClusterState) -> Option<Finding> {
     let probes = [
         &view.objects.container.liveness_probe,
         &view.objects.container.readiness_probe,
@@ -171,12 +171,12 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
     (targets_convene && !is_set).then(|| view.finding("", fix))
 }
 
-pub fn liveness_probe(view: &ClusterView) -> Option<Finding> {
+pub fn liveness_probe(view: &ClusterState) -> Option<Finding> {
     let fix = view.patch_container("livenessProbe", &json!(null));
     needs_leader(&view.objects.container.liveness_probe).then(|| view.finding("", fix))
 }
 
-pub fn cpu_limit(view: &ClusterView) -> Option<Finding> {
+pub fn cpu_limit(view: &ClusterState) -> Option<Finding> {
     // Read the limit from a Pod, because a LimitRange can add one that the StatefulSet lacks.
     let containers = view
         .servers
@@ -193,7 +193,7 @@ pub fn cpu_limit(view: &ClusterView) -> Option<Finding> {
     (limit < MIN_CPU_MILLICORES).then(|| view.finding("", fix))
 }
 
-pub fn host_network_dns(view: &ClusterView) -> Option<Finding> {
+pub fn host_network_dns(view: &ClusterState) -> Option<Finding> {
     let policy = view
         .objects
         .pod_spec
@@ -205,7 +205,7 @@ pub fn host_network_dns(view: &ClusterView) -> Option<Finding> {
         .then(|| view.finding("", fix))
 }
 
-pub fn even_servers(view: &ClusterView) -> Option<Finding> {
+pub fn even_servers(view: &ClusterState) -> Option<Finding> {
     let replicas = view.servers.len();
     // A scale-down removes the server with the highest ordinal.
     let runs = view
@@ -223,7 +223,7 @@ pub fn even_servers(view: &ClusterView) -> Option<Finding> {
 
 /// Finds servers that have a PVC but write their data elsewhere, so that it only appears to be
 /// persistent.
-pub fn data_outside_volume(view: &ClusterView) -> Option<Finding> {
+pub fn data_outside_volume(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let data = objects
         .data_directory()
@@ -248,7 +248,7 @@ pub fn data_outside_volume(view: &ClusterView) -> Option<Finding> {
     (!is_persistent).then(|| view.finding(details, fix))
 }
 
-pub fn data_not_persistent(view: &ClusterView) -> Option<Finding> {
+pub fn data_not_persistent(view: &ClusterState) -> Option<Finding> {
     if view.objects.keeps_data() || data_outside_volume(view).is_some() {
         return None;
     }
@@ -266,7 +266,7 @@ pub fn data_not_persistent(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(format!("no persistent volume is mounted at {data}"), fix))
 }
 
-fn keeps_data_in_memory(view: &ClusterView) -> Finding {
+fn keeps_data_in_memory(view: &ClusterState) -> Finding {
     let expect = format!("-bootstrap-expect={}", view.servers.len());
     let join = format!(
         "-retry-join={}",
@@ -289,7 +289,7 @@ fn keeps_data_in_memory(view: &ClusterView) -> Finding {
     view.finding("with -dev, Consul keeps all data only in memory", fix)
 }
 
-pub fn claims_deleted(view: &ClusterView) -> Option<Finding> {
+pub fn claims_deleted(view: &ClusterState) -> Option<Finding> {
     let policy = view
         .objects
         .stateful_set
@@ -306,7 +306,7 @@ pub fn claims_deleted(view: &ClusterView) -> Option<Finding> {
     ))
 }
 
-pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
+pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
     let budgets = view
         .objects
         .budgets

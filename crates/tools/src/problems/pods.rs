@@ -7,7 +7,7 @@ use super::fixes::commented_out;
 use super::logged::{SETTLE_TIME, not_ready_since};
 use super::zones;
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
-use crate::cluster::{ClusterView, InitContainer, PodState, RaftRole, Server};
+use crate::cluster::{ClusterState, InitContainer, PodState, RaftRole, Server};
 use convene_consul::log::redact_secrets;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
@@ -76,7 +76,7 @@ pub const SIDECARS: [(&str, &str, &str); 3] = [
     ),
 ];
 
-pub fn not_running(view: &ClusterView) -> Option<Finding> {
+pub fn not_running(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         // These findings are more specific.
         if data_permission_error(view, server).is_some()
@@ -124,7 +124,7 @@ pub fn not_running(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-pub fn claim_terminating(view: &ClusterView) -> Option<Finding> {
+pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         let mut claims = view.objects.claims.seen().iter();
         let claim = claims.find(|claim| {
@@ -152,7 +152,7 @@ pub fn claim_terminating(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the fix for a Pod that is unschedulable because every node already runs a server.
-fn find_node(view: &ClusterView) -> String {
+fn find_node(view: &ClusterState) -> String {
     // A scale-down removes the highest ordinals. Without a leader, their data may be needed.
     let are_last = view
         .servers
@@ -184,7 +184,7 @@ fn find_node(view: &ClusterView) -> String {
 }
 
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
-fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
+fn waits_for_secure(view: &ClusterState, why: &str) -> (String, String) {
     let secure = view.objects.secure.as_ref();
     let unscheduled =
         secure.and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
@@ -201,7 +201,7 @@ fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
 }
 
 /// Returns the details and the fix if the PVCs' StorageClass is known to be missing.
-fn missing_class(view: &ClusterView) -> Option<(String, String)> {
+fn missing_class(view: &ClusterState) -> Option<(String, String)> {
     let classes = view.objects.storage_classes.get()?;
     let has_default = classes.iter().any(|class| {
         class
@@ -239,7 +239,7 @@ fn missing_class(view: &ClusterView) -> Option<(String, String)> {
     Some((format!("no StorageClass is the default. {existing}"), fix))
 }
 
-fn why_not_running(view: &ClusterView, server: &Server) -> Option<String> {
+fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
     if server.pod.is_none() {
         // Kubernetes reports the cause only for the first missing Pod.
         let mut causes = view
@@ -270,7 +270,7 @@ fn why_not_running(view: &ClusterView, server: &Server) -> Option<String> {
 }
 
 fn why_waiting(
-    view: &ClusterView,
+    view: &ClusterState,
     container: &ContainerStatus,
     server: &Server,
     is_new: bool,
@@ -325,7 +325,7 @@ fn why_waiting(
     ))
 }
 
-pub fn not_deleted(view: &ClusterView) -> Option<Finding> {
+pub fn not_deleted(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         let late = view
             .now
@@ -352,7 +352,7 @@ pub fn not_deleted(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-pub fn not_ready(view: &ClusterView) -> Option<Finding> {
+pub fn not_ready(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
         let pod = server
             .pod
@@ -406,7 +406,7 @@ fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
     }
 }
 
-pub fn unprotected(view: &ClusterView) -> Option<Finding> {
+pub fn unprotected(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ConfigurationUnclear.to_string();
     view.each("pod", |server| {
         let mut events = server.events.seen().iter();
@@ -422,7 +422,7 @@ pub fn unprotected(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
+pub fn volumes_empty(view: &ClusterState) -> Option<Finding> {
     let empty = view.names(|server| server.is_waiting_for(Reason::ClusterMarkerExists));
     if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
         return None;
@@ -438,7 +438,7 @@ pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(format!("configmap/{marker}"), "", fix))
 }
 
-pub fn marker_refused(view: &ClusterView) -> Option<Finding> {
+pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ClusterMarkerRefused;
     let mut servers = view.servers.iter();
     let server = servers.find(|server| server.is_waiting_for(reason))?;
@@ -452,7 +452,7 @@ pub fn marker_refused(view: &ClusterView) -> Option<Finding> {
     ))
 }
 
-pub fn same_node(view: &ClusterView) -> Option<Finding> {
+pub fn same_node(view: &ClusterState) -> Option<Finding> {
     let (node, servers) = zones::crowded(view, |server| server.node.as_ref())?;
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOST) {
         move_server(view, &servers)
@@ -472,7 +472,7 @@ pub fn same_node(view: &ClusterView) -> Option<Finding> {
 
 /// Returns a preferred anti-affinity rule that spreads the servers across nodes. It never blocks
 /// scheduling and, unlike a topology spread constraint, keeps Kubernetes' default zone spreading.
-fn prefer_other_hosts(view: &ClusterView) -> Value {
+fn prefer_other_hosts(view: &ClusterState) -> Value {
     let affinity = view.objects.pod_spec.affinity.clone().unwrap_or_default();
     let rules = affinity.pod_anti_affinity.unwrap_or_default();
     let term =
@@ -489,7 +489,7 @@ fn prefer_other_hosts(view: &ClusterView) -> Value {
 
 /// Returns the command that reschedules one follower among `servers`. The manifest already spreads
 /// the servers, but that does not move running Pods.
-fn move_server(view: &ClusterView, servers: &[&str]) -> String {
+fn move_server(view: &ClusterState, servers: &[&str]) -> String {
     let follower = servers.iter().rfind(|name| {
         view.server(name)
             .is_some_and(|server| view.role(server) != RaftRole::Leader)
@@ -508,7 +508,7 @@ fn move_server(view: &ClusterView, servers: &[&str]) -> String {
     )
 }
 
-pub fn sidecar(view: &ClusterView) -> Option<Finding> {
+pub fn sidecar(view: &ClusterState) -> Option<Finding> {
     // Native sidecars are init containers.
     let pods = view
         .servers

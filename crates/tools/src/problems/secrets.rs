@@ -1,7 +1,7 @@
 //! Checks that the servers' Secrets are valid and actually in use.
 
 use super::check::Finding;
-use crate::cluster::{ClusterView, Server, names};
+use crate::cluster::{ClusterState, Server, names};
 use convene_kubernetes::pod::is_ready;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PodSpec;
@@ -16,7 +16,7 @@ const WARNING_REPEAT_WINDOW: SignedDuration = SignedDuration::from_secs(150);
 
 /// Reports a `SecretUnusable` warning from the log of `consul-secure`, which exits with the same
 /// reason if the problem keeps the servers from starting.
-pub fn secure_warns(view: &ClusterView) -> Option<Finding> {
+pub fn secure_warns(view: &ClusterState) -> Option<Finding> {
     let (pod, reason) = (
         view.objects.secure.as_ref()?,
         Reason::SecretUnusable.to_string(),
@@ -38,7 +38,7 @@ pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
 
 /// Finds servers that mount the gossip Secret but have no key. Consul ignores config files without
 /// a `.json` or `.hcl` extension.
-pub fn gossip_not_encrypted(view: &ClusterView) -> Option<Finding> {
+pub fn gossip_not_encrypted(view: &ClusterState) -> Option<Finding> {
     view.agents().next()?;
     let has_no_key = view
         .agents()
@@ -58,17 +58,17 @@ pub fn gossip_not_encrypted(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Finds a configured key that the servers ignore, because their volumes hold a different one.
-pub fn key_not_used(view: &ClusterView) -> Option<Finding> {
+pub fn key_not_used(view: &ClusterState) -> Option<Finding> {
     stale_keys(view).filter(|_| !is_locked_out(view))
 }
 
 /// Finds an ignored key that a server with a new volume uses, so that this server cannot join.
-pub fn stale_key_blocks_join(view: &ClusterView) -> Option<Finding> {
+pub fn stale_key_blocks_join(view: &ClusterState) -> Option<Finding> {
     stale_keys(view).filter(|_| is_locked_out(view))
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.
-fn is_locked_out(view: &ClusterView) -> bool {
+fn is_locked_out(view: &ClusterState) -> bool {
     let disks = || view.servers.iter().filter_map(|server| server.disk.get());
     (view.servers.iter())
         .filter(|server| !server.reports_leader())
@@ -82,7 +82,7 @@ fn has_stale_key(server: &Server) -> bool {
         .is_some_and(|(used, set)| *used != set)
 }
 
-fn stale_keys(view: &ClusterView) -> Option<Finding> {
+fn stale_keys(view: &ClusterState) -> Option<Finding> {
     let stale = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
     stale.first()?;
     let fix = if view.objects.secure.is_some() {
@@ -114,7 +114,7 @@ pub(super) mod tests {
     )];
 
     /// Adds a ready `consul-secure` Pod that logged a warning at `time`.
-    fn secure_warns(view: &mut ClusterView, time: &str) {
+    fn secure_warns(view: &mut ClusterState, time: &str) {
         secure(view);
         view.objects.secure_log = vec![LogLine {
             time: time.parse().unwrap(),
@@ -123,7 +123,7 @@ pub(super) mod tests {
     }
 
     /// Servers that mount the gossip key `new`, and have these keyrings.
-    fn with_keyrings(keyrings: [&[&str]; 3]) -> ClusterView {
+    fn with_keyrings(keyrings: [&[&str]; 3]) -> ClusterState {
         let mut view = deploy_server(3);
         secure(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});

@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::exposure::target;
 use super::manifests::{has_multiple_servers, needs_leader, selects};
 use super::setup::{self, Setup, has_stable_addresses, per_pod_service};
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use crate::cluster::objects::joined_command;
 use crate::collect::pod::cluster_ips;
 use convene_consul::source::Source;
@@ -38,7 +38,7 @@ enum Lookup {
     NoService,
 }
 
-fn lookup(view: &ClusterView) -> Lookup {
+fn lookup(view: &ClusterState) -> Lookup {
     let sources = setup::sources(&view.objects);
     let own = view.objects.stateful_set.service_name.as_deref();
 
@@ -74,7 +74,7 @@ fn lookup(view: &ClusterView) -> Lookup {
 
 /// Whether the named Service selects the servers. A Service that selects other Pods may belong to
 /// another StatefulSet of the same cluster.
-fn selects_servers(view: &ClusterView, name: &str) -> bool {
+fn selects_servers(view: &ClusterState, name: &str) -> bool {
     let labels = view.objects.pod_labels();
     view.objects
         .services
@@ -85,7 +85,7 @@ fn selects_servers(view: &ClusterView, name: &str) -> bool {
         .any(|spec| spec.selector.is_some() && selects(&spec.selector, &labels))
 }
 
-pub fn headless_service(view: &ClusterView) -> Option<Finding> {
+pub fn headless_service(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let own = objects.stateful_set.service_name.as_deref();
     let lookup = lookup(view);
@@ -136,7 +136,7 @@ pub fn headless_service(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(format!("service/{name}"), details, fix))
 }
 
-pub fn server_service(view: &ClusterView) -> Option<Finding> {
+pub fn server_service(view: &ClusterState) -> Option<Finding> {
     view.each("service", |server| {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
@@ -162,7 +162,7 @@ pub fn server_service(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Finds a Service that still targets a default port that the servers no longer listen on.
-pub fn moved_port(view: &ClusterView) -> Option<Finding> {
+pub fn moved_port(view: &ClusterState) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     let moved = &server.settings.overridden_ports;
     // A sidecar proxy may be listening on the default port.
@@ -193,7 +193,7 @@ pub fn moved_port(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-pub fn server_address(view: &ClusterView) -> Option<Finding> {
+pub fn server_address(view: &ClusterState) -> Option<Finding> {
     let servers = view
         .names(|server| server.service.get().is_some() && per_pod_service(view, server).is_none());
     if servers.is_empty() || !has_multiple_servers(view) {
@@ -221,7 +221,7 @@ pub fn server_address(view: &ClusterView) -> Option<Finding> {
 
 /// Finds servers that advertise their Pod IP despite having a per-Pod Service. Uses the Raft peer
 /// list, which needs no token.
-pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
+pub fn service_not_advertised(view: &ClusterState) -> Option<Finding> {
     if Setup::of(&view.objects) == Setup::Plain {
         return None;
     }
@@ -243,7 +243,7 @@ pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-fn add_convene(view: &ClusterView) -> String {
+fn add_convene(view: &ClusterState) -> String {
     // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
     // convene.
     let is_old = joined_command(&view.objects.container).contains("exec /bin/consul agent");
@@ -263,7 +263,7 @@ fn add_convene(view: &ClusterView) -> String {
     )
 }
 
-pub fn pre_stop_leave(view: &ClusterView) -> Option<Finding> {
+pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
     let hook = setup::pre_stop(&view.objects)?;
     let leaves =
         hook.contains("consul leave") && has_stable_addresses(view) && has_multiple_servers(view);
@@ -352,12 +352,12 @@ pub(super) mod tests {
     ];
 
     /// Gives the Service of server 1 this address.
-    fn service_at(view: &mut ClusterView, address: &str) {
+    fn service_at(view: &mut ClusterState, address: &str) {
         let spec = json!({"clusterIP": address, "clusterIPs": [address]});
         service(&mut view.servers[1].service, json!({ "spec": spec }));
     }
 
-    fn pre_stop(view: &mut ClusterView, command: &str) {
+    fn pre_stop(view: &mut ClusterState, command: &str) {
         merge(
             &mut view.objects.container,
             &json!({"lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", command]}}}}),

@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::fixes::commented_out;
 use crate::cluster::command_line::{arguments, calls, init_container, split};
 use crate::cluster::objects::{Objects, image, joined_command};
-use crate::cluster::{ClusterView, Server, Settings};
+use crate::cluster::{ClusterState, Server, Settings};
 use convene_consul::agent_config::parse_bool;
 use convene_consul::entrypoint::ignored_in;
 use convene_kubernetes::pod::{REACHABLE, addresses};
@@ -136,7 +136,7 @@ pub fn pre_stop(objects: &Objects) -> Option<String> {
 
 /// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set. `None` if
 /// they are unknown.
-fn inherited(view: &ClusterView) -> Option<&[String]> {
+fn inherited(view: &ClusterState) -> Option<&[String]> {
     if view.objects.container.env_from.iter().flatten().count() == 0 {
         return Some(&[]);
     }
@@ -146,7 +146,7 @@ fn inherited(view: &ClusterView) -> Option<&[String]> {
 
 /// Returns a server's per-Pod Service, if the server uses it. A server without convene does not use
 /// a Service that selects convene's label, nor any Service if it advertises its Pod IP.
-pub fn per_pod_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
+pub fn per_pod_service<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
     let Some(pod) = &server.pod else {
         return Some(service);
@@ -164,13 +164,13 @@ pub fn per_pod_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a
 }
 
 /// Whether every server keeps its address across restarts.
-pub fn has_stable_addresses(view: &ClusterView) -> bool {
+pub fn has_stable_addresses(view: &ClusterState) -> bool {
     view.servers
         .iter()
         .all(|server| per_pod_service(view, server).is_some())
 }
 
-pub fn variable_ignored(view: &ClusterView) -> Option<Finding> {
+pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
     let ignored = ignored_in(&view.objects.container, inherited(view).unwrap_or_default());
     // Offer no command, because a rollout with different settings can split the cluster.
     let fix = "remove these environment variables, or move their settings to flags or a config \
@@ -180,7 +180,7 @@ pub fn variable_ignored(view: &ClusterView) -> Option<Finding> {
     (!ignored.is_empty()).then(|| view.finding(ignored.join(", "), fix))
 }
 
-pub fn bootstrap_flag(view: &ClusterView) -> Option<Finding> {
+pub fn bootstrap_flag(view: &ClusterState) -> Option<Finding> {
     let replicas = view.servers.len();
     if Setup::of(&view.objects) != Setup::Init || replicas < 2 {
         return None;
@@ -199,7 +199,7 @@ pub fn bootstrap_flag(view: &ClusterView) -> Option<Finding> {
     is_set.then(|| view.finding("", fix))
 }
 
-pub fn grace_period(view: &ClusterView) -> Option<Finding> {
+pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let actual = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
     let assumed = assumed_grace_period(objects)?;
@@ -217,7 +217,7 @@ pub fn grace_period(view: &ClusterView) -> Option<Finding> {
 
 /// Whether convene evidently has RBAC permissions for Pods: it labels them or uses them for
 /// discovery.
-fn reads_pods(view: &ClusterView) -> bool {
+fn reads_pods(view: &ClusterState) -> bool {
     let mut pods = view.servers.iter().filter_map(|server| server.pod.as_ref());
     pods.any(|pod| pod.labels().contains_key(REACHABLE))
         || sources(&view.objects)
@@ -245,7 +245,7 @@ fn assumed_grace_period(objects: &Objects) -> Option<u64> {
 }
 
 /// Whether Consul has ACLs, and convene is known to have no token.
-pub fn lacks_token(view: &ClusterView) -> bool {
+pub fn lacks_token(view: &ClusterState) -> bool {
     let (objects, container) = (&view.objects, &view.objects.container);
     // In HashiCorp's chart, convene reads the chart's own token.
     if Setup::of(objects) == Setup::Plain || view.is_hashicorps_chart() {
@@ -274,7 +274,7 @@ pub fn lacks_token(view: &ClusterView) -> bool {
     needs_token && !has_token
 }
 
-pub fn token_missing(view: &ClusterView) -> Option<Finding> {
+pub fn token_missing(view: &ClusterState) -> Option<Finding> {
     if !lacks_token(view) || view.servers.len() < 2 {
         return None;
     }
@@ -298,7 +298,7 @@ pub fn token_missing(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the commands that mount a token Secret into every container that runs convene.
-fn give_token(view: &ClusterView) -> String {
+fn give_token(view: &ClusterState) -> String {
     let with_token = |container: &Container| {
         json!([{
             "name": container.name,

@@ -6,7 +6,7 @@ use super::{
     Problem, agents, applications, auto_repair, backups, clients, coverage, crashes, diagnosis,
     exposure, foreign, identity, logs, manifests, pods, secrets, services, setup, wiring, zones,
 };
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 
 macro_rules! checks {
     ($($reason:ident $severity:ident $kind:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
@@ -260,7 +260,7 @@ pub struct DoctorReport {
     pub not_checked: Vec<String>,
 }
 
-pub fn examine(view: &ClusterView) -> DoctorReport {
+pub fn examine(view: &ClusterState) -> DoctorReport {
     let mut report = DoctorReport::default();
     for check in CHECKS {
         match check.run(view) {
@@ -298,14 +298,14 @@ pub fn examine(view: &ClusterView) -> DoctorReport {
 }
 
 /// Whether any check for `problem` has a finding. Skips all other checks.
-pub fn is_found(view: &ClusterView, problem: Problem) -> bool {
+pub fn is_found(view: &ClusterState, problem: Problem) -> bool {
     CHECKS
         .iter()
         .any(|check| check.problem == problem && (check.find)(view).is_some())
 }
 
 /// Returns the findings that keep a server down and will not resolve without intervention.
-pub fn causes(view: &ClusterView) -> Vec<(&'static Check, Finding)> {
+pub fn causes(view: &ClusterState) -> Vec<(&'static Check, Finding)> {
     let mut findings = examine(view).findings;
     // Empty volumes are both an outage and its cause.
     findings

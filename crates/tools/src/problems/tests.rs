@@ -34,7 +34,7 @@ const FIXES: &[&[Fix]] = &[
 ];
 
 /// Returns one view for each fault in `CASES` and `FIXES`.
-fn faulty_views() -> impl Iterator<Item = ClusterView> {
+fn faulty_views() -> impl Iterator<Item = ClusterState> {
     let of_cases = CASES.concat().into_iter().map(|(_, change, _)| change);
     let of_fixes = FIXES.concat().into_iter().map(|(change, _)| change);
     of_cases
@@ -129,7 +129,7 @@ fn secondary_symptoms_are_not_reported() {
     let mut view = deploy_server(4);
     pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
     assert_eq!(reasons(&view), ["EvenServers"]);
-    let fix = |view: &ClusterView| findings(view).pop().unwrap().1.fix;
+    let fix = |view: &ClusterState| findings(view).pop().unwrap().1.fix;
     assert!(fix(&view).ends_with("--replicas=5"));
     pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
     assert!(fix(&view).ends_with("--replicas=3"));
@@ -231,7 +231,7 @@ fn the_output_in_the_runbook_is_up_to_date() {
 
 #[test]
 fn check_with_missing_inputs_is_unknown() {
-    let verdict = |view: &ClusterView, reason: &str| {
+    let verdict = |view: &ClusterState, reason: &str| {
         CHECKS
             .iter()
             .find(|check| check.reason == reason)
@@ -308,7 +308,7 @@ fn only_the_claim_with_the_data_is_deleted() {
 }
 
 /// A StatefulSet as HashiCorp's chart creates it.
-fn hashicorp_chart() -> ClusterView {
+fn hashicorp_chart() -> ClusterState {
     let labels =
         json!({"app": "consul", "chart": "consul-helm", "component": "server", "release": "hashi"});
     let probe = [

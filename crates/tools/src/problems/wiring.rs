@@ -7,7 +7,7 @@ use super::check::Finding;
 use super::diagnosis::server_port_closed;
 use super::logged::not_ready_since;
 use super::manifests;
-use crate::cluster::{ClusterView, Diagnosis, PodState, Server, Storage};
+use crate::cluster::{ClusterState, Diagnosis, PodState, Server, Storage};
 use convene_consul::agent_command::check_pod;
 use convene_kubernetes::pod::addresses;
 use convene_report::Reason;
@@ -19,7 +19,7 @@ const MAX_LOG_AGE: SignedDuration = SignedDuration::from_secs(30);
 const STARTUP_GRACE: SignedDuration = SignedDuration::from_secs(15);
 
 /// The checks that explain why the servers have no leader.
-const CAUSES: [fn(&ClusterView) -> Option<Finding>; 11] = [
+const CAUSES: [fn(&ClusterState) -> Option<Finding>; 11] = [
     not_a_server,
     config_not_loaded,
     init_mismatch,
@@ -33,30 +33,30 @@ const CAUSES: [fn(&ClusterView) -> Option<Finding>; 11] = [
     expect_unknown,
 ];
 
-pub fn not_a_server(view: &ClusterView) -> Option<Finding> {
+pub fn not_a_server(view: &ClusterState) -> Option<Finding> {
     reported(view, Reason::NotAServer)
 }
 
-pub fn config_not_loaded(view: &ClusterView) -> Option<Finding> {
+pub fn config_not_loaded(view: &ClusterState) -> Option<Finding> {
     reported(view, Reason::ConfigNotLoaded).or_else(|| in_manifest(view, Reason::ConfigNotLoaded))
 }
 
-pub fn init_mismatch(view: &ClusterView) -> Option<Finding> {
+pub fn init_mismatch(view: &ClusterState) -> Option<Finding> {
     reported(view, Reason::InitMismatch).or_else(|| in_manifest(view, Reason::InitMismatch))
 }
 
 /// Reports an unavailable Kubernetes API while a server is waiting for it.
-pub fn api_unavailable(view: &ClusterView) -> Option<Finding> {
+pub fn api_unavailable(view: &ClusterState) -> Option<Finding> {
     reported(view, Reason::KubernetesUnavailable).filter(|_| !all_have_leader(view))
 }
 
 /// Reports an unavailable Kubernetes API in a cluster that works without it.
-pub fn api_unavailable_while_healthy(view: &ClusterView) -> Option<Finding> {
+pub fn api_unavailable_while_healthy(view: &ClusterState) -> Option<Finding> {
     reported(view, Reason::KubernetesUnavailable).filter(|_| all_have_leader(view))
 }
 
 /// Reports `OrderedReady` while it keeps Kubernetes from creating the remaining Pods.
-pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
+pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
     let (first, others) = view.servers.split_first()?;
     let is_deadlocked = !has_leader(view)
         && !first.is_ready
@@ -66,38 +66,38 @@ pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Reports `OrderedReady` while it does no harm yet.
-pub fn ordered_start_risk(view: &ClusterView) -> Option<Finding> {
+pub fn ordered_start_risk(view: &ClusterState) -> Option<Finding> {
     manifests::ordered_start(view).filter(|_| ordered_start(view).is_none())
 }
 
-pub fn discovery_failed(view: &ClusterView) -> Option<Finding> {
+pub fn discovery_failed(view: &ClusterState) -> Option<Finding> {
     reported(view, Reason::DiscoveryFailed).filter(|_| !all_have_leader(view))
 }
 
-pub fn no_server_found(view: &ClusterView) -> Option<Finding> {
+pub fn no_server_found(view: &ClusterState) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::NoServerFound)
 }
 
-pub fn gossip_unreachable(view: &ClusterView) -> Option<Finding> {
+pub fn gossip_unreachable(view: &ClusterState) -> Option<Finding> {
     reported(view, Reason::GossipUnreachable)
 }
 
-pub fn peer_unreachable(view: &ClusterView) -> Option<Finding> {
+pub fn peer_unreachable(view: &ClusterState) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::PeerUnreachable)
         .filter(|_| server_port_closed(view).is_none())
 }
 
-pub fn too_few_servers(view: &ClusterView) -> Option<Finding> {
+pub fn too_few_servers(view: &ClusterState) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::TooFewServers)
 }
 
-pub fn expect_unknown(view: &ClusterView) -> Option<Finding> {
+pub fn expect_unknown(view: &ClusterState) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::ExpectUnknown).filter(|_| !has_leader(view))
 }
 
 /// Whether the cluster has not formed yet, so that `convene rescue` has nothing to repair. No agent
 /// has data, and either all volumes are new, or a wiring mistake explains the missing leader.
-pub fn has_not_formed(view: &ClusterView) -> bool {
+pub fn has_not_formed(view: &ClusterState) -> bool {
     if view.most_current().is_some() {
         return false;
     }
@@ -121,21 +121,21 @@ fn never_had_data(server: &Server) -> bool {
     was_never_ready && claim.is_some_and(|claim| !claim.has_source && is_at_creation(claim.created))
 }
 
-fn has_leader(view: &ClusterView) -> bool {
+fn has_leader(view: &ClusterState) -> bool {
     view.servers.iter().any(Server::reports_leader)
 }
 
-fn all_have_leader(view: &ClusterView) -> bool {
+fn all_have_leader(view: &ClusterState) -> bool {
     view.servers.iter().all(Server::reports_leader)
 }
 
-fn is_past_grace(view: &ClusterView, created: Option<Timestamp>) -> bool {
+fn is_past_grace(view: &ClusterState, created: Option<Timestamp>) -> bool {
     created.is_some_and(|created| !view.is_within(STARTUP_GRACE, created))
 }
 
 /// Returns the current diagnoses of a server: those of `convene discover` if it could be run, or
 /// else the recent warnings in the log.
-fn diagnoses(view: &ClusterView, server: &Server) -> Vec<Diagnosis> {
+fn diagnoses(view: &ClusterState, server: &Server) -> Vec<Diagnosis> {
     if let Some(diagnoses) = &server.diagnoses {
         return diagnoses.clone();
     }
@@ -151,7 +151,7 @@ fn diagnoses(view: &ClusterView, server: &Server) -> Vec<Diagnosis> {
 }
 
 /// Returns one finding for all servers that report `reason`.
-fn reported(view: &ClusterView, reason: Reason) -> Option<Finding> {
+fn reported(view: &ClusterState, reason: Reason) -> Option<Finding> {
     let reason = reason.to_string();
     let (servers, messages): (Vec<&Server>, Vec<String>) = view
         .servers
@@ -172,7 +172,7 @@ fn reported(view: &ClusterView, reason: Reason) -> Option<Finding> {
 
 /// Like [`reported`], for reasons that a server also reports while other Pods are starting or
 /// down. The wiring is not at fault then.
-fn reported_with_all_pods_up(view: &ClusterView, reason: Reason) -> Option<Finding> {
+fn reported_with_all_pods_up(view: &ClusterState, reason: Reason) -> Option<Finding> {
     let is_up = |server: &Server| {
         let has_address = server.pod.iter().any(|pod| !addresses(pod).is_empty());
         let runs_init = server.init.iter().any(|init| init.runs_convene);
@@ -184,14 +184,14 @@ fn reported_with_all_pods_up(view: &ClusterView, reason: Reason) -> Option<Findi
 }
 
 /// Finds a mistake in the Pod template. This works even if the agent crashes, or has no probe.
-fn in_manifest(view: &ClusterView, reason: Reason) -> Option<Finding> {
+fn in_manifest(view: &ClusterState, reason: Reason) -> Option<Finding> {
     let failure = check_pod(&view.objects.pod_spec).filter(|it| it.reason == reason)?;
     let servers = Vec::from_iter(&view.servers);
     (!has_leader(view) && !servers.is_empty())
         .then(|| view.finding(failure.message, fix(view, &servers)))
 }
 
-fn fix(view: &ClusterView, servers: &[&Server]) -> String {
+fn fix(view: &ClusterState, servers: &[&Server]) -> String {
     const APPLY: &str = "# correct the manifest as described above, and apply it";
     if has_leader(view) {
         return APPLY.to_owned();

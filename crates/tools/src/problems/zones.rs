@@ -1,7 +1,7 @@
 //! Checks whether a zone failure would lose quorum, and inspects the rules that spread the servers.
 
 use super::check::Finding;
-use crate::cluster::{ClusterView, Server};
+use crate::cluster::{ClusterState, Server};
 use crate::zones::{ZONE, constraint};
 use convene_consul::quorum::is_majority;
 use k8s_openapi::api::core::v1::{Node, PodSpec};
@@ -48,7 +48,7 @@ pub fn spreads(pod: &PodSpec, label: &str) -> bool {
 
 /// Returns a node or zone whose failure would lose quorum, and the servers in it.
 pub fn crowded(
-    view: &ClusterView,
+    view: &ClusterState,
     place_of: fn(&Server) -> Option<&String>,
 ) -> Option<(&String, Vec<&str>)> {
     let replicas = view.servers.len();
@@ -63,7 +63,7 @@ pub fn crowded(
     })
 }
 
-pub fn same_zone(view: &ClusterView) -> Option<Finding> {
+pub fn same_zone(view: &ClusterState) -> Option<Finding> {
     let zones: BTreeSet<_> = view
         .objects
         .nodes
@@ -96,7 +96,7 @@ pub fn same_zone(view: &ClusterView) -> Option<Finding> {
 
 /// Whether the servers could be scheduled on a node. Tainted nodes are assumed to be reserved for
 /// other workloads.
-fn accepts(view: &ClusterView, node: &Node) -> bool {
+fn accepts(view: &ClusterState, node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
     let selector = view.objects.pod_spec.node_selector.iter().flatten();
     spec.taints
@@ -127,7 +127,7 @@ pub(super) mod tests {
     ];
 
     /// Adds one node per entry in `zones`, and places the servers on the first ones.
-    fn zones(view: &mut ClusterView, zones: &[&str]) {
+    fn zones(view: &mut ClusterState, zones: &[&str]) {
         let node = |(number, zone): (usize, &&str)| {
             let labels = json!({"kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone});
             typed(json!({"metadata": {"name": format!("node{number}"), "labels": labels}}))

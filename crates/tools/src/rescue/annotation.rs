@@ -2,7 +2,7 @@
 //! lets a later run resume it.
 
 use super::action::Milestone;
-use crate::cluster::{ClusterView, RescueRecord};
+use crate::cluster::{ClusterState, RescueRecord};
 use crate::collect::view_of;
 use convene_kubernetes::{Error, Kube};
 use convene_report::Failure;
@@ -79,13 +79,13 @@ pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> 
     patch(kube, &view, &json!(earlier), None).await
 }
 
-pub async fn remove(kube: &Kube, view: &ClusterView) -> Result<(), Error> {
+pub async fn remove(kube: &Kube, view: &ClusterState) -> Result<(), Error> {
     patch(kube, view, &Value::Null, None).await
 }
 
 async fn patch(
     kube: &Kube,
-    view: &ClusterView,
+    view: &ClusterState,
     note: &Value,
     version: Option<&str>,
 ) -> Result<(), Error> {

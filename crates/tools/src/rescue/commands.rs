@@ -5,7 +5,7 @@ use super::controller::GitOpsController;
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::template_with_corrected_expect;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
-use crate::cluster::{ClusterView, Server};
+use crate::cluster::{ClusterState, Server};
 use crate::collect::convene_program;
 use crate::kubectl::quoted;
 use crate::problems::SIDECARS;
@@ -106,7 +106,7 @@ pub struct Archive {
 
 /// The context for building commands. `directory` receives this run's output files.
 pub struct CommandBuilder<'a> {
-    pub view: &'a ClusterView,
+    pub view: &'a ClusterState,
     pub request: &'a RescueRequest,
     pub history: &'a RescueHistory,
     pub directory: &'a Path,

@@ -1,7 +1,7 @@
 //! Detects and pauses the GitOps controller that would revert a rescue's changes to the
 //! StatefulSet.
 
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 
 const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";
 
@@ -12,7 +12,7 @@ pub enum GitOpsController<'a> {
 }
 
 impl<'a> GitOpsController<'a> {
-    pub fn of(view: &'a ClusterView) -> Option<Self> {
+    pub fn of(view: &'a ClusterState) -> Option<Self> {
         let label = |name| view.objects.label(name);
         let tracked = label("argocd.argoproj.io/tracking-id").and_then(|id| id.split(':').next());
         if let Some(application) = tracked.or(label("argocd.argoproj.io/instance")) {
@@ -35,7 +35,7 @@ impl<'a> GitOpsController<'a> {
 
     /// Returns the `kubectl` arguments that pause the controller, or else instructions for the
     /// operator.
-    pub fn pause(&self, view: &ClusterView) -> Result<Vec<String>, String> {
+    pub fn pause(&self, view: &ClusterState) -> Result<Vec<String>, String> {
         match *self {
             Self::ArgoCd { application } => Err(format!(
                 "Argo CD may revert this. Note its sync policy, and pause it: argocd app set \
@@ -60,7 +60,7 @@ impl<'a> GitOpsController<'a> {
     }
 
     /// Returns the command that resumes the controller.
-    pub fn resume(&self, view: &ClusterView) -> String {
+    pub fn resume(&self, view: &ClusterState) -> String {
         match self {
             Self::ArgoCd { application } => format!(
                 "# with --auto-prune and --self-heal, if it had them\n   argocd app set {application} \

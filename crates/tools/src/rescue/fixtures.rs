@@ -5,7 +5,7 @@
 pub use super::commands::{CommandBuilder, StepCommand};
 pub use super::*;
 pub use crate::cluster::{
-    AgentState, Claim, ClusterView, DataCounts, DiskState, Known, PodState, RaftServer, Server,
+    AgentState, Claim, ClusterState, DataCounts, DiskState, Known, PodState, RaftServer, Server,
     Storage,
 };
 use crate::collect::view_of;
@@ -44,7 +44,7 @@ pub fn names(numbers: &[usize]) -> Vec<String> {
 }
 
 /// A healthy cluster with PVCs, led by the first server.
-pub fn healthy(size: usize) -> ClusterView {
+pub fn healthy(size: usize) -> ClusterState {
     let container = json!({
         "name": "consul", "image": "consul:1.22.6", "args": ["agent", "-bootstrap-expect=3"],
         "readinessProbe": {}, "volumeMounts": [{"name": "data", "mountPath": "/consul/data"}],
@@ -66,7 +66,7 @@ pub fn healthy(size: usize) -> ClusterView {
     view
 }
 
-pub fn server(view: &ClusterView, number: usize) -> Server {
+pub fn server(view: &ClusterState, number: usize) -> Server {
     let all = 0..view.servers.len();
     let members: Vec<Value> = all.clone()
         .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number), "build": "1.21.5:a"}}))
@@ -139,7 +139,7 @@ pub fn claim(server: &mut Server) -> &mut Claim {
     claim
 }
 
-pub fn leaderless(size: usize) -> ClusterView {
+pub fn leaderless(size: usize) -> ClusterState {
     let mut view = healthy(size);
     for number in 0..size {
         let agent = agent(&mut view, number);
@@ -149,7 +149,7 @@ pub fn leaderless(size: usize) -> ClusterView {
 }
 
 /// Restarts a server in a new Pod, with an empty data directory on its old PVC.
-pub fn empty(view: &mut ClusterView, number: usize) {
+pub fn empty(view: &mut ClusterState, number: usize) {
     let server = &mut view.servers[number];
     server.agent = Known::Is(AgentState {
         commits: Some(false),
@@ -165,12 +165,12 @@ pub fn empty(view: &mut ClusterView, number: usize) {
 }
 
 /// Recreates a server's PVC and Pod.
-pub fn lose(view: &mut ClusterView, number: usize) {
+pub fn lose(view: &mut ClusterState, number: usize) {
     empty(view, number);
     claim(&mut view.servers[number]).created = ago(100);
 }
 
-pub fn stop(view: &mut ClusterView, number: usize, state: PodState) {
+pub fn stop(view: &mut ClusterState, number: usize, state: PodState) {
     let server = &mut view.servers[number];
     (server.agent, server.disk, server.node_id) = (Known::default(), Known::default(), None);
     (server.started, server.is_ready) = (None, false);
@@ -182,18 +182,18 @@ pub fn stop(view: &mut ClusterView, number: usize, state: PodState) {
     server.state = state;
 }
 
-pub fn crash(view: &mut ClusterView, number: usize, message: &str) {
+pub fn crash(view: &mut ClusterState, number: usize, message: &str) {
     let state = PodState::Down("is in CrashLoopBackOff".into());
     stop(view, number, state);
     logs(view, number, &[(5, message)]);
 }
 
-pub fn make_unresponsive(view: &mut ClusterView, number: usize) {
+pub fn make_unresponsive(view: &mut ClusterState, number: usize) {
     view.servers[number].agent = Known::Unknown("no answer".into());
 }
 
 /// Scales the StatefulSet down, keeping the PVCs of the removed servers.
-pub fn scale(view: &mut ClusterView, replicas: usize) {
+pub fn scale(view: &mut ClusterState, replicas: usize) {
     (replicas..view.servers.len()).for_each(|number| stop(view, number, PodState::Missing));
     view.extra = view.servers.split_off(replicas);
     view.extra
@@ -202,7 +202,7 @@ pub fn scale(view: &mut ClusterView, replicas: usize) {
 }
 
 /// Leaves each of these servers alone in its gossip pool.
-pub fn isolate(view: &mut ClusterView, numbers: &[usize]) {
+pub fn isolate(view: &mut ClusterState, numbers: &[usize]) {
     for &number in numbers {
         let own =
             json!([{"Name": name(number), "Addr": view.servers[number].addresses[0], "Status": 1}]);
@@ -211,7 +211,7 @@ pub fn isolate(view: &mut ClusterView, numbers: &[usize]) {
 }
 
 /// Three servers, of which only the first still has its data.
-pub fn two_disks_lost() -> ClusterView {
+pub fn two_disks_lost() -> ClusterState {
     let mut view = leaderless(3);
     lose(&mut view, 1);
     lose(&mut view, 2);
@@ -219,7 +219,7 @@ pub fn two_disks_lost() -> ClusterView {
 }
 
 /// A split cluster: the first server leads an empty cluster of its own.
-pub fn two_clusters() -> ClusterView {
+pub fn two_clusters() -> ClusterState {
     let mut view = healthy(3);
     (agent(&mut view, 1).leader, agent(&mut view, 2).leader) = (Some(socket(1)), Some(socket(1)));
     let first = agent(&mut view, 0);
@@ -270,7 +270,7 @@ pub fn force_leader(server: usize, lost: &[usize]) -> Action {
     }
 }
 
-pub fn commands(view: &ClusterView, action: &Action) -> Vec<StepCommand> {
+pub fn commands(view: &ClusterState, action: &Action) -> Vec<StepCommand> {
     let (request, history) = (&RescueRequest::default(), &RescueHistory::default());
     let directory = "saved".as_ref();
     CommandBuilder {
@@ -284,7 +284,7 @@ pub fn commands(view: &ClusterView, action: &Action) -> Vec<StepCommand> {
 }
 
 /// Returns an action's `kubectl` commands, without the context and namespace flags.
-pub fn kubectl_calls(view: &ClusterView, action: &Action) -> Vec<String> {
+pub fn kubectl_calls(view: &ClusterState, action: &Action) -> Vec<String> {
     (commands(view, action).into_iter())
         .filter_map(|command| match command {
             StepCommand::Kubectl { arguments, .. } | StepCommand::Pause(arguments) => {
@@ -296,7 +296,7 @@ pub fn kubectl_calls(view: &ClusterView, action: &Action) -> Vec<String> {
 }
 
 /// Makes every responsive agent report Consul 1.22.6 for all gossip members.
-pub fn with_1_22(mut view: ClusterView) -> ClusterView {
+pub fn with_1_22(mut view: ClusterState) -> ClusterState {
     for server in &mut view.servers {
         if let Known::Is(agent) = &mut server.agent {
             for member in agent.members.iter_mut().flatten() {
@@ -329,13 +329,13 @@ pub fn slow_states() -> [PodState; 3] {
 }
 
 /// Replaces a server's Pod with one that has been in `state` for `seconds`.
-pub fn replace(view: &mut ClusterView, number: usize, state: &PodState, seconds: i64) {
+pub fn replace(view: &mut ClusterState, number: usize, state: &PodState, seconds: i64) {
     stop(view, number, state.clone());
     let server = &mut view.servers[number];
     (server.starts, server.created) = (0, Some(ago(seconds)));
 }
 
-pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterView {
+pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterState {
     changed(leaderless(3), |view| {
         (1..3).for_each(|number| replace(view, number, state, seconds));
     })
@@ -343,17 +343,17 @@ pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterView {
 
 /// A rescue in progress. The cluster changes only when the test modifies the view.
 pub struct TestRescue {
-    pub view: ClusterView,
+    pub view: ClusterState,
     pub request: RescueRequest,
     pub history: RescueHistory,
 }
 
 impl TestRescue {
-    pub fn of(view: &ClusterView) -> Self {
+    pub fn of(view: &ClusterState) -> Self {
         Self::with(view, &RescueRequest::default())
     }
 
-    pub fn with(view: &ClusterView, request: &RescueRequest) -> Self {
+    pub fn with(view: &ClusterState, request: &RescueRequest) -> Self {
         Self {
             view: view.clone(),
             request: request.clone(),
@@ -410,24 +410,24 @@ pub fn actions(steps: Vec<RescueStep>) -> Vec<Action> {
 }
 
 /// Returns the plan's actions after a minute without changes.
-pub fn outcome_of(view: &ClusterView, request: &RescueRequest) -> PlanOutcome {
+pub fn outcome_of(view: &ClusterState, request: &RescueRequest) -> PlanOutcome {
     let mut rescue = TestRescue::with(view, request);
     (rescue.history.leader_seen_at, rescue.history.last_action_at) = (ago(60), ago(60));
     rescue.outcome()
 }
 
-pub fn outcome(view: &ClusterView) -> PlanOutcome {
+pub fn outcome(view: &ClusterState) -> PlanOutcome {
     outcome_of(view, &RescueRequest::default())
 }
 
 /// Returns the seconds until the rescue gives up without taking a step, and what it needs.
-pub fn gives_up(view: ClusterView) -> (i64, Needs) {
+pub fn gives_up(view: ClusterState) -> (i64, Needs) {
     let (seconds, end) = TestRescue::of(&view).wait();
     (seconds, end.unwrap_err().needs)
 }
 
 /// Returns the advice that is printed when the rescue gives up.
-pub fn advice(view: &ClusterView) -> String {
+pub fn advice(view: &ClusterState) -> String {
     TestRescue::of(view).wait().1.unwrap_err().advice
 }
 
@@ -448,7 +448,7 @@ pub fn roll_back(servers: &[usize]) -> Action {
 }
 
 /// Returns the Pod that an action creates.
-pub fn created_pod(view: &ClusterView, action: &Action) -> Value {
+pub fn created_pod(view: &ClusterState, action: &Action) -> Value {
     match commands(view, action).remove(0) {
         StepCommand::Write { content, .. } => content,
         other => panic!("{other:?}"),
@@ -456,7 +456,7 @@ pub fn created_pod(view: &ClusterView, action: &Action) -> Value {
 }
 
 /// Sets a server's log lines, each given with its age in seconds.
-pub fn logs(view: &mut ClusterView, number: usize, lines: &[(i64, &str)]) {
+pub fn logs(view: &mut ClusterState, number: usize, lines: &[(i64, &str)]) {
     let lines = lines.iter().map(|(age, text)| LogLine {
         time: ago(*age),
         text: (*text).to_owned(),

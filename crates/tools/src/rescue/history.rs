@@ -1,7 +1,7 @@
 //! The operator's request, and the record of what the rescue has done and observed since.
 
 use super::action::{Action, Blocker, Consent, Loss, Milestone, Needs};
-use crate::cluster::{ClusterView, Server};
+use crate::cluster::{ClusterState, Server};
 use convene_consul::raft_files::Replay;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,7 @@ impl RescueHistory {
     }
 
     /// Updates the history from a new view.
-    pub fn observe(&mut self, view: &ClusterView) {
+    pub fn observe(&mut self, view: &ClusterState) {
         let empty = view.all().filter(|server| server.is_empty());
         self.emptied.extend(empty.map(|server| server.name.clone()));
         if view.all().any(Server::reports_leader) {
@@ -203,7 +203,7 @@ impl RescueHistory {
 
 impl ActionAttempt {
     /// Whether the action succeeded recently and may still take effect.
-    pub(super) fn is_in_progress(&self, view: &ClusterView) -> bool {
+    pub(super) fn is_in_progress(&self, view: &ClusterState) -> bool {
         self.failed.is_none() && view.is_within(self.action.settle_time(), self.at)
     }
 }

@@ -4,7 +4,7 @@
 use super::action::{Blocker, Consent, Needs, RescueStep};
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::{health_problems, plan};
-use crate::cluster::ClusterView;
+use crate::cluster::ClusterState;
 use crate::problems::{Problem, causes, known_cause, last_errors};
 use k8s_openapi::jiff::SignedDuration;
 
@@ -24,7 +24,7 @@ pub enum RescueDecision {
 
 /// Creates the initial history. `--yes` accepts the losses in the current plan, and `--lost`
 /// implies `--lose-writes`.
-pub fn begin(view: &ClusterView, request: &RescueRequest) -> RescueHistory {
+pub fn begin(view: &ClusterState, request: &RescueRequest) -> RescueHistory {
     let mut history = RescueHistory {
         milestones: view
             .rescue
@@ -47,7 +47,7 @@ pub fn begin(view: &ClusterView, request: &RescueRequest) -> RescueHistory {
 
 /// Returns the next step, or whether to wait or stop.
 pub fn next(
-    view: &ClusterView,
+    view: &ClusterState,
     request: &RescueRequest,
     history: &RescueHistory,
 ) -> RescueDecision {
@@ -79,7 +79,7 @@ pub fn next(
 /// plan.
 fn first(
     steps: Vec<RescueStep>,
-    view: &ClusterView,
+    view: &ClusterState,
     history: &RescueHistory,
 ) -> Result<Option<RescueStep>, Blocker> {
     for step in &steps {
@@ -108,7 +108,7 @@ fn first(
 }
 
 /// Explains why the cluster is unhealthy when no rule applies. `None` if it is healthy.
-pub(super) fn explain_unhealthy(view: &ClusterView, history: &RescueHistory) -> Option<Blocker> {
+pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) -> Option<Blocker> {
     let missing = health_problems(view, history);
     missing.first()?;
     let causes = causes(view);

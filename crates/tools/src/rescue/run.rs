@@ -11,7 +11,7 @@ use super::progress::{REDRAW_INTERVAL, SaveProgress};
 use super::rules::plan;
 use super::signals::InterruptSignals;
 use super::{annotation, text};
-use crate::cluster::{ClusterView, Server};
+use crate::cluster::{ClusterState, Server};
 use crate::collect::Collector;
 use crate::show::{self, wrapped};
 use convene_report::{Code, Failure, Reason};
@@ -34,7 +34,7 @@ const WAIT_MESSAGE_INTERVAL: Duration = Duration::from_secs(20);
 struct Rescue<'a> {
     collector: Collector,
     request: &'a RescueRequest,
-    view: ClusterView,
+    view: ClusterState,
     history: RescueHistory,
     directory: PathBuf,
     started: Instant,
@@ -114,7 +114,7 @@ fn snapshot_problem(file: &Path) -> Option<String> {
 }
 
 /// Rejects `--lost` names that match no server, so that a typo is not silently accepted.
-fn check_names(view: &ClusterView, lost: &BTreeSet<String>) -> Result<(), Failure> {
+fn check_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), Failure> {
     let mut known: BTreeSet<_> = view.all().flat_map(Server::labels).collect();
     for voter in view.all().flat_map(|server| view.voters_of(server)) {
         known.extend(voter.labels());

@@ -4,7 +4,7 @@ use super::action::{Blocker, Consent, Loss, Milestone, RescueStep};
 use super::commands::{CommandBuilder, StepCommand};
 use super::controller::GitOpsController;
 use super::history::RescueHistory;
-use crate::cluster::{ClusterView, PodState, names};
+use crate::cluster::{ClusterState, PodState, names};
 use crate::kubectl::quoted;
 use crate::problems::causes;
 use crate::show::{self, COLUMNS, wrapped};
@@ -16,7 +16,7 @@ pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/runbook.md#
 const COMMENT: &str = "   # ";
 
 /// Appends the causes that `doctor` would report to the cluster overview.
-pub fn with_causes(overview: String, view: &ClusterView) -> String {
+pub fn with_causes(overview: String, view: &ClusterState) -> String {
     let causes: Vec<_> = causes(view).iter().map(show::finding).collect();
     format!("{overview}\n\n{}", causes.join("\n"))
         .trim_end()
@@ -203,7 +203,7 @@ fn sentence(text: &str) -> String {
 
 /// Returns the names of the servers that remain unscheduled past the slow Pod timeout. Consul works
 /// without them.
-pub fn unscheduled_servers(view: &ClusterView) -> Option<String> {
+pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
     let waiting = names(
         view.servers
             .iter()

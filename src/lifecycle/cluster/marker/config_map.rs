@@ -38,7 +38,10 @@ impl Marker {
     }
 
     /// Writes the marker. Returns false on a conflict with another server's write.
-    pub(in crate::lifecycle::cluster) async fn write(&self, context: &Context) -> Result<bool, Error> {
+    pub(in crate::lifecycle::cluster) async fn write(
+        &self,
+        context: &Context,
+    ) -> Result<bool, Error> {
         let (kube, stateful_set) = context.stateful_set_api()?;
         let mut object = (*self.object).clone();
         let data = object.data.get_or_insert_default();

@@ -90,7 +90,7 @@ fn wait_for_removal(
     if let Some((lister, _)) = views().find(|(_, view)| lists_this(facts, view)) {
         let listed = facts.discovery.listed_id(facts.node_name);
         let id = listed.map_or("ID, with the ID from list-peers", String::as_str);
-        let obstacle = Failure::new(
+        let blocker = Failure::new(
             Reason::PredecessorListed,
             format!(
                 "waiting for the leader to remove this server's old Raft peer, since the server \
@@ -102,9 +102,9 @@ fn wait_for_removal(
         );
         return match leading.address() {
             Some(leader) if facts.discovery.majority_follows_leader(|_| true) => {
-                Decision::RemovePredecessor { leader, obstacle }
+                Decision::RemovePredecessor { leader, blocker }
             }
-            _ => Decision::Wait(obstacle),
+            _ => Decision::Wait(blocker),
         };
     }
     let leaders_differ = views().any(|(_, view)| view.leader.is_some_and(|other| other != leader));

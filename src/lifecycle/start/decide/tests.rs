@@ -122,11 +122,11 @@ impl Default for StartScenario {
 
 impl Decision {
     #[track_caller]
-    fn obstacle(self) -> Failure {
+    fn blocker(self) -> Failure {
         match self {
-            Self::Wait(obstacle)
-            | Self::RemovePredecessor { obstacle, .. }
-            | Self::Refuse(obstacle) => obstacle,
+            Self::Wait(blocker)
+            | Self::RemovePredecessor { blocker, .. }
+            | Self::Refuse(blocker) => blocker,
             Self::Start(start) => panic!("{start:?}"),
         }
     }
@@ -195,8 +195,8 @@ impl StartScenario {
     #[track_caller]
     fn waits(self, reason: Reason) -> Option<IpAddr> {
         match self.decide() {
-            Decision::Wait(obstacle) if obstacle.reason == reason => None,
-            Decision::RemovePredecessor { leader, obstacle } if obstacle.reason == reason => {
+            Decision::Wait(blocker) if blocker.reason == reason => None,
+            Decision::RemovePredecessor { leader, blocker } if blocker.reason == reason => {
                 Some(leader)
             }
             other => panic!("{other:?}"),
@@ -206,7 +206,7 @@ impl StartScenario {
     #[track_caller]
     fn refuses(self, reason: Reason) {
         match self.decide() {
-            Decision::Refuse(obstacle) => assert_eq!(obstacle.reason, reason),
+            Decision::Refuse(blocker) => assert_eq!(blocker.reason, reason),
             other => panic!("{other:?}"),
         }
     }
@@ -222,7 +222,7 @@ fn two_with(listed: &[u8]) -> Vec<Peer> {
 
 /// Returns the rule that applies if the operator forces the start.
 fn forced_start_rule(world: StartScenario) -> Option<Rule> {
-    let told = world.with_facts(|facts| start_now(facts, &decide(facts).obstacle()));
+    let told = world.with_facts(|facts| start_now(facts, &decide(facts).blocker()));
     assert!(told.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
     told.map(|start| start.rule)
 }
@@ -856,7 +856,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         ..forced()
     };
     assert_eq!(
-        waits.with_facts(|facts| start_now(facts, &decide(facts).obstacle())),
+        waits.with_facts(|facts| start_now(facts, &decide(facts).blocker())),
         None
     );
     // With data, Consul ignores the flag.
@@ -939,7 +939,7 @@ fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
             ..StartScenario::default()
         };
         let helps =
-            world.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).obstacle()));
+            world.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).blocker()));
         assert_eq!(helps, expected);
     }
 }

@@ -5,6 +5,7 @@ use super::*;
 use crate::lifecycle::quorum::tests::{self as views, at, servers};
 use crate::lifecycle::stop::observation::{LockResult, Observation};
 use crate::lifecycle::stop::progress::ShutdownParams;
+use crate::lifecycle::stop::timing::KILL_AFTER;
 use crate::lifecycle::stop::timing::deadline;
 use crate::lifecycle::view::{ClusterView, ServerStatus};
 use crate::volume::SnapshotFile;

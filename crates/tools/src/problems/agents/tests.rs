@@ -150,23 +150,23 @@ pub const FIXES: &[Fix] = &[
     ),
 ];
 
-fn never_bootstrapped(view: &mut ClusterView, expect: u32) {
+fn never_bootstrapped(view: &mut ClusterState, expect: u32) {
     agents(view).for_each(|agent| *agent = AgentState::default());
     view.objects.container.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")]);
 }
 
 /// Makes a server's Pod pending.
-fn down(view: &mut ClusterView, number: usize) {
+fn down(view: &mut ClusterState, number: usize) {
     pod(view, number, json!({"status": {"phase": "Pending"}}));
     view.servers[number].agent = Known::default();
 }
 
-fn replaced_non_voter(view: &mut ClusterView) {
+fn replaced_non_voter(view: &mut ClusterState) {
     replaced_voter(view, "(unknown)");
     agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[3].voter = false);
 }
 
-fn replaced_voter(view: &mut ClusterView, node: &str) {
+fn replaced_voter(view: &mut ClusterState, node: &str) {
     agents(view).for_each(|agent| {
         let mut voter = agent.raft.as_ref().unwrap()[0].clone();
         (voter.id, voter.node) = ("gone".to_owned(), node.to_owned());
@@ -174,13 +174,13 @@ fn replaced_voter(view: &mut ClusterView, node: &str) {
     });
 }
 
-fn consul(view: &mut ClusterView, version: &str, handshake_timeout: &str) {
+fn consul(view: &mut ClusterState, version: &str, handshake_timeout: &str) {
     let runtime_config = runtime_config(view, 1);
     runtime_config.version = version.to_owned();
     runtime_config.handshake_timeout = handshake_timeout.to_owned();
 }
 
-fn lose_quorum(view: &mut ClusterView) {
+fn lose_quorum(view: &mut ClusterState) {
     lose_leader(view);
     down(view, 1);
     down(view, 2);

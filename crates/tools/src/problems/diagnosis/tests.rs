@@ -159,7 +159,7 @@ pub const FIXES: &[Fix] = &[
 ];
 
 /// Logs a failed vote request to `to`, in a cluster whose servers all started long ago.
-fn vote_fails(view: &mut ClusterView, to: &str) {
+fn vote_fails(view: &mut ClusterState, to: &str) {
     lose_leader(view);
     view.servers
         .iter_mut()
@@ -173,7 +173,7 @@ fn vote_fails(view: &mut ClusterView, to: &str) {
 }
 
 /// Records repeated liveness probe failures for server 1, the last one at `time`.
-fn probe_fails(view: &mut ClusterView, time: &str) {
+fn probe_fails(view: &mut ClusterState, time: &str) {
     let server = &mut view.servers[1];
     (server.starts, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
     let mut event = warning("Liveness probe failed: connection refused");
@@ -183,7 +183,7 @@ fn probe_fails(view: &mut ClusterView, time: &str) {
 
 #[test]
 fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
-    let deleted = |view: &ClusterView| {
+    let deleted = |view: &ClusterState| {
         let fix = findings(view).remove(0).1.fix;
         fix.split_once("delete pod ").unwrap().1.to_owned()
     };
@@ -261,7 +261,7 @@ fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
 }
 
 /// Gives server 1 a certificate that expires after `rest`, out of a total `lifetime`.
-fn certificate(view: &mut ClusterView, rest: &str, lifetime: &str) {
+fn certificate(view: &mut ClusterState, rest: &str, lifetime: &str) {
     let rest: k8s_openapi::jiff::SignedDuration = rest.parse().unwrap();
     disk(view, 1).certificate_expiry = Some(view.now + rest);
     disk(view, 1).certificate_lifetime = lifetime.parse().ok();

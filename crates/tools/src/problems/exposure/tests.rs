@@ -9,13 +9,13 @@ pub const CASES: &[Case] = &[("OpenApi", load_balancer, |view| {
     set_variable(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
 })];
 
-fn load_balancer(view: &mut ClusterView) {
+fn load_balancer(view: &mut ClusterState) {
     let service = &mut known(&mut view.objects.services)[1];
     merge(service, &json!({"spec": {"type": "LoadBalancer"}}));
 }
 
 /// Builds a cluster without ACLs whose API is on port 9501, plus a Service with this spec.
-fn with_service(mut spec: Value) -> ClusterView {
+fn with_service(mut spec: Value) -> ClusterState {
     let mut view = deploy_server(3);
     for agent in agents(&mut view) {
         agent

@@ -109,7 +109,7 @@ pub const FIXES: &[Fix] = &[
 ];
 
 /// A client in the namespace `clients` that has another gossip key.
-fn client_with_other_key(view: &mut ClusterView) {
+fn client_with_other_key(view: &mut ClusterState) {
     let container = json!({"name": "consul", "args": ["consul", "agent"]});
     let pod = json!({
         "metadata": {"name": "consul-client-1", "namespace": "clients"},
@@ -128,13 +128,13 @@ fn refused(address: &str) -> String {
 }
 
 /// Makes server 1 reject a member of another datacenter.
-fn other_datacenter(view: &mut ClusterView, member: &str) {
+fn other_datacenter(view: &mut ClusterState, member: &str) {
     let error = format!("Member '{member}' part of wrong datacenter 'dc1'");
     log(view, &format!("couldn't join: error={error:?}"));
 }
 
 /// Makes server 1 reject a member with a conflicting node ID.
-fn same_id(view: &mut ClusterView, member: &str) {
+fn same_id(view: &mut ClusterState, member: &str) {
     let error = format!("Member '{member}' has conflicting node ID 'a' with this agent's ID");
     log(view, &format!("Failed push/pull merge: {error}"));
 }

@@ -157,7 +157,7 @@ pub const FIXES: &[Fix] = &[
 ];
 
 /// A PodDisruptionBudget by which `stay` of three servers must keep running.
-fn budget(view: &mut ClusterView, stay: u32) {
+fn budget(view: &mut ClusterState, stay: u32) {
     let status = json!({"expectedPods": 3, "desiredHealthy": stay, "currentHealthy": 3, "disruptionsAllowed": 3 - stay});
     merge(
         &mut known(&mut view.objects.budgets)[0],
@@ -166,7 +166,7 @@ fn budget(view: &mut ClusterView, stay: u32) {
 }
 
 /// Replaces the servers' PersistentVolumeClaims by another volume.
-fn volume(view: &mut ClusterView, volume: Value) {
+fn volume(view: &mut ClusterState, volume: Value) {
     view.objects.stateful_set.volume_claim_templates = None;
     view.objects
         .pod_spec
@@ -177,7 +177,7 @@ fn volume(view: &mut ClusterView, volume: Value) {
 }
 
 /// Switches to another Consul image, with the data volume mounted at `path`.
-fn image(view: &mut ClusterView, image: &str, path: &str) {
+fn image(view: &mut ClusterState, image: &str, path: &str) {
     args(view, &["agent", "-server"]);
     view.objects.container.image = Some(image.to_owned());
     let mount = json!({"name": "data", "mountPath": path});
@@ -185,7 +185,7 @@ fn image(view: &mut ClusterView, image: &str, path: &str) {
 }
 
 /// Runs the agent under `convene run`, with an HTTP probe and these environment variables.
-fn probes_by_http(view: &mut ClusterView, variables: &Value) {
+fn probes_by_http(view: &mut ClusterState, variables: &Value) {
     let command = ["convene", "run", "--", "consul", "agent", "-server"];
     merge(
         &mut view.objects.container,
@@ -198,7 +198,7 @@ fn probes_by_http(view: &mut ClusterView, variables: &Value) {
     );
 }
 
-fn paused(view: &mut ClusterView, before: &str) {
+fn paused(view: &mut ClusterState, before: &str) {
     view.rollout.is_manual = true;
     view.rescue = Some(RescueRecord {
         strategy: json!({"type": before}),
@@ -207,7 +207,7 @@ fn paused(view: &mut ClusterView, before: &str) {
 }
 
 /// A script starts the agent with these flags.
-fn script(view: &mut ClusterView, flags: &str) {
+fn script(view: &mut ClusterState, flags: &str) {
     view.objects.container.args = Some(vec![format!("consul agent -server {flags}")]);
 }
 

@@ -163,14 +163,14 @@ pub const FIXES: &[Fix] = &[
 ];
 
 /// Makes server 1 wait for a volume mount, with the kubelet's Event.
-fn mounts(view: &mut ClusterView, message: &str) {
+fn mounts(view: &mut ClusterState, message: &str) {
     container_waits(view, "ContainerCreating");
     let message = format!("MountVolume.SetUp failed for volume \"tls\" : {message}");
     view.servers[1].events = Known::Is(vec![warning(&message)]);
 }
 
 /// A Pod that Kubernetes refuses to create.
-fn forbidden(view: &mut ClusterView, why: &str) {
+fn forbidden(view: &mut ClusterState, why: &str) {
     view.servers[1].pod = None;
     view.objects.events = Known::Is(vec![warning(&format!(
         "create Pod a in StatefulSet b failed error: pods \"a\" is forbidden: {why}"
@@ -178,7 +178,7 @@ fn forbidden(view: &mut ClusterView, why: &str) {
 }
 
 /// deploy/components/one-node, which lets servers share a node.
-fn one_node(view: &mut ClusterView) {
+fn one_node(view: &mut ClusterState) {
     view.objects.pod_spec.affinity = None;
     let rule = json!({"weight": 100, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname"}});
     let rules = json!({"preferredDuringSchedulingIgnoredDuringExecution": [rule]});
@@ -187,25 +187,25 @@ fn one_node(view: &mut ClusterView) {
 
 /// An earlier version of deploy/components/one-node. The rule of deploy/server stays if an earlier
 /// patch has added it, since `kubectl apply` does not remove it.
-fn earlier_one_node(view: &mut ClusterView) {
+fn earlier_one_node(view: &mut ClusterState) {
     let rule = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"});
     view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
 }
 
-fn container_waits(view: &mut ClusterView, reason: &str) {
+fn container_waits(view: &mut ClusterState, reason: &str) {
     container(view, json!({"waiting": {"reason": reason}}), Value::Null);
 }
 
-fn terminate(view: &mut ClusterView, time: &str) {
+fn terminate(view: &mut ClusterState, time: &str) {
     pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
 }
 
-fn sidecar(view: &mut ClusterView, name: &str) {
+fn sidecar(view: &mut ClusterState, name: &str) {
     pod(view, 0, json!({"spec": {"containers": [{"name": name}]}}));
 }
 
 /// Records a `ConfigurationUnclear` Event for server 1.
-fn unclear(view: &mut ClusterView) {
+fn unclear(view: &mut ClusterState) {
     view.servers[1].events = Known::Is(vec![convene_warning(Reason::ConfigurationUnclear)]);
 }
 

@@ -66,13 +66,13 @@ pub const CASES: &[Case] = &[
 ];
 
 /// `convene init` prepares an agent with this flag.
-fn after_init(view: &mut ClusterView, flag: &str) {
+fn after_init(view: &mut ClusterState, flag: &str) {
     let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
     view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
     args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 
-pub fn example(manifest: &str, changes: Changes<'_>) -> ClusterView {
+pub fn example(manifest: &str, changes: Changes<'_>) -> ClusterState {
     let mut text = manifest.to_owned();
     for (old, new) in changes {
         assert!(text.contains(old), "{old}");
@@ -90,7 +90,7 @@ pub fn example(manifest: &str, changes: Changes<'_>) -> ClusterView {
     )
 }
 
-fn inherit(view: &mut ClusterView, name: &str) {
+fn inherit(view: &mut ClusterState, name: &str) {
     let source = json!({"secretRef": {"name": "settings"}});
     view.objects.container.env_from = Some(vec![typed(source)]);
     disk(view, 0).variables = vec![name.to_owned()];

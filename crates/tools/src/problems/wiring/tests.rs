@@ -21,7 +21,7 @@ const HALF_A_MINUTE_AGO: &str = "2026-01-01T11:59:30Z";
 
 /// Turns a healthy cluster into one whose Pods were created at `created`, and whose agents are
 /// running but have never bootstrapped.
-fn new_cluster(mut view: ClusterView, created: &str) -> ClusterView {
+fn new_cluster(mut view: ClusterState, created: &str) -> ClusterState {
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     for number in 0..view.servers.len() {
         let change =
@@ -35,7 +35,7 @@ fn new_cluster(mut view: ClusterView, created: &str) -> ClusterView {
     view
 }
 
-fn report(view: &mut ClusterView, reason: &str) {
+fn report(view: &mut ClusterState, reason: &str) {
     for server in &mut view.servers {
         server.diagnoses = Some(vec![Diagnosis {
             reason: reason.to_owned(),
@@ -52,7 +52,7 @@ fn warning_at(time: &str, cause: &str) -> Vec<LogLine> {
 }
 
 #[track_caller]
-fn assert_cause(view: &ClusterView, reason: &str, message: &str) {
+fn assert_cause(view: &ClusterState, reason: &str, message: &str) {
     let findings = findings(view);
     assert_eq!(findings[0].0.reason, reason, "{findings:?}");
     assert!(findings[0].1.message.contains(message), "{findings:?}");

@@ -4,7 +4,7 @@
 use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
 use crate::cluster::{
-    AgentState, ClusterView, DiskState, PodState, Server, Voter, WriteAvailability,
+    AgentState, ClusterState, DiskState, PodState, Server, Voter, WriteAvailability,
 };
 use crate::problems::{Problem, is_found, servers_not_tracking_leader};
 use crate::rescue::action::{Action, Blocker, Loss, Milestone, Needs};
@@ -24,7 +24,7 @@ const RECURRING_PROBLEMS: [Problem; 4] = [
 
 /// Lists the reasons why applications cannot rely on Consul yet. Empty if the cluster is healthy.
 /// Unscheduled Pods are ignored, unless a majority are unscheduled and may have data.
-pub fn health_problems(view: &ClusterView, history: &RescueHistory) -> Vec<String> {
+pub fn health_problems(view: &ClusterState, history: &RescueHistory) -> Vec<String> {
     let mut missing = Vec::from_iter(match view.writes() {
         WriteAvailability::Accepted => None,
         WriteAvailability::Refused => Some("there is no leader".to_owned()),
@@ -67,7 +67,7 @@ fn is_unscheduled(server: &Server) -> bool {
 }
 
 /// Returns the reason why a server is unhealthy even though Consul accepts writes, if any.
-fn server_problem(view: &ClusterView, history: &RescueHistory, server: &Server) -> Option<String> {
+fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server) -> Option<String> {
     let never_votes = server.tag("read_replica").or(server.tag("nonvoter"));
     if !view.votes(server) && never_votes.is_none() {
         return Some(view.role_text(server));
@@ -105,7 +105,7 @@ fn has_failed(agent: &AgentState, server: &Server) -> bool {
 }
 
 /// Returns the voters that were replaced by a follower with a different node ID.
-fn replaced_voters(view: &ClusterView) -> impl Iterator<Item = Voter> {
+fn replaced_voters(view: &ClusterState) -> impl Iterator<Item = Voter> {
     view.voters().into_iter().filter(|voter| {
         view.server_of(voter).is_some_and(|server| {
             server.reports_leader() && has_other_id(server, voter.id.as_ref())
@@ -115,7 +115,7 @@ fn replaced_voters(view: &ClusterView) -> impl Iterator<Item = Voter> {
 
 /// Whether the leader keeps quorum without a lost voter. The new server at that voter's address
 /// responds in its place, and the leader may depend on those responses.
-fn can_remove_voter(view: &ClusterView, lost: &Voter) -> bool {
+fn can_remove_voter(view: &ClusterState, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
     let responding = voters.iter().filter(|voter| {

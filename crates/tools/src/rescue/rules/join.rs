@@ -3,7 +3,7 @@
 use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
 use crate::cluster::loss::ServerData;
-use crate::cluster::{ClusterView, Server, names};
+use crate::cluster::{ClusterState, Server, names};
 use crate::problems::{KeySplit, Problem, is_found};
 use crate::rescue::action::{Action, Blocker, Loss};
 use crate::rescue::history::ActionErrorKind;
@@ -120,7 +120,7 @@ pub fn join(situation: &Situation) -> RuleResult {
 /// Returns as many servers as can join without letting a log older than the hub's win an election.
 /// Raft guarantees that on its own only if no disk was restored from an older copy.
 fn safe_to_join<'a>(
-    view: &'a ClusterView,
+    view: &'a ClusterState,
     hub: &'a Server,
     isolated: &[&'a Server],
 ) -> Vec<&'a Server> {
@@ -141,7 +141,7 @@ fn safe_to_join<'a>(
 }
 
 /// Returns the gossip pool that results from these servers joining `hub`.
-fn merged_pool<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> Vec<&'a Server> {
+fn merged_pool<'a>(view: &'a ClusterState, hub: &Server, joined: &[&Server]) -> Vec<&'a Server> {
     view.all()
         .filter(|other| {
             let mut members = joined.iter().chain([&hub]);
@@ -150,7 +150,7 @@ fn merged_pool<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> V
         .collect()
 }
 
-fn has_majority(view: &ClusterView, servers: &[&Server]) -> bool {
+fn has_majority(view: &ClusterState, servers: &[&Server]) -> bool {
     let voters = view.voters();
     let present = voters
         .iter()
@@ -159,7 +159,7 @@ fn has_majority(view: &ClusterView, servers: &[&Server]) -> bool {
 }
 
 /// Whether any of the servers could win an election despite having an older log than `hub`.
-fn can_outvote(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
+fn can_outvote(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
     let mut older = servers
         .iter()
         .filter(|server| server.last_log().is_some() && server.last_log() < hub.last_log());
@@ -176,7 +176,7 @@ fn can_outvote(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
 }
 
 /// Describes the entries that the older logs lack.
-fn newest_entries(view: &ClusterView, hub: &Server) -> String {
+fn newest_entries(view: &ClusterState, hub: &Server) -> String {
     let oldest = view.all().filter_map(Server::last_log).min();
     let newest = view.all().filter(|it| it.last_log() == hub.last_log());
     format!(

@@ -47,8 +47,9 @@ mod tests {
 
     #[test]
     fn reverted_change_is_not_reapplied() {
-        let after =
-            |view: &ClusterView, action| TestRescue::of(view).succeeded(action).outcome().map(drop);
+        let after = |view: &ClusterState, action| {
+            TestRescue::of(view).succeeded(action).outcome().map(drop)
+        };
         let scaled = changed(leaderless(3), |view| scale(view, 1));
         assert_eq!(after(&scaled, Action::Scale(3)), Err(Needs::Operator));
         assert_eq!(after(&scaled, Action::Scale(1)), Ok(()));

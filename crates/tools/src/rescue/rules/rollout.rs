@@ -1,7 +1,7 @@
 //! Rules that roll back a failed rollout and correct `bootstrap_expect`.
 
 use super::situation::{RuleResult, Situation, server_names};
-use crate::cluster::{ClusterView, PodState, RaftRole, Server, names};
+use crate::cluster::{ClusterState, PodState, RaftRole, Server, names};
 use crate::rescue::action::{Action, Blocker, Milestone};
 use convene_consul::log::LogPattern;
 use k8s_openapi::jiff::SignedDuration;
@@ -144,7 +144,7 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
 
 /// Returns the Pod template with `bootstrap_expect` changed from 1 to the replica count. `None` if
 /// the template has no such setting.
-pub fn template_with_corrected_expect(view: &ClusterView) -> Option<Value> {
+pub fn template_with_corrected_expect(view: &ClusterState) -> Option<Value> {
     corrected(
         &json!(view.objects.stateful_set.template),
         view.servers.len(),
@@ -226,7 +226,7 @@ mod tests {
         for state in slow_states() {
             assert_eq!(gives_up(rollout(&state, 200)).1, Needs::Time, "{state:?}");
         }
-        let rolls_back = |view: &ClusterView| {
+        let rolls_back = |view: &ClusterState| {
             let actions = outcome(view).unwrap_or_default();
             actions
                 .iter()

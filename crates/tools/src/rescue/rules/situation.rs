@@ -2,7 +2,7 @@
 //! this rescue has done so far.
 
 use crate::cluster::loss::ServerData;
-use crate::cluster::{ClusterView, PodState, Server, Voter, names};
+use crate::cluster::{ClusterState, PodState, Server, Voter, names};
 use crate::problems::known_cause;
 use crate::rescue::action::{Blocker, Loss, Needs, RescueStep};
 use crate::rescue::history::{RescueHistory, RescueRequest};
@@ -20,7 +20,7 @@ pub const ELECTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 pub type RuleResult = Result<Vec<RescueStep>, Blocker>;
 
 pub struct Situation<'a> {
-    pub view: &'a ClusterView,
+    pub view: &'a ClusterState,
     pub request: &'a RescueRequest,
     pub history: &'a RescueHistory,
     /// The `--lost` names, excluding servers that have since received new data.
@@ -29,7 +29,7 @@ pub struct Situation<'a> {
 
 impl<'a> Situation<'a> {
     pub fn new(
-        view: &'a ClusterView,
+        view: &'a ClusterState,
         request: &'a RescueRequest,
         history: &'a RescueHistory,
     ) -> Self {

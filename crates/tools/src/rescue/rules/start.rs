@@ -3,7 +3,7 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use crate::cluster::loss::ServerData;
-use crate::cluster::{ClusterView, Known, PodState, Server, Storage, names};
+use crate::cluster::{ClusterState, Known, PodState, Server, Storage, names};
 use crate::problems::servers_with_sealed_log;
 use crate::rescue::action::{Action, Blocker, RescueStep};
 use crate::rescue::history::ActionErrorKind;
@@ -71,7 +71,7 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
 }
 
 /// Whether `action` would start `server` alongside others before its disk has been read.
-fn starts_unread(view: &ClusterView, action: &Action, server: &Server) -> bool {
+fn starts_unread(view: &ClusterState, action: &Action, server: &Server) -> bool {
     match action {
         _ if view.accepts_writes() => false,
         // A single server has no peer that could overwrite its log, and is saved as soon as it is
@@ -121,7 +121,7 @@ pub fn repair(situation: &Situation) -> RuleResult {
 }
 
 /// Whether the server's files can be modified, either in its container or from a helper Pod.
-pub fn can_reach_disk(view: &ClusterView, server: &Server) -> bool {
+pub fn can_reach_disk(view: &ClusterState, server: &Server) -> bool {
     let has_mounted =
         server.starts > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
     server.disk.get().is_some()
@@ -129,7 +129,7 @@ pub fn can_reach_disk(view: &ClusterView, server: &Server) -> bool {
 }
 
 /// Whether the server's PVC is `ReadWriteOncePod`, so that no helper Pod can mount it.
-fn is_read_write_once_pod(view: &ClusterView, server: &Server) -> bool {
+fn is_read_write_once_pod(view: &ClusterState, server: &Server) -> bool {
     (view.objects.claims.seen().iter())
         .filter(|claim| {
             server

@@ -10,7 +10,7 @@ const SECONDS: u64 = 90;
 const FAULT_START: u64 = 15;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum ServerFault {
+enum GeneratedFault {
     Hangs,
     Slow,
     /// The disk is slow only under a leader's load.
@@ -40,7 +40,7 @@ enum Effect {
 
 struct SimulatedCluster {
     mutation: Mutation,
-    faults: Vec<Option<ServerFault>>,
+    faults: Vec<Option<GeneratedFault>>,
     leader: u8,
     second: u64,
     /// A bit set of the facts that are currently unobservable. The constants below are its indexes.
@@ -66,10 +66,12 @@ impl SimulatedCluster {
         self.hidden & (1 << fact) == 0
     }
 
-    fn fault(&self, server: u8) -> Option<ServerFault> {
+    fn fault(&self, server: u8) -> Option<GeneratedFault> {
         let fault = self.faults.get(usize::from(server)).copied().flatten();
         match fault.filter(|_| self.second >= FAULT_START) {
-            Some(ServerFault::SlowAsLeader) => (server == self.leader).then_some(ServerFault::Slow),
+            Some(GeneratedFault::SlowAsLeader) => {
+                (server == self.leader).then_some(GeneratedFault::Slow)
+            }
             fault => fault,
         }
     }
@@ -77,12 +79,12 @@ impl SimulatedCluster {
     fn responds(&self, server: u8) -> bool {
         !matches!(
             self.fault(server),
-            Some(ServerFault::Frozen | ServerFault::Dead)
+            Some(GeneratedFault::Frozen | GeneratedFault::Dead)
         )
     }
 
     fn log_end(&self, server: u8) -> Option<LogPosition> {
-        let stores = |server| matches!(self.fault(server), None | Some(ServerFault::Slow));
+        let stores = |server| matches!(self.fault(server), None | Some(GeneratedFault::Slow));
         let index = if stores(server) && stores(self.leader) {
             self.second
         } else {
@@ -93,8 +95,8 @@ impl SimulatedCluster {
 
     fn disk(&self, server: u8) -> DiskView {
         match self.fault(server) {
-            Some(ServerFault::Hangs) => disk(self.second - FAULT_START, TIMEOUT),
-            Some(ServerFault::Slow) => DiskView {
+            Some(GeneratedFault::Hangs) => disk(self.second - FAULT_START, TIMEOUT),
+            Some(GeneratedFault::Slow) => DiskView {
                 busy: seconds(7),
                 ..disk(1, TIMEOUT)
             },
@@ -143,14 +145,14 @@ impl SimulatedCluster {
             Task::Query(Query::Cluster) => state.record_cluster(self.view(own)),
             Task::ReadVolume if self.can_observe(VOLUME) => {
                 state.record_space(
-                    self.fault(own) == Some(ServerFault::WasFull) && self.second < 25,
+                    self.fault(own) == Some(GeneratedFault::WasFull) && self.second < 25,
                 );
                 state.record_snapshots(Vec::new());
             }
             Task::QueryPeerDisks => {
                 state.disk.record_peers(
                     all.filter(|it| self.responds(*it) && self.can_observe(DISKS + it))
-                        .filter(|it| self.fault(*it) != Some(ServerFault::Hangs))
+                        .filter(|it| self.fault(*it) != Some(GeneratedFault::Hangs))
                         .map(|it| match self.mutation {
                             Mutation::EachDiskIsFast => peer_disk(it, Some(self.leader)),
                             _ => PeerDiskStatus {
@@ -171,7 +173,7 @@ impl SimulatedCluster {
                         (
                             at(it).ip(),
                             self.can_observe(PODS + it)
-                                && self.fault(it) != Some(ServerFault::Dead),
+                                && self.fault(it) != Some(GeneratedFault::Dead),
                         )
                     })
                     .collect();
@@ -187,7 +189,7 @@ impl SimulatedCluster {
             Task::ReplaceSlowLeader | Task::ReplaceStuckLeader if own == self.leader => {
                 self.effects.push((own, Effect::Transferred));
                 // A leader with a hung disk cannot even step down.
-                if self.fault(own) != Some(ServerFault::Hangs) {
+                if self.fault(own) != Some(GeneratedFault::Hangs) {
                     self.replace_leader();
                 }
                 if self.mutation == Mutation::ForgetsTransfers {
@@ -220,14 +222,14 @@ impl SimulatedCluster {
         if own == self.leader && (due.restart.is_some() || !self.responds(own)) {
             self.replace_leader();
         }
-        due.restart.is_none() && self.fault(own) != Some(ServerFault::Dead)
+        due.restart.is_none() && self.fault(own) != Some(GeneratedFault::Dead)
     }
 }
 
 /// Simulates several seeds, with three and five servers. `fault` assigns each server its fault.
 fn simulate(
     mutation: Mutation,
-    fault: impl Fn(u8) -> Option<ServerFault>,
+    fault: impl Fn(u8) -> Option<GeneratedFault>,
 ) -> impl Iterator<Item = SimulatedCluster> {
     (0..10).map(move |seed| {
         let (mut random, size) = (Rng::with_seed(seed), 3 + 2 * (seed % 2) as u8);
@@ -258,7 +260,7 @@ fn simulate(
     })
 }
 
-fn effects(mutation: Mutation, fault: impl Fn(u8) -> Option<ServerFault>) -> Vec<(u8, Effect)> {
+fn effects(mutation: Mutation, fault: impl Fn(u8) -> Option<GeneratedFault>) -> Vec<(u8, Effect)> {
     simulate(mutation, fault)
         .flat_map(|cluster| cluster.effects)
         .collect()
@@ -278,11 +280,11 @@ fn healthy_cluster_is_left_alone_whatever_becomes_unobservable() {
 #[test]
 fn fault_of_one_server_affects_only_that_server() {
     for (fault, repair) in [
-        (ServerFault::Hangs, Effect::Restarted),
-        (ServerFault::Slow, Effect::Transferred),
-        (ServerFault::WasFull, Effect::Restarted),
-        (ServerFault::Frozen, Effect::Unready),
-        (ServerFault::Dead, Effect::Marked),
+        (GeneratedFault::Hangs, Effect::Restarted),
+        (GeneratedFault::Slow, Effect::Transferred),
+        (GeneratedFault::WasFull, Effect::Restarted),
+        (GeneratedFault::Frozen, Effect::Unready),
+        (GeneratedFault::Dead, Effect::Marked),
     ] {
         let found = effects(Mutation::None, |server| (server == 0).then_some(fault));
         assert!(
@@ -292,22 +294,22 @@ fn fault_of_one_server_affects_only_that_server() {
         assert!(found.contains(&(0, repair)), "{fault:?}: {found:?}");
     }
     let mutated = effects(Mutation::UnknownMeansUnreachable, |server| {
-        (server == 0).then_some(ServerFault::Dead)
+        (server == 0).then_some(GeneratedFault::Dead)
     });
     assert!(mutated.iter().any(|(server, _)| *server != 0));
 }
 
 #[test]
 fn leadership_does_not_rotate_if_all_disks_are_slow() {
-    assert_eq!(effects(Mutation::None, |_| Some(ServerFault::Slow)), []);
-    assert_eq!(effects(Mutation::None, |_| Some(ServerFault::Hangs)), []);
+    assert_eq!(effects(Mutation::None, |_| Some(GeneratedFault::Slow)), []);
+    assert_eq!(effects(Mutation::None, |_| Some(GeneratedFault::Hangs)), []);
     assert_ne!(
-        effects(Mutation::EachDiskIsFast, |_| Some(ServerFault::Slow)),
+        effects(Mutation::EachDiskIsFast, |_| Some(GeneratedFault::Slow)),
         []
     );
     // If the slowness follows the leader, each server transfers at most once.
     let repeats = |mutation| {
-        simulate(mutation, |_| Some(ServerFault::SlowAsLeader))
+        simulate(mutation, |_| Some(GeneratedFault::SlowAsLeader))
             .any(|cluster| cluster.effects.len() > cluster.faults.len())
     };
     assert!(!repeats(Mutation::None) && repeats(Mutation::ForgetsTransfers));

@@ -95,7 +95,7 @@ fn a_snapshot_is_restored_last_and_only_once() {
 
 #[test]
 fn healthy_only_if_applications_can_use_every_server() {
-    let count = |change: fn(&mut ClusterView)| {
+    let count = |change: fn(&mut ClusterState)| {
         health_problems(&changed(healthy(3), change), &RescueHistory::default()).len()
     };
     assert_eq!(count(|view| view.servers[1].is_ready = false), 1);

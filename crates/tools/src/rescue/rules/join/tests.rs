@@ -5,7 +5,7 @@ use crate::rescue::fixtures::*;
 use crate::show;
 
 /// Returns the loss of the plan's last step.
-fn loss(view: &ClusterView) -> Loss {
+fn loss(view: &ClusterState) -> Loss {
     let steps = plan(view, &RescueRequest::default(), &RescueHistory::default());
     steps.unwrap().pop().unwrap().loss
 }
@@ -111,7 +111,8 @@ fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     let aside = Action::MoveKeyringAside(name(2));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), aside]));
     for change in [
-        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a"))) as fn(&mut ClusterView),
+        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a")))
+            as fn(&mut ClusterState),
         |view| {
             (0..3).for_each(|number| {
                 disk(view, number).keyring = Vec::from_iter((number < 2).then(|| KeyId::of("a")))

@@ -15,7 +15,7 @@ fn own() -> Action {
 
 /// A rescue with `--lose-writes` that has saved a log with a snapshot at index 10 and an intention
 /// at index 90.
-fn saved(view: &ClusterView, last_split: u64) -> TestRescue {
+fn saved(view: &ClusterState, last_split: u64) -> TestRescue {
     let mut rescue = TestRescue::with(view, &allowing(Some(Consent::LoseWrites)));
     let log = Replay {
         snapshot: 10,

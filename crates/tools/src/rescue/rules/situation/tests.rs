@@ -6,7 +6,7 @@ use crate::rescue::fixtures::*;
 
 /// Records that the server's container terminated `age` seconds ago, after running for `ran`
 /// seconds.
-fn ended(view: &mut ClusterView, number: usize, code: i32, reason: &str, age: i64, ran: i64) {
+fn ended(view: &mut ClusterState, number: usize, code: i32, reason: &str, age: i64, ran: i64) {
     crash(view, number, "");
     let ended = json!({"exitCode": code, "reason": reason, "startedAt": ago(age + ran), "finishedAt": ago(age)});
     let status = json!({
@@ -101,14 +101,14 @@ fn lost_flag_does_not_apply_to_data_received_later() {
 
 #[test]
 fn lost_flag_is_not_suggested_for_a_crash_with_a_known_cause() {
-    let offers = |mut view: ClusterView, change: fn(&mut ClusterView, usize)| {
+    let offers = |mut view: ClusterState, change: fn(&mut ClusterState, usize)| {
         let down = if view.accepts_writes() { 2..3 } else { 1..3 };
         down.for_each(|number| change(&mut view, number));
         advice(&view).contains("--lost=")
     };
-    let fails: fn(&mut ClusterView, usize) = |view, at| ended(view, at, 1, "Error", 9, 1);
+    let fails: fn(&mut ClusterState, usize) = |view, at| ended(view, at, 1, "Error", 9, 1);
     assert!(offers(leaderless(3), fails));
-    let others: [fn(&mut ClusterView, usize); 2] = [
+    let others: [fn(&mut ClusterState, usize); 2] = [
         |view, at| ended(view, at, 137, "OOMKilled", 9, 9),
         |view, at| crash(view, at, "flag provided but not defined: -x"),
     ];
@@ -136,7 +136,7 @@ fn waits_for_an_agent_restarted_by_an_earlier_run() {
 /// Without a token, neither the gossip members nor the Raft configuration can be read.
 #[test]
 fn identifies_voters_from_disk_when_acls_deny_access() {
-    let hidden = |mut view: ClusterView| {
+    let hidden = |mut view: ClusterState| {
         for number in 0..3 {
             let agent = agent(&mut view, number);
             (agent.raft, agent.members, agent.keys) = (None, None, None);
