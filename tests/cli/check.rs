@@ -132,8 +132,8 @@ fn started() -> LocalServer {
     server
 }
 
-/// Simulates an agent with ACLs. `local` is how it refuses the token, and `on_leader` how its leader
-/// does.
+/// Simulates an agent with ACLs. `local` is how it refuses the token, and `on_leader` is how its
+/// leader refuses it.
 fn serve_with_acls(
     server: &LocalServer,
     responses: Value,
@@ -198,8 +198,8 @@ impl Follower {
         self.port = Some(self.server.until("a free server port", open));
     }
 
-    /// Checks the result while the agent has applied its log up to `index`, with `pending` batches in its
-    /// queue.
+    /// Checks the result while the agent has applied its log up to `index`, with `pending` batches
+    /// in its queue.
     #[track_caller]
     fn assert_check(&mut self, index: u64, pending: u64, code: i32, prefix: &str) {
         let raft = json!({"commit_index": "9", "applied_index": index.to_string(), "fsm_pending": pending.to_string()});

@@ -22,8 +22,8 @@ pub fn healthy(server: &LocalServer) -> Value {
     })
 }
 
-/// Starts a mock agent at `address` that serves `responses`, a JSON object keyed by path. Other paths
-/// return 404.
+/// Starts a mock agent at `address` that serves `responses`, a JSON object keyed by path. Other
+/// paths return 404.
 pub fn serve_agent(address: SocketAddr, responses: Value) {
     serve(address, move |request| match responses.get(&request.path) {
         Some(response) => Some((200, response.clone())),

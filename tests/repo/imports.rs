@@ -1,8 +1,8 @@
 //! Checks that no modules import each other in a cycle.
 //!
-//! A parent may call its children and they may use the parent's items, so cycles are defined between
-//! siblings: an import from `a::x` to `b::y` makes `a` depend on `b`. This catches cycles between
-//! files as well as between directories. `#[cfg(test)]` items are ignored.
+//! A parent may call its children and they may use the parent's items, so cycles are defined
+//! between siblings: an import from `a::x` to `b::y` makes `a` depend on `b`. This catches cycles
+//! between files as well as between directories. `#[cfg(test)]` items are ignored.
 
 use proc_macro2::{Delimiter, Group, Spacing, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};

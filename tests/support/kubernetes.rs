@@ -115,8 +115,8 @@ impl Kubernetes {
             .collect()
     }
 
-    /// Makes requests with this method and resource fail with `status` until [`Self::clear_failures`]. An
-    /// empty `resource` matches all resources.
+    /// Makes requests with this method and resource fail with `status` until
+    /// [`Self::clear_failures`]. An empty `resource` matches all resources.
     pub fn fail(&self, method: &'static str, resource: &'static str, status: u16) {
         self.lock().failures.push((method, resource, status));
     }

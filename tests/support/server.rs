@@ -120,7 +120,7 @@ impl LocalServer {
         let mut command = Command::new(convene());
         command.args(words).stdin(Stdio::null()).env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        // `kubectl` keeps its cache there.
+        // `kubectl` keeps its cache in `HOME`.
         command.env("HOME", self.directory.path());
         command
             .env("POD_NAME", &self.name)

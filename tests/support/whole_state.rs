@@ -89,8 +89,8 @@ impl WholeState {
     }
 }
 
-/// Whether `found` is a superset of `stored`. Hashes are ignored because a newer Consul may add
-/// fields, and indexes because a manually restored entry gets new ones.
+/// Whether `found` is a superset of `stored`. Hashes are ignored, because they change if a newer
+/// Consul adds fields. Raft indexes are ignored, because a manually restored entry gets new ones.
 fn contains(found: &Value, stored: &Value) -> bool {
     match (found, stored) {
         (Value::Object(found), Value::Object(stored)) => stored

@@ -62,7 +62,8 @@ pub enum Endpoint {
 /// Persisted in the state file, except for the fields that serde skips.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AgentClient {
-    /// The address of the agent's HTTP API. Despite the name, see [`Self::is_remote`].
+    /// The address of the agent's HTTP API. Despite the field's name, it is on another host if
+    /// [`Self::is_remote`] is set.
     pub local: Endpoint,
     /// The agent's data directory, set only if the listen address cannot be derived from the
     /// config. In that case only the port in `local` is valid. Each request then finds the agent's

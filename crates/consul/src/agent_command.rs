@@ -33,12 +33,14 @@ pub struct AgentCommand {
     pub files: Vec<PathBuf>,
     /// The file [`RENDERED_CONFIG`] that the command loads, if any.
     pub rendered: Option<PathBuf>,
-    /// Whether this is a running agent's command and no config file has changed since it started.
+    /// Whether the config files are unchanged since the agent started. Always false for a command
+    /// that was not read from a running agent.
     pub is_config_current: bool,
     /// Whether the command starts an agent that persists data. convene runs any other command
     /// unchanged.
     pub persists_data: bool,
-    /// Whether a wrapper such as `su-exec` starts Consul.
+    /// Whether another program, such as `su-exec`, precedes `consul agent` in the command. The
+    /// image's entrypoint counts too if `consul` follows it.
     pub has_wrapper: bool,
     /// The agent's working directory, against which it resolves relative paths, if known.
     pub directory: Option<PathBuf>,
@@ -144,7 +146,7 @@ impl AgentCommand {
     }
 
     /// Whether user programs may inherit the command's environment: a wrapper, a watch, a script
-    /// check, or `consul exec`. The entrypoint of Consul's image is not considered one.
+    /// check, or `consul exec`. The entrypoint of Consul's image does not count as a wrapper.
     pub fn runs_other_programs(&self) -> bool {
         let is_on = |key| self.config.boolean(key) == Some(true);
         !self.read_errors.is_empty()
@@ -209,7 +211,8 @@ impl AgentCommand {
         }
         self.put_flags(flags);
         self.config.resolve_paths(self.directory.as_deref());
-        // Never guess these settings. If one is invalid, convene runs the command unchanged.
+        // Never guess `server`, `node_name` or `data_dir`. If one of them is invalid, convene runs
+        // the command unchanged.
         let Self {
             config,
             read_errors: unclear,

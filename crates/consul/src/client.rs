@@ -88,7 +88,8 @@ pub(super) fn remote(tls: &Tls, identity: Option<&[u8]>) -> Result<Client, Error
         // The user configured no CA, or disabled verification.
         return build(builder.tls_danger_accept_invalid_certs(true));
     }
-    // An agent's certificate does not include its node's IP address.
+    // Verify the CA but not the hostname, because an agent's certificate does not include its
+    // node's IP address.
     let builder = builder.tls_danger_accept_invalid_hostnames(true);
     build(builder.tls_certs_only(roots))
 }

@@ -52,8 +52,8 @@ impl ContainerMemory {
     }
 
     /// Whether there is enough free memory for temporary agents to recover a copy of `size` bytes
-    /// of data. Their need is estimated from `size` and from the container's current usage,
-    /// whichever is higher. The usage reflects the overhead of many small objects, but only once
+    /// of data. The estimate is the higher of a multiple of `size` and the container's current
+    /// usage, plus a baseline. The usage reflects the overhead of many small objects, but only once
     /// the running agent has applied its log.
     pub fn fits_copy(self, size: u64) -> bool {
         let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);

@@ -49,7 +49,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times to try the management token before starting a new reconciliation.
 const MAX_TOKEN_ATTEMPTS: u32 = 60;
 
-/// The credentials for the `consul` CLI in this container, written to an in-memory volume.
+/// The names of the credential files for the `consul` CLI in this container. They are written to an
+/// in-memory volume.
 const CA_FILE: &str = "ca.pem";
 const IDENTITY_FILE: &str = "client.pem";
 const TOKEN_FILE: &str = "management-token";
@@ -98,7 +99,7 @@ pub struct SecretsController {
     /// The last logged message, used to suppress duplicates.
     last_message: String,
     log_limit: LogRateLimiter,
-    /// The days until CA expiry as of the last warning.
+    /// The number of days that the last CA expiry warning reported. Limits it to one warning a day.
     last_warned_days: Option<i64>,
 }
 
@@ -274,8 +275,8 @@ impl SecretsController {
     }
 
     /// Waits until Consul accepts the management token. Returns false after [`MAX_TOKEN_ATTEMPTS`],
-    /// or as soon as a request times out. If the user rotated the token, uses the old one to create
-    /// the new one.
+    /// or as soon as a request times out. If the user rotated the token in its Secret, creates the
+    /// new token in Consul, authenticating with the old one.
     async fn wait_for_management_token(
         &mut self,
         acl: &Acl,

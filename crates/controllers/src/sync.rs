@@ -112,7 +112,8 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         }
     }
 
-    /// Parses a Pod's annotations. This controller's own Pod needs none to use the readiness gate.
+    /// Parses a Pod's annotations. This controller's own Pod has no services, and can use the
+    /// readiness gate without any annotation.
     fn parse_pod(&self, pod: &Pod) -> PodServices {
         if self.is_own_pod(pod) {
             return PodServices {

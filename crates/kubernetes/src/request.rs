@@ -16,8 +16,8 @@ const RETRYABLE_CODES: [u16; 3] = [429, 503, 504];
 /// The timeout for a target whose last request timed out, so that a series of requests waits out
 /// the full timeout only once.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long [`UNRESPONSIVE_TIMEOUT`] applies. After that, a target that is merely slow gets the full
-/// timeout again.
+/// How long [`UNRESPONSIVE_TIMEOUT`] applies. After that, a target that is merely slow gets the
+/// full timeout again.
 const UNRESPONSIVE_PERIOD: Duration = Duration::from_secs(10);
 /// Extra time for writes, which pass through admission webhooks. This is a webhook's default
 /// timeout. The API server abandons a write if its client disconnects.

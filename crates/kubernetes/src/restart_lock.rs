@@ -3,8 +3,9 @@
 //!
 //! A server takes the lock before it shuts down, and releases the lock when it is ready again. The
 //! holder identity is the Pod name, so it survives the Pod's replacement. The lock does not expire.
-//! Instead, another server takes it over after waiting for the same holder for half of its own
-//! grace period, or immediately if the holder was scaled down and has left.
+//! Instead, a waiting server takes it over once the holder has not changed for half of the waiting
+//! server's grace period. It does so immediately if a scale-down removed the holder, and the holder
+//! is no longer a Raft peer.
 
 use crate::{Error, Kube};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -45,8 +46,8 @@ impl RestartLock {
             if !may_take(holder, &self.server, overdue) {
                 return Ok(holder.map(str::to_owned));
             }
-            // Write the Lease even if this server already holds the lock, so that a delayed release
-            // from earlier fails with a conflict.
+            // Write the Lease even if this server already holds the lock, so that an earlier
+            // release request that is still in flight fails with a conflict.
             if self
                 .set_holder(&mut lease, Some(self.server.clone()))
                 .await?
@@ -70,7 +71,8 @@ impl RestartLock {
     async fn set_holder(&self, lease: &mut Lease, holder: Option<String>) -> Result<bool, Error> {
         let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = holder;
-        // A no-op update keeps the resourceVersion, so a concurrent writer would get no conflict.
+        // Increment the counter so that every write changes the Lease. A no-op update keeps the
+        // resourceVersion, so a concurrent writer would get no conflict.
         spec.lease_transitions = Some(spec.lease_transitions.unwrap_or_default().wrapping_add(1));
         self.kube.write(lease).await
     }

@@ -43,8 +43,8 @@ pub struct Host {
 
 #[derive(Debug, Clone)]
 pub struct Dns {
-    /// The error if the resolver could not be configured. It is reported by each DNS query, so that
-    /// lookups in /etc/hosts still work.
+    /// The resolver, or why it could not be configured. That error is deferred until a DNS query,
+    /// so that lookups in /etc/hosts still work.
     resolver: Result<TokioResolver, String>,
     search: Vec<String>,
 }
@@ -97,8 +97,9 @@ impl Dns {
         Ok(records?.iter().filter_map(RData::ip_addr).collect())
     }
 
-    /// Appends `NAMESPACE.svc` to `name` if it has the form `SERVICE`, or `POD.SERVICE` where
-    /// `SERVICE` is this Pod's own headless Service according to `hosts`. Otherwise returns `None`.
+    /// Appends `NAMESPACE.svc` to a name of the form `SERVICE` or `POD.SERVICE`, and returns `None`
+    /// for any other name. `POD.SERVICE` looks like an external name, so it only qualifies if
+    /// `hosts`, the content of /etc/hosts, lists `SERVICE` as this Pod's headless Service.
     fn qualify_in_namespace(&self, hosts: &str, name: &str) -> Option<String> {
         let domain = format!("{}.svc", self.namespace()?);
         name.split_once('.')

@@ -33,8 +33,9 @@ pub enum LogFormat {
     Plain,
 }
 
-/// Installs the global subscriber. A second call does nothing. The caller resolves
-/// [`LogFormat::Auto`] where another format applies; here it means plain text without timestamps.
+/// Installs the global subscriber. A second call does nothing. [`LogFormat::Auto`] is treated as
+/// plain text without timestamps, so a caller that must match the agent's format passes that format
+/// instead.
 pub fn start(format: LogFormat, level: Level) {
     let base = tracing_subscriber::fmt()
         .with_max_level(level)

@@ -57,8 +57,8 @@ reasons! {
     // Reasons that report normal events.
     /// The server is a healthy voter.
     Ready => Done,
-    /// The server is restarting while its peers keep running. This is a warning if convene timed
-    /// out waiting for the peers to have quorum without this server.
+    /// The server is restarting while its peers keep running. This reason is logged as a warning if
+    /// convene timed out waiting for the peers to have quorum without this server.
     Restarting => Done,
     /// The server left the cluster.
     Left => Done,
@@ -81,17 +81,17 @@ reasons! {
     /// convene moved stale data to `convene/archive` on the volume. To do: Delete the archived data
     /// when you no longer need it. convene never deletes it.
     DataArchived => Done,
-    /// The agent starts although convene would have waited, because the operator created the file
-    /// `convene/start-now` on the volume. To do: Check for missing writes. Any that are missing
-    /// were stored only on the servers that are not running.
+    /// The operator created the file `convene/start-now` on the volume, so convene stopped waiting
+    /// and starts the agent. To do: Check for missing writes. A write can be missing if it was
+    /// stored only on servers that are not running.
     WaitOverridden => Done,
     /// convene cancelled the recovery that `convene recover` had prepared on this volume, because
     /// the cluster has a leader, enough servers have returned to elect one, or a later recovery was
     /// run on another server.
     RecoveryVoid => Done,
-    /// Consul 1.22 and later can drop intentions when this server starts. To do: If you use
-    /// Consul's service mesh, [use `convene
-    /// run`](../limits.md#entries-that-consul-drops-at-a-start).
+    /// Consul 1.22 and later can drop recent intentions when a server starts, and convene cannot
+    /// prevent that with this server's setup. To do: If you use Consul's service mesh, [use
+    /// `convene run`](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Done,
     /// The ServiceAccount lacks the RBAC permission named in the message. Servers then fall back to
     /// DNS. To do: Unless you omitted the permission on purpose, apply `deploy/server/access.yaml`,
@@ -141,11 +141,13 @@ reasons! {
     /// The data on the volume is stale. Starting with it could undo acknowledged writes. To do:
     /// Wait for a leader, and see [stale data](../runbook.md#old-data).
     VolumeOutdated => TryAgain,
-    /// `-node-id` differs from the ID of the volume's data. To do: Remove that flag.
+    /// `-node-id` differs from the node ID stored on the volume. To do: Remove that flag.
     NodeIdChanged => TryAgain,
-    /// Another server has this server's `-node-id`. To do: Remove that flag.
+    /// Another server already uses the node ID that this server's `-node-id` flag sets. To do:
+    /// Remove that flag.
     SameNodeId => TryAgain,
-    /// Another server has this server's `-node`. To do: Remove that flag.
+    /// Another server already uses the node name that this server's `-node` flag sets. To do:
+    /// Remove that flag.
     SameNodeName => TryAgain,
     /// The volume is empty and the agent's command has `-bootstrap` or `-bootstrap-expect=1`, so
     /// the agent would form a second cluster. `convene init` cannot override a flag. To do: Remove
@@ -261,8 +263,8 @@ reasons! {
     /// The agent does not load the config file that `convene init` wrote. To do: Add
     /// `-config-file=DATA_DIR/convene/agent.json` as the last flag of the agent's command.
     ConfigNotLoaded => Usage,
-    /// The agent's command in the init container differs from the real one in `-server` or in its
-    /// data directory. To do: Use the same command and volume mounts in both containers.
+    /// The init container and the agent's container disagree on the `-server` flag or on the data
+    /// directory. To do: Use the same command and volume mounts in both containers.
     InitMismatch => Usage,
     /// `--expect` is set, but the agent's command starts a client. To do: Add `-server` to the
     /// agent's command, and to its copy in the init container if there is one. For a client, remove
@@ -307,12 +309,13 @@ reasons! {
     /// The agent did not exit in time and was killed. To do: Nothing. Consul sometimes hangs during
     /// shutdown, and killing it then loses no data.
     AgentKilled => TryAgain,
-    /// convene restarted the agent because it lost contact with the cluster, its volume was full,
-    /// it was the leader with a hung disk or stuck replication, or its leave was interrupted. To
-    /// do: If this happens repeatedly, read the agent's log.
+    /// convene restarted the agent. Possible causes are lost contact with the cluster, a Raft log
+    /// that stayed stalled after the volume was full, a hung disk or stuck replication on the
+    /// leader, and an interrupted leave. To do: If this happens repeatedly, read the agent's log.
     AgentRestarted => TryAgain,
-    /// The leader stopped replicating to a server whose volume was full, so it transfers leadership
-    /// or restarts its agent. To do: Nothing.
+    /// Replication to a follower has been stuck since that follower's volume was full. Only an
+    /// election resumes it, so convene transfers leadership or restarts the leader's agent. To do:
+    /// Nothing.
     ReplicationStuck => TryAgain,
     /// The leader's disk is very slow while a majority has fast disks, so the leader transfers
     /// leadership. To do: Repair the disk. If convene's token lacks `operator:write`, transfer
@@ -361,8 +364,8 @@ reasons! {
     /// back](../runbook.md#intentions-are-missing-after-a-recovery).
     RecoveryDropsEntries => NeedsOperator,
     /// Consul would crash on every start with `peers.json`, because a chunked log entry (a large
-    /// value) is not in a snapshot yet. To do: Follow the message, or hold [an
-    /// election](../recovery.md#an-election-instead).
+    /// value) is not in a snapshot yet. To do: Follow the message, or [let empty servers elect the
+    /// surviving server](../recovery.md#an-election-instead).
     RecoveryWouldCrash => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
     /// permission. A server with data starts anyway.

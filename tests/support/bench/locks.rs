@@ -20,9 +20,10 @@ pub struct LostSessions {
     pub total: usize,
 }
 
-/// Creates sessions through every server and renews them until `disturb` returns. Reports the lost
-/// sessions of two kinds: default sessions, which are invalidated when their server is marked as
-/// failed, and sessions without a node check.
+/// Creates sessions through every server and renews them until `disturb` returns. Returns the
+/// result of `disturb` and two counts of lost sessions. The first is for default sessions, which
+/// Consul invalidates when the server that created them is marked as failed. The second is for
+/// sessions without a node check.
 pub fn hold_during<T>(
     servers: &TestNamespace,
     disturb: impl FnOnce() -> T,

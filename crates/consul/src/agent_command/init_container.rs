@@ -47,8 +47,8 @@ pub fn check_pod(pod: &PodSpec) -> Option<Failure> {
 }
 
 impl AgentCommand {
-    /// Checks the command of a running agent that uses `data_dir`. `by_init` is whether `convene
-    /// init` has prepared that directory.
+    /// Checks that a running agent loads the config file that convene rendered in `data_dir`.
+    /// `by_init` is whether `convene init` has prepared that directory.
     pub fn check_prepared(&self, data_dir: &Path, by_init: bool) -> Option<Failure> {
         let own = data_dir.join(RENDERED_CONFIG);
         if let Some(loaded) = &self.rendered {
@@ -169,7 +169,7 @@ mod tests {
             ),
             // The same directory at another mount path.
             ("-server -data-dir=/mnt", "/mnt", &loads, None),
-            // The manifest does not show enough.
+            // The manifest alone does not reveal whether the commands match.
             ("-data-dir=/data -config-dir=/etc", "/data", &loads, None),
             (SERVER, "/data", "consul agent $(FLAGS)", None),
             (SERVER, "/data", "/start.sh", None),

@@ -8,7 +8,8 @@ use serde::Deserialize;
 use std::io;
 use std::path::Path;
 
-/// Explains why a chunked log entry prevents recovery. Follows a server's name in a message.
+/// Explains why a chunked log entry prevents recovery. Messages put a server's name before this
+/// text.
 pub const CHUNKED_ENTRY_PROBLEM: &str = "has a value of about 512 KiB or more in its log. Consul stored \
     it as a chunked log entry, and would crash on every start with peers.json";
 /// The advice to print when `peers.json` recovery is not possible.

@@ -23,8 +23,8 @@ pub struct Tokens {
     pub management: Secret,
     /// Whether the Secret [`SERVER_ACL_SECRET`] sets `initial_management`.
     pub has_initial_management: bool,
-    /// The previous management token, if the user has rotated the one in [`MANAGEMENT_ACL_SECRET`] and
-    /// [`SERVER_ACL_SECRET`] has not been updated yet.
+    /// The previous management token, if the user has rotated the one in [`MANAGEMENT_ACL_SECRET`]
+    /// and [`SERVER_ACL_SECRET`] has not been updated yet.
     pub previous_management: Option<Secret>,
     /// The token for each policy, keyed by the policy's file name. `None` if a user-provided Secret
     /// has no token.
@@ -51,8 +51,9 @@ pub async fn ensure(
             ))
         })?,
         None => {
-            // If convene manages `consul-server-acl`, the user deleted the management token in
-            // order to rotate it. Otherwise, adopt the token from that user-provided Secret.
+            // If convene manages `consul-server-acl`, the user deleted the management token's
+            // Secret to rotate the token, so generate a new one. If the user provided
+            // `consul-server-acl`, adopt its `initial_management` token.
             let is_managed = servers.as_ref().is_some_and(|secret| secret.is_managed);
             let token = match old.clone().filter(|_| !is_managed) {
                 Some(token) => token,
@@ -88,8 +89,8 @@ pub async fn ensure(
     })
 }
 
-/// Replaces the management token in the Secret [`SERVER_ACL_SECRET`], even if that is user-provided, and
-/// preserves the rest of its config.
+/// Replaces the management token in the Secret [`SERVER_ACL_SECRET`], even if that is
+/// user-provided, and preserves the rest of its config.
 pub async fn replace_management_token(
     objects: &ObjectStore,
     old: &str,

@@ -78,8 +78,9 @@ pub fn changes<'a>(
         .filter(|id| !desired.contains_key(*id))
         .map(|id| ServiceChange::Deregister(id));
     let changes = desired.values().filter_map(change).chain(stale);
-    // Exponential backoff: wait as long as the change has been failing. A transient rejection, such
-    // as from an agent with ACLs that has not joined the cluster yet, is therefore retried soon.
+    // Exponential backoff: the delay equals the time between the first and the last rejection. A
+    // transient rejection, such as from an agent with ACLs that has not joined the cluster yet, is
+    // therefore retried soon.
     changes
         .filter(|change| {
             let (id, service) = change.service();

@@ -70,7 +70,8 @@ fn response(status: u16, headers: &str, body: &str) -> String {
     )
 }
 
-/// Responds within the normal timeout but after the short one, unless the path selects otherwise.
+/// Responds after `UNRESPONSIVE_TIMEOUT` but within `TIMEOUT`. A request that contains `webhook`
+/// takes longer than `TIMEOUT`, and one that contains `unresponsive` gets no response.
 fn slow(_: usize, request: &str) -> String {
     while request.contains("unresponsive") {
         thread::park();
@@ -118,7 +119,8 @@ async fn throttling_is_not_reported_as_a_timeout() {
 
 #[tokio::test]
 async fn only_cli_commands_honor_retry_after() {
-    // The first request fails with the status and the delay in the Pod's name.
+    // Fails the first request. The Pod's name, such as `500-1`, gives the status code and,
+    // optionally, the `Retry-After` delay.
     fn fail_once(number: usize, request: &str) -> String {
         if number > 0 {
             return response(200, "", "{}");
