@@ -127,8 +127,8 @@ impl Config {
             );
         }
         config.preserve_virtual_ip_family();
-        // Create a missing data directory as Consul does, except for a server in a Pod. There it
-        // means that no volume is mounted, and the data would be lost with the Pod.
+        // Create a missing data directory as Consul does, except for a server in a Pod whose
+        // directory is not on a volume: its data would be lost with the Pod.
         config.create_data_dir = args.create_data_dir
             || config.role == Role::Client
             || config.namespace.is_none()

@@ -416,8 +416,8 @@ impl DataDir {
             }
             entry.open_directory()
         };
-        // Do this for an existing directory too, because the image's entrypoint may have changed the
-        // owner of the data directory.
+        // Do this for an existing directory too, because the image's entrypoint may have changed
+        // the owner of the data directory.
         self.inherit_permissions(&create().map_err(self.error("create", name))?);
         Ok(())
     }

@@ -3,8 +3,8 @@
 //!
 //! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock
 //! and records readiness (`lifecycle::cluster::confirm`), after each start and then every five
-//! minutes. If a server reports no leader, `check ready` joins it to its peers (`lifecycle::rejoin`)
-//! and logs any wiring mistake (`lifecycle::wiring`).
+//! minutes. If a server reports no leader, `check ready` joins it to its peers
+//! (`lifecycle::rejoin`) and logs any wiring mistake (`lifecycle::wiring`).
 
 use super::started;
 use crate::cli::CheckArgs;
@@ -80,7 +80,8 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Each check is a new process, so the volume replaces the in-memory state of `convene run`.
+/// Evaluates a probe. Each check is a new process, so it uses the volume for the history that
+/// `convene run` keeps in memory.
 async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure> {
     if what != Probe::Ready {
         return observer.evaluate(what);

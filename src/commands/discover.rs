@@ -32,7 +32,8 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .collect();
     let mut found = peers::discover(&config, &kube, &own).await;
     let mut problems = Vec::from_iter(config.init_mistake.clone());
-    // The state file has the agent's discovery settings, unless flags replace them.
+    // Diagnose the agent only if discovery used the agent's own settings from the state file, which
+    // `--discover` would override.
     if let Some(state) = state.filter(|state| state.discovery.is_some())
         && has_agent
         && args.discovery.discover.is_empty()

@@ -28,8 +28,8 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     }
     let command = AgentCommand::read(args.command)?;
     variables::warn_for_init_container(&command);
-    // Files that are mounted only in the agent's container cannot be read here. Then the command
-    // must set `server` and `data_dir`.
+    // Config files that are mounted only in the agent's container cannot be read here. That is
+    // acceptable if the flags and the readable files set `server` and `data_dir`.
     let is_known = ["server", "data_dir"]
         .iter()
         .all(|key| command.config.get(key).is_some());

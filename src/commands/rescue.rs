@@ -25,7 +25,8 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         .into_iter()
         .chain(allowed.map(|(is_given, consent)| (is_given, consent.flag())))
         .chain([(args.restore.is_some(), "--restore")]);
-    // Point out consent that comes from the environment: the variable may be a forgotten leftover.
+    // Print each of these flags that an environment variable sets, since the user may have
+    // forgotten about the variable.
     for (_, flag) in given.filter(|(is_given, _)| *is_given) {
         let name = format!(
             "CONVENE{}",

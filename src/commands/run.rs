@@ -29,7 +29,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
 
-/// How long to wait for the Event before `exec` replaces this process with an unchanged command.
+/// How long to wait for the Event to be published before exec'ing a command that convene does not
+/// manage.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
@@ -118,7 +119,7 @@ async fn run_unchanged(
     Err(exec(&command.words, Launch::Unchanged))
 }
 
-/// Publishes an Event that reports a command as started unchanged.
+/// Publishes an Event to report that convene starts the command without managing it.
 async fn publish(config: Config, message: String) {
     let Some(namespace) = config.namespace.as_deref() else {
         return;

@@ -140,7 +140,7 @@ impl Context {
         self.try_pvc().await.ok()?
     }
 
-    /// Like [`Self::pvc_created_at`], but fails if the Kubernetes API is unavailable or denies the request.
+    /// Like [`Self::pvc`], but fails if the Kubernetes API is unavailable or denies the request.
     /// Failures are not cached, because the permission may be granted later.
     pub async fn try_pvc(&self) -> Result<Option<&OwnerReference>, Error> {
         self.pvc

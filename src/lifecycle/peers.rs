@@ -218,9 +218,9 @@ impl Discovery {
             .map(|server| &server.id)
     }
 
-    /// Attributes the addresses at which Consul lists the servers to their peers, by name. They
-    /// differ from the current addresses if the Services were recreated. Returns the address of
-    /// `this` server.
+    /// Merges each unresponsive peer that is known only by its address into the server that
+    /// `addresses` lists there. Consul's addresses differ from the current ones if the Services
+    /// were recreated. Returns the address if one of those peers was the server named `this`.
     pub fn add_listed(
         &mut self,
         addresses: &BTreeMap<String, IpAddr>,

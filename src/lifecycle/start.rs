@@ -8,7 +8,7 @@
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it.
 //! 5. `old_address` makes the peers' gossip accept a new address.
-//! 6. `delete_one_shot_files` deletes two files that apply to a single start or run.
+//! 6. `delete_one_shot_files` deletes the `START_NOW` file and Consul's `server_metadata.json`.
 //! 7. `render` writes the agent's config.
 //!
 //! The steps are idempotent: a second run with the same inputs writes the same files.
@@ -69,7 +69,8 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
         return prepare_client(context).await;
     }
     let lock = lock_data_dir(context).await?;
-    // Serve the greeting on the server RPC port until the agent starts.
+    // Until the agent starts, respond on the server RPC port with a greeting, so that peers can see
+    // that this server is starting and whether it has data.
     let greeting = advertise::greet(&context.config, context.data.has_raft_data()?);
     let config_argument = tokio::select! {
         argument = prepare_server(context) => argument?,
@@ -176,7 +177,8 @@ async fn wait_for_start<'a>(
     }
 }
 
-/// Whether the next step is to remove this server's old Raft peer, or to join empty without it.
+/// Whether the decision is to remove this server's previous Raft peer, or to join the cluster as an
+/// empty server.
 fn replaces_predecessor(decision: &Decision) -> bool {
     match decision {
         Decision::RemovePredecessor { .. } => true,
@@ -185,7 +187,7 @@ fn replaces_predecessor(decision: &Decision) -> bool {
     }
 }
 
-/// Looks for a wiring mistake behind a wait.
+/// Looks for a misconfiguration that explains why the server is waiting for `reason`.
 async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -> Option<Failure> {
     let Context { config, kube, .. } = context;
     match reason {
@@ -319,7 +321,8 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let discovery = find_for_client(&context.config, &context.kube).await;
     let address = advertise::for_client(&context.config);
     let remembered = update_volume(context, |volume| {
-        // Without an ID, Consul chooses a random one.
+        // Prefer the configured node ID, then the stored one, then one derived from the node name.
+        // With none of these, Consul chooses its own.
         let old = volume.node_id.take();
         let new = old.or_else(|| context.config.client_node_id());
         volume.node_id = context.config.agent.node_id().or(new);
@@ -337,9 +340,9 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
 /// Deletes [`START_NOW`], which applies to a single start, and [`SERVER_METADATA_FILE`].
 ///
 /// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
-/// cluster that was down for a week would never come back. Deleting it disables Consul's protection
-/// against stale servers, which only a cluster marker replaces. Setting `server_rejoin_age_max`
-/// keeps that protection.
+/// cluster that was down for a week would never come back. Deleting the file disables Consul's
+/// protection against stale servers, and convene can detect them only if it has a cluster marker.
+/// If the user sets `server_rejoin_age_max`, the file is kept.
 fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
     if let Err(error) = data.delete_file(START_NOW) {

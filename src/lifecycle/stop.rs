@@ -331,7 +331,8 @@ impl Shutdown<'_> {
     }
 
     async fn stay(&mut self, why: StayReason) -> Reason {
-        // In a cluster of five, the other three servers may keep running.
+        // Only this server and the first ordinal are known to be stopping. In a cluster of five,
+        // the other three may keep running and need a leader.
         if why == StayReason::FirstOrdinalDown {
             self.transfer_leadership_quickly().await;
         }

@@ -1,6 +1,6 @@
 //! Diagnoses mistakes in the manifest that keep a server from joining or forming a cluster.
 //!
-//! A waiting start, the monitor, `convene check ready` and `convene discover` all report the
+//! The startup wait loop, the monitor, `convene check ready` and `convene discover` all report the
 //! diagnosis from here, and `convene doctor` repeats it. A diagnosis is only reported. It never
 //! affects a decision.
 
@@ -83,8 +83,8 @@ pub fn diagnose_discovery(
     }
 }
 
-/// Tests whether this Pod can use the Kubernetes API. Missing RBAC or a Pod without a token is a
-/// supported setup, and no failure.
+/// Tests whether this Pod can use the Kubernetes API. Missing RBAC permissions and a missing
+/// ServiceAccount token are supported setups, so neither is reported as a failure.
 pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure> {
     let Err(error @ Error::Failed(_)) = kube.get::<Pod>(&config.pod_name).await else {
         return None;
@@ -105,7 +105,7 @@ fn responds(peer: &Peer) -> bool {
 }
 
 fn wrong_gossip_port(config: &Config, discovery: &Discovery) -> Option<Failure> {
-    // Outside of Kubernetes, agents share a host and use each other's default ports.
+    // Outside Kubernetes, agents may share a host, so any port can be a peer's gossip port.
     config.namespace.as_ref()?;
     let port = discovery.peers.first()?.serf_port?;
     let all_use_it = discovery.peers.iter().all(|it| it.serf_port == Some(port));

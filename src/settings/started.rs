@@ -47,7 +47,8 @@ impl Config {
             .as_ref()
             .and_then(|running| running.check_prepared(data_dir, by_init));
         let saved = state.filter(|state| !(state.by_init && is_command_known));
-        // A state file that was not written at startup can only belong to a server.
+        // A state file without a node name was not written at startup, and can only belong to a
+        // server.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
         let (agent, has_unread_files) = match known_settings(saved, running, is_server) {
             KnownSettings::Complete(agent) => (agent, false),

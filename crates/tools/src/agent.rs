@@ -62,7 +62,7 @@ pub struct RuntimeConfig {
     /// The ports that accept requests from outside the Pod without a client certificate.
     pub ports_without_certificate: Vec<u16>,
     /// Whether convene can remove a server from the Raft peers itself: either ACLs are off, or
-    /// convene can send its token to the leader over verified TLS. Elsewhere, autopilot must do it.
+    /// convene can send its token to the leader over verified TLS. Otherwise, autopilot must do it.
     pub convene_can_remove_peers: bool,
     /// `limits.rpc_handshake_timeout` in Consul's format, such as `5s`.
     pub handshake_timeout: String,

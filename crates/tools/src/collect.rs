@@ -298,6 +298,6 @@ async fn not_found(kube: &Kube, name: &str) -> Failure {
 fn first_container_runs_agent(deployment: &Deployment) -> Option<bool> {
     let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
     let container = pod.containers.first()?;
-    // `consul-secure` has Consul's image too.
+    // Exclude the `consul-secure` Deployment, which also uses Consul's image.
     Some(runs_consul(container) && !joined_command(container).contains("convene secrets"))
 }

@@ -1,8 +1,8 @@
 //! The operator tools: `doctor`, `rescue` and `inject`. Servers do not depend on them to start or
 //! stop.
 //!
-//! `collect` builds a [`cluster::ClusterState`], which is the only input to `problems`, `rescue` and
-//! `show`.
+//! `collect` builds a [`cluster::ClusterState`], which is the only input to `problems`, `rescue`
+//! and `show`.
 
 mod agent;
 pub mod cluster;

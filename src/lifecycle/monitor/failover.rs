@@ -79,8 +79,8 @@ impl Failover {
     }
 
     /// Returns a Pod to mark as not ready, with its address, provided that a majority stays ready.
-    /// Ready Pods stand in for voters, because convene's readiness probe requires voter status
-    /// whenever its token may read the Raft configuration.
+    /// This counts ready Pods instead of voters: convene's readiness probe passes only for a voter,
+    /// unless convene's ACL token cannot read the Raft configuration.
     pub fn pod_to_mark(&self) -> Option<(Pod, IpAddr)> {
         if !self.replicas.majority(|pod| {
             serving_address(pod).is_some_and(|ip| !self.unreachable.contains_key(&ip))
@@ -95,8 +95,9 @@ impl Failover {
         })
     }
 
-    /// Whether Kubernetes 1.37 would delete a Pod as soon as it is not ready
-    /// (`stateful_set_control.go`). A false alarm would then restart a server out of order.
+    /// Whether the StatefulSet controller would delete this Pod as soon as it is not ready. It does
+    /// that to outdated Pods under the `Parallel` policy (`stateful_set_control.go` in Kubernetes
+    /// 1.37). Marking such a Pod by mistake would restart a server out of order.
     fn would_replace(&self, pod: &Pod) -> bool {
         let StatefulSet {
             metadata,

@@ -110,7 +110,8 @@ impl AgentObserver {
     }
 
     /// Runs the queries behind `probe` whose results are missing or stale. While the probe fails,
-    /// the leader and voter queries bypass the cache, so that the agent becomes ready without delay.
+    /// the leader and voter queries bypass the cache, so that the agent becomes ready without
+    /// delay.
     pub async fn refresh(self: &Arc<Self>, probe: Probe) {
         use Query::{Cluster, Forwarding, Leader, Live, Members, Voter};
         let queries: &[Query] = match probe {

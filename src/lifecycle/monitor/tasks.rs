@@ -129,7 +129,8 @@ impl Monitor {
     fn read_volume(&self) {
         let (data, state_file) = (&self.context.data, self.context.state());
         let (space, snapshots) = (data.capacity(), data.snapshots_since(self.observer.started));
-        // The temporary directory may be large, and matters only while the disk is not fast.
+        // Consul's snapshot scratch file matters only as an explanation for a slow disk. The
+        // temporary directory may be large, so skip the scan while the disk is fast.
         let is_fast = self.state().disk.is_fast();
         let temp_snapshot = if is_fast {
             None
@@ -230,8 +231,8 @@ impl Monitor {
     }
 
     async fn save_cluster_state(&self) {
-        // The operator may have created this file just after the wait ended. It must not apply to
-        // the next start.
+        // The operator may have created the `START_NOW` file just after the startup wait ended.
+        // Delete it, or it would force the next start.
         let _ = self.context.data.delete_file(START_NOW);
         if let Err(failure) = save_cluster(&self.context).await.map_err(Failure::from) {
             info!(reason = %failure.reason, "could not save the cluster state: {failure}");
@@ -248,9 +249,9 @@ impl Monitor {
         self.transfer_leadership(&slow).await;
     }
 
-    /// Forces an election so that replication to a starved follower resumes. A transfer is
-    /// preferred because it does not pause writes, but it needs `operator:write` and a caught-up
-    /// follower. The fallback is a restart.
+    /// Forces an election if this leader has stopped replicating to a follower whose volume was
+    /// full (hashicorp/raft#612). A leadership transfer is preferred because it does not pause
+    /// writes, but it needs `operator:write` and a caught-up follower. The fallback is a restart.
     async fn replace_stuck_leader(&self) {
         let Some(follower) = rules::starved_follower(&self.state()) else {
             return;

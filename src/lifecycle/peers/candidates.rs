@@ -90,9 +90,9 @@ pub(super) async fn pods_with_services(
     pods
 }
 
-/// Whether all of a source's servers are outside this StatefulSet, whose addresses are `inside`.
-/// One match is enough to rule that out: the source is then a headless Service of the StatefulSet,
-/// and its other addresses may be new Pods.
+/// Whether all of a source's servers are outside this StatefulSet, whose addresses are `inside`. A
+/// single address in `inside` makes this false: the source is then a headless Service of the
+/// StatefulSet, and its other addresses may be new Pods.
 fn is_outside(peers: &[Peer], inside: &BTreeSet<IpAddr>) -> bool {
     let mut addresses = peers.iter().flat_map(Peer::all_addresses).peekable();
     addresses.peek().is_some() && !addresses.any(|ip| inside.contains(&ip))

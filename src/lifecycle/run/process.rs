@@ -109,9 +109,9 @@ impl SignalReceiver {
 impl Process {
     /// Starts the command.
     ///
-    /// convene first re-executes itself under the name [`AGENT_ARGV0`]. That process sets a parent-death
-    /// signal and then execs the command (see [`become_agent`]). The detour is needed because only
-    /// a process itself can set that signal, and `pre_exec` requires `unsafe`.
+    /// convene first re-executes itself under the name [`AGENT_ARGV0`]. That process sets a
+    /// parent-death signal and then execs the command (see [`become_agent`]). The detour is needed
+    /// because only a process itself can set that signal, and `pre_exec` requires `unsafe`.
     ///
     /// The command gets its own process group, so that Ctrl-C in a terminal reaches only convene.
     pub fn start(words: &[OsString], launch: Launch) -> Result<Self, Failure> {

@@ -123,7 +123,7 @@ fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeIdSour
     }
 }
 
-/// Builds the agent settings to persist in the state file.
+/// Builds the contents of the state file for this start.
 pub(super) fn settings(
     context: &Context,
     address: &Advertised,

@@ -86,7 +86,8 @@ pub struct StartFacts<'a> {
     /// The parse error, if the state file is damaged.
     pub state_file_error: Option<String>,
     /// A peer that is still on its original PVC while this volume is on a new one, which means that
-    /// this volume may be a stale copy. See [`crate::lifecycle::cluster::claims::peer_on_old_claim`].
+    /// this volume may be a stale copy. See
+    /// [`crate::lifecycle::cluster::claims::peer_on_old_claim`].
     pub peer_on_old_claim: Option<String>,
     pub marker: MarkerStatus,
     /// The UIDs of peers' deleted PVCs, which the marker may not reflect yet.
@@ -342,8 +343,9 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
 }
 
 /// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
-/// ID. With a new ID, the next leader removes the previous one, which can cost it its quorum. But
-/// while the previous data can come back, only a new ID marks that data as stale.
+/// ID. With a new ID, the next leader removes the predecessor from Raft, and may lose quorum as a
+/// result. But if the predecessor's data can still come back, a new ID is required, because nothing
+/// else marks that data as stale.
 pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
     let discovery = &facts.discovery;
     let is_possible = match &facts.marker {

@@ -47,7 +47,8 @@ pub(super) async fn observe<'a>(
     if let Some(state) = &volume.state {
         match claims::peer_on_old_claim(context, state).await {
             Ok(peer) => peer_on_old_claim = peer,
-            // Without the PVCs, the marker cannot show whether this volume is a stale copy.
+            // If the PVCs cannot be read, this volume may be a stale copy whatever the marker
+            // records, so treat the marker as unreadable.
             Err(error) => marker = MarkerStatus::Unreadable(error.to_string()),
         }
     }

@@ -43,8 +43,8 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    /// Sets the cause that is reported with the following blockers. A new one is logged without
-    /// delay.
+    /// Sets the cause to report with subsequent blockers. A changed cause bypasses the log rate
+    /// limit.
     pub(super) fn set_cause(&mut self, cause: Option<Failure>) {
         let reason = |cause: &Option<Failure>| cause.as_ref().map(|it| it.reason);
         if reason(&cause) != reason(&self.cause) {

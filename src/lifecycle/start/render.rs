@@ -46,7 +46,8 @@ pub(super) fn write_config(
             "starting the agent with a possibly incomplete list of servers"
         );
     }
-    // Finding no peers is expected for a single server, and only a hint for the first of several.
+    // Finding no peers is expected for a single server. It is also normal for the first of several
+    // servers, so log the hints at info level.
     if config.role == Role::Server && config.expect != Some(1) {
         for hint in discovery.hints(config) {
             info!(reason = %Reason::NoServerFound, "{hint}");

@@ -1,4 +1,4 @@
-//! Transfers leadership before the leader's agent restarting, which spares the cluster an election
+//! Transfers leadership before the leader's agent stops, which spares the cluster an election
 //! timeout.
 
 pub use super::rules::NextLeader;
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a transfer may take until this server reports the new leader.
+/// How long to wait for this server to report the new leader after a transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long an agent may still report itself as the leader after stepping down.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_millis(300);

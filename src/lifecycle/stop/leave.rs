@@ -24,7 +24,7 @@ use tracing::info;
 /// How often to repeat the request to remove this server.
 const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How far this server's leave has got.
+/// The progress of this server's leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaveStatus {
     /// It has left, and its own log contains the removal.
@@ -169,8 +169,8 @@ impl Shutdown<'_> {
                 Ok(peers) if is_removed && excludes_self(peers) => {
                     *left = LeaveStatus::Left;
                     // If the agent exited before gossip had spread the leave, the catalog would
-                    // keep a failed node. A removal that convene did not request proves that it
-                    // has.
+                    // keep a failed node. If no peer responds, a removal that convene did not
+                    // request proves that the leave has reached the leader.
                     if self
                         .has_left_gossip(&others)
                         .await
@@ -179,8 +179,8 @@ impl Shutdown<'_> {
                         return;
                     }
                 }
-                // The last server cannot be removed. It must still replicate the removal of the
-                // others to them.
+                // The last server cannot be removed. It keeps running while the removed servers
+                // respond, because they need it to replicate their removal.
                 Ok(peers) if peers.len() == 1 && !excludes_self(peers) => {
                     *left = LeaveStatus::StillVoter;
                     if reports.is_empty() {

@@ -95,7 +95,7 @@ impl Shutdown<'_> {
         let Some(leader) = cluster.leader_status.leader() else {
             return cluster;
         };
-        // A connection timeout, as to a deleted Service, must not pass for a blocked leader.
+        // Do not mistake a connection timeout, such as to a deleted Service, for a blocked leader.
         if cluster.others.contains_key(&leader)
             || cluster.is_leader() && self.looks_for_stall() && port::accepts(leader).await
         {

@@ -11,7 +11,7 @@ use super::timing::{
 use crate::lifecycle::view::{LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
-/// What is fixed when a shutdown starts.
+/// The parameters that are fixed when a shutdown starts.
 #[derive(Debug, Clone, Default)]
 pub struct ShutdownParams {
     pub mode: ShutdownMode,
@@ -29,7 +29,7 @@ pub struct ShutdownParams {
     pub external_voters: ServerAddrs,
 }
 
-/// How far the shutdown has got with the restart lock.
+/// The shutdown's progress in acquiring the restart lock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum LockPhase {
     #[default]
@@ -201,7 +201,8 @@ impl ShutdownProgress {
         };
     }
 
-    /// False without a quorum, because the lock's holder may then be waiting for this server.
+    /// Whether to retry the lock request. False once quorum is lost, because the lock's holder may
+    /// then be waiting for this server to restart.
     fn may_retry_lock(&self) -> bool {
         self.now < self.lock_deadline()
             && !self.is_quorum_gone()
@@ -231,7 +232,8 @@ impl ShutdownProgress {
         self.stall.is_stalled() && !self.params.is_permanent
     }
 
-    /// Whether the servers are being uninstalled, have had no leader for long, or cannot commit.
+    /// Whether the servers are being uninstalled, have been without a leader for too long, or
+    /// cannot commit.
     pub fn is_quorum_gone(&self) -> bool {
         self.observed.is_uninstalled
             || self.since(self.last_leader) >= LEADERLESS_TIMEOUT

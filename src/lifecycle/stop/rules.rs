@@ -118,7 +118,8 @@ pub enum NextLeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Leave,
-    /// Keep the vote. The others have a quorum without this server, or waiting cannot give them one.
+    /// Keep the vote. The others have a quorum without this server, or waiting cannot give them
+    /// one.
     Restart,
     /// Keep the vote. The wait for the others timed out, so the Event is a warning.
     RestartWithoutQuorum,
@@ -253,7 +254,7 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
         return ShutdownStep::TransferLeadership(NextLeader::RestartsLast);
     }
     if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allows_restart() {
-        // The majority may only be missing because of a leadership transfer.
+        // Wait briefly, because a leadership transfer can also look like a lost majority.
         if progress.since(progress.waiting_since) < QUICK_TIMEOUT {
             return ShutdownStep::Wait;
         }
@@ -384,8 +385,9 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
         return ShutdownStep::Wait;
     }
     // If this server became the leader during its shutdown, the previous leader is shutting down
-    // too. If the rest is no majority, a restart would wait in vain, and a new leader could
-    // acknowledge writes that this server lacks. So it keeps leadership and stops immediately.
+    // too. If the voters other than these two are not a majority, waiting to restart is futile, and
+    // a new leader could acknowledge writes that this server lacks. So this server keeps leadership
+    // and stops immediately.
     let keeps_leadership =
         observed.cluster.is_leader() && progress.has_followed && !observed.cluster.can_spare_two();
     if progress.should_transfer() && !progress.has_followed {

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// while replicating to an unresponsive peer, and keeps sending heartbeats meanwhile. Killing it
 /// does not harm its data.
 pub const KILL_AFTER: Duration = Duration::from_secs(3);
-/// The end of the grace period that is reserved for the final steps and for stopping the agent.
+/// The last part of the grace period, reserved for the final steps and for stopping the agent.
 pub const STOP_RESERVE: Duration = Duration::from_secs(5);
 /// The part of the grace period that is reserved for leaving the cluster.
 pub const LEAVE_RESERVE: Duration = Duration::from_secs(10);

@@ -12,8 +12,9 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// Parses a warning in convene's plain or JSON log format. A waiting start logs the underlying
-    /// problem in the field `cause`, which takes precedence over `reason`.
+    /// Parses a warning in convene's plain or JSON log format. While convene waits to start the
+    /// agent, it logs the underlying problem in the field `cause`, which takes precedence over
+    /// `reason`.
     pub fn from_log_line(line: &str) -> Option<Self> {
         if let Ok(fields) = serde_json::from_str::<serde_json::Value>(line) {
             let field = |name: &str| Some(fields.get(name)?.as_str()?.to_owned());

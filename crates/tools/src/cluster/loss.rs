@@ -77,7 +77,8 @@ impl ClusterState {
         }
     }
 
-    /// Only a newly created PVC proves that the previous disk is gone.
+    /// Determines what happened to the previous disk of a server with a PVC. Only a newly created
+    /// PVC proves that the disk is gone.
     fn old_volume_on(&self, claim: &Claim, server: &Server) -> OldVolume {
         let is_first_pod = server
             .created

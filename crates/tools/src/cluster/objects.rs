@@ -50,7 +50,7 @@ pub struct Objects {
     pub secure_log: Vec<LogLine>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
     pub has_limit_range: Option<bool>,
-    // Only `doctor` reads these.
+    // Only `doctor` collects the fields below.
     pub services: Known<Vec<Service>>,
     pub ingresses: Known<Vec<Ingress>>,
     pub budgets: Known<Vec<PodDisruptionBudget>>,

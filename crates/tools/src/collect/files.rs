@@ -89,7 +89,8 @@ impl Shell<'_> {
     /// Runs `convene discover`, which changes nothing, and returns the problems that it reports.
     /// `None` if that fails, or if the Pod's convene is too old to report any.
     pub async fn diagnoses(&self, container: &Container) -> Option<Vec<Diagnosis>> {
-        // The exit code is 1 if no peer was found. The state file has the value of the variable.
+        // Clear `CONVENE_DISCOVER`, so that the command uses the agent's settings from the state
+        // file. Ignore the exit code, which is 1 if no peer was found.
         let command = format!(
             "CONVENE_DISCOVER= {} discover --output=json; true",
             quoted(convene_program(container))
@@ -100,7 +101,8 @@ impl Shell<'_> {
     }
 
     pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<DiskState> {
-        // convene's directory stays on the volume after convene was removed from the Pod.
+        // Look for the binary or the process, because convene's directory stays on the volume after
+        // convene is removed from the Pod.
         let find_convene = format!(
             "command -v {} || grep -qx convene /proc/1/comm",
             quoted(convene_program(container))

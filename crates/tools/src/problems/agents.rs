@@ -289,8 +289,8 @@ pub fn writes_fail(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(details, fix))
 }
 
-/// Finds a raised `suspicion_mult` that clients defeat. Any member can declare a server failed for
-/// the whole pool, so the shortest timeout wins.
+/// Finds servers with a raised `suspicion_mult` in a gossip pool that also has clients. Any member
+/// can declare a server failed for the whole pool, so the shortest timeout wins.
 pub fn locks_with_clients(view: &ClusterState) -> Option<Finding> {
     let clients = view
         .agents()

@@ -99,7 +99,7 @@ pub(super) mod tests {
     pub const CASES: &[Case] = &[(
         "ForeignServers",
         |view| merge_with(view, "statefulset", "-retry-join=consul"),
-        // The other servers are meant to join these.
+        // The other namespace's servers join this cluster on purpose.
         |view| merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
     )];
 

@@ -324,8 +324,8 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
         .collect();
     if found.len() > 1 {
         let names: Vec<_> = found.iter().map(|budget| budget.name_any()).collect();
-        // Prefer deleting one that was created imperatively, because `kubectl apply` would recreate
-        // one from a manifest.
+        // Prefer deleting a PodDisruptionBudget that was created imperatively, because
+        // `kubectl apply` would recreate one that comes from a manifest.
         let applied = "kubectl.kubernetes.io/last-applied-configuration";
         let redundant = found
             .iter()

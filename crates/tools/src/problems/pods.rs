@@ -168,8 +168,9 @@ fn find_node(view: &ClusterState) -> String {
             or apply deploy/components/one-node, and then increase the replicas again"
             .to_owned();
     }
-    // deploy/components/one-node lets servers share nodes, but a rule in the object forbids it.
-    // Such a rule comes from an earlier patch, and `kubectl apply` does not remove it.
+    // deploy/components/one-node lets servers share nodes, but the live StatefulSet still has a
+    // required anti-affinity. It comes from an earlier patch, so `kubectl apply` does not remove
+    // it.
     let affinity =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     // The anti-affinity of running Pods also repels new Pods, so replace the running ones first.
@@ -286,11 +287,11 @@ fn why_waiting(
         .as_deref()
         .or(terminated.map(|_| "CrashLoopBackOff"))?;
     if STARTING_REASONS.contains(&reason) {
-        // These reasons are normal during a start. But a container can also have one of them
-        // because a Secret or a ConfigMap is missing.
+        // These waiting reasons are normal during startup, but also appear if a Secret or a
+        // ConfigMap is missing.
         let event = server.last_event()?;
         let message = event.message.as_deref()?;
-        // Other missing things, such as a disk that is not attached yet, can still appear.
+        // Other "not found" errors, such as for a disk that is not attached yet, may be transient.
         let is_missing = missing_object(event).is_some()
             || message.contains("\" not found") && !view.is_slow(server);
         return (is_missing && !is_new).then(|| message.to_owned());

@@ -62,7 +62,8 @@ pub fn key_not_used(view: &ClusterState) -> Option<Finding> {
     stale_keys(view).filter(|_| !is_locked_out(view))
 }
 
-/// Finds an ignored key that a server with a new volume uses, so that this server cannot join.
+/// Finds a server that cannot join because its new volume uses the configured gossip key, while
+/// other servers still use a different key from their volumes.
 pub fn stale_key_blocks_join(view: &ClusterState) -> Option<Finding> {
     stale_keys(view).filter(|_| is_locked_out(view))
 }

@@ -31,8 +31,8 @@ fn is_headless(service: &Service) -> bool {
 enum Lookup {
     /// The manifest names this Service.
     Named(String),
-    /// The manifest leaves it to a default, a variable or a file. These usually mean the
-    /// StatefulSet's own Service.
+    /// The discovery source comes from a default, an environment variable or a config file, and is
+    /// probably the StatefulSet's own Service.
     Likely,
     /// The servers use the Kubernetes API, a cloud provider, or names that belong to no Service.
     NoService,

@@ -144,8 +144,9 @@ fn inherited(view: &ClusterState) -> Option<&[String]> {
     Some(&disk.variables)
 }
 
-/// Returns a server's per-Pod Service, if the server uses it. A server without convene does not use
-/// a Service that selects convene's label, nor any Service if it advertises its Pod IP.
+/// Returns a server's per-Pod Service, if the server uses it. The Service is unused if it selects
+/// convene's label and the Pod lacks that label, or if a server without convene advertises its Pod
+/// IP.
 pub fn per_pod_service<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
     let Some(pod) = &server.pod else {

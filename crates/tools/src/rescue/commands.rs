@@ -35,8 +35,8 @@ const SAVE_DEADLINE_SECS: u32 = 3600;
 /// `kubectl exec` can drop output that is still in flight when the command exits
 /// (kubernetes/kubernetes#124571), so `cat` keeps the command running until stdin is closed.
 const TAR: &str = "{ tar c -h raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; } && cat";
-/// Writes `$0` to `raft/peers.new`. Without `peers.info`, Consul deletes `peers.json` without reading
-/// it. The `rm` keeps both writes from following a symlink.
+/// Writes `$0` to `raft/peers.new`. Without `peers.info`, Consul deletes `peers.json` without
+/// reading it. The `rm` keeps both writes from following a symlink.
 const STAGE_PEERS: &str =
     r#"rm -f raft/peers.info raft/peers.new && touch raft/peers.info && echo "$0" >raft/peers.new"#;
 /// A script that writes a snapshot of the whole log to `raft.snapshot`, tagged with

@@ -710,7 +710,7 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     with(|_| (), last(PeerStatus::Empty)).starts(Rule::Vote, None);
     // The agent was started manually, so its data may still come back.
     with(|_| (), last(PeerStatus::Uninitialized)).waits(Reason::NoLeader);
-    // The other server has voted, and has the data by now.
+    // Server 1 has already started under the `Vote` rule, and may have replicated the data since.
     let marker = MarkerStatus::Present({
         let mut marker = with(|_| (), Vec::new()).marker.marker().unwrap().clone();
         marker.record_vote("consul-server-1", Some(&claim));
@@ -724,7 +724,7 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     voted(view()).starts(Rule::Vote, None);
     voted(PeerStatus::Uninitialized).starts(Rule::Vote, None);
     voted(PeerStatus::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
-    // The first server was lost too, before the one that has voted was ready.
+    // Server 0 lost its data too, before server 1 became ready.
     let mut next = marker.marker().unwrap().clone();
     next.record_loss("consul-server-0");
     next.node_ids
@@ -735,7 +735,7 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         ..StartScenario::default()
     }
     .starts(Rule::Vote, None);
-    // It is interrupted before its agent starts, and detects its data loss again.
+    // Server 1 was interrupted before its agent started, and reports an empty volume again.
     voted(PeerStatus::Empty).waits(Reason::NoLeader);
     // An unrecorded loss is proven only by the deletion of the PVC with its latest data.
     let deleted = |uid: &str| StartScenario {

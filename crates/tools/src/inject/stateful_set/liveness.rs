@@ -1,8 +1,8 @@
-//! Redirects an existing liveness probe to convene, because a probe of the agent would kill a server
-//! that is waiting for its peers.
+//! Redirects an existing liveness probe to convene, because a probe of the agent would kill a
+//! server that is waiting for its peers.
 //!
-//! convene's check also fails while the agent is starved of CPU, which a restart does not fix. So no
-//! probe is added, and no probe fails sooner than it did before.
+//! convene's check also fails while the agent is starved of CPU, which a restart does not fix. So
+//! no probe is added, and no probe fails sooner than it did before.
 
 use crate::inject::form::calls_convene;
 use serde_json::{Value, json};

@@ -156,7 +156,7 @@ pub const FIXES: &[Fix] = &[
     ),
 ];
 
-/// A PodDisruptionBudget by which `stay` of three servers must keep running.
+/// Makes the PodDisruptionBudget require `stay` of the three servers to be available.
 fn budget(view: &mut ClusterState, stay: u32) {
     let status = json!({"expectedPods": 3, "desiredHealthy": stay, "currentHealthy": 3, "disruptionsAllowed": 3 - stay});
     merge(
