@@ -67,7 +67,8 @@ const ARCHIVE: &str = "convene/archive";
 /// archived. Everything else, such as config or TLS files, belongs to the user.
 ///
 /// `raft` is first, because the rest is harmless without it if the move is interrupted. The list
-/// covers every use of `DataDir` in Consul 1.22.6, plus `proxies` and `hcp-config` of older versions.
+/// covers every use of `DataDir` in Consul 1.22.6, plus `proxies` and `hcp-config` of older
+/// versions.
 const CONSUL_STATE: [&str; 12] = [
     "raft",
     "node-id",

@@ -130,7 +130,7 @@ async fn wait_for_start<'a>(
     own: &BTreeSet<IpAddr>,
 ) -> Result<(Start, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
-    let fatal_recovery = pending_recovery::predicted_crash(context);
+    let predicted_crash = pending_recovery::predicted_crash(context);
     let mut has_announced = false;
     loop {
         let mut marker = read_marker(context).await;
@@ -140,7 +140,7 @@ async fn wait_for_start<'a>(
         let mut facts = observe(context, marker, own, start_time).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
         cancel_obsolete_recovery(context, &mut facts)?;
-        if let Some(blocker) = &fatal_recovery
+        if let Some(blocker) = &predicted_crash
             && facts.volume.has_peers_json
         {
             progress.wait(blocker.clone()).await;
@@ -320,7 +320,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
     let discovery = find_for_client(&context.config, &context.kube).await;
     let address = advertise::for_client(&context.config);
-    let remembered = update_volume(context, |volume| {
+    let persisted = update_volume(context, |volume| {
         // Prefer the configured node ID, then the stored one, then one derived from the node name.
         // With none of these, Consul chooses its own.
         let old = volume.node_id.take();
@@ -328,7 +328,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         volume.node_id = context.config.agent.node_id().or(new);
         volume.state = Some(settings(context, &address, None));
     });
-    remembered.or_else(|failure| handle_unwritable_volume(context, failure))?;
+    persisted.or_else(|failure| handle_unwritable_volume(context, failure))?;
     delete_one_shot_files(context)?;
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {
@@ -368,7 +368,7 @@ fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Res
     }
     warn!(
         reason = %Reason::VolumeNotWritable, %failure,
-        "could not write to the volume; the server has data, so it starts anyway"
+        "could not write to the volume; starting the agent anyway"
     );
     Ok(())
 }

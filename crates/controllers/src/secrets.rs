@@ -295,7 +295,7 @@ impl SecretsController {
             }
             if denial.is_none() {
                 if self.log_limit.allows() {
-                    let text = format!("waiting until Consul has a leader: {error}");
+                    let text = format!("waiting until Consul is reachable and has a leader: {error}");
                     self.warn_deduplicated(Reason::NoLeader, text);
                 }
                 // DNS may have returned the stale address of a deleted Service. Resolve it again.
