@@ -15,7 +15,7 @@ use hyper::{Request, Response, StatusCode, Uri};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
-use hyper_util::client::legacy::connect::{Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::Config;
@@ -24,7 +24,7 @@ use kube::core::response::{Status, StatusDetails};
 use std::net::SocketAddr;
 use std::time::Duration;
 use std::vec;
-use tower::util::BoxService;
+use tower::util::{BoxCloneSyncService, BoxService};
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 
 /// How long a list or a watch may go without receiving data. kube-runtime also drops an idle watch
@@ -33,24 +33,40 @@ const READ_TIMEOUT: Duration = Duration::from_secs(43);
 
 pub type Transport = BoxService<Request<Body>, Response<Incoming>, BoxError>;
 
+/// Opens connections, directly or through a proxy. The type is erased because hyper's client would
+/// otherwise be compiled into the binary once for each kind of proxy.
+type Connector = BoxCloneSyncService<Uri, Box<dyn Stream>, BoxError>;
+
+trait Stream: Connection + Read + Write + Send + Unpin {}
+
+impl<T: Connection + Read + Write + Send + Unpin> Stream for T {}
+
+impl Connection for Box<dyn Stream> {
+    fn connected(&self) -> Connected {
+        self.as_ref().connected()
+    }
+}
+
 /// Builds a transport to the API server in `config`, through its proxy if it has one.
 pub fn build(config: &Config) -> Result<Transport, Error> {
     convene_network::tls::install_provider();
-    with_proxy(config).map_err(|error| Error::NoAccess(error_chain(&error)))
+    connector(config)
+        .and_then(|connector| with_connector(connector, config))
+        .map_err(|error| Error::NoAccess(error_chain(&error)))
 }
 
-fn with_proxy(config: &Config) -> kube::Result<Transport> {
+fn connector(config: &Config) -> kube::Result<Connector> {
     let mut tcp = HttpConnector::new_with_resolver(service_fn(resolve));
     tcp.enforce_http(false);
     let Some(proxy) = &config.proxy_url else {
-        return with_connector(tcp, config);
+        return Ok(boxed(tcp));
     };
     match proxy.scheme_str() {
-        Some("socks5" | "socks5h") => with_connector(SocksV5::new(proxy.clone(), tcp), config),
-        Some("http") => with_connector(tunnel(proxy, tcp, config), config),
+        Some("socks5" | "socks5h") => Ok(boxed(SocksV5::new(proxy.clone(), tcp))),
+        Some("http") => Ok(boxed(tunnel(proxy, tcp, config))),
         Some("https") => {
             let tls = config.rustls_https_connector_with_connector(tcp)?;
-            with_connector(tunnel(proxy, tls, config), config)
+            Ok(boxed(tunnel(proxy, tls, config)))
         }
         _ => Err(kube::Error::ProxyProtocolUnsupported {
             proxy_url: Box::new(proxy.clone()),
@@ -127,14 +143,21 @@ fn tunnel<C>(proxy: &Uri, connector: C, config: &Config) -> Tunnel<C> {
     }
 }
 
-/// Adds TLS, timeouts, connection pooling and authentication to a connector.
-fn with_connector<C>(connector: C, config: &Config) -> kube::Result<Transport>
+fn boxed<C>(connector: C) -> Connector
 where
     C: Service<Uri> + Clone + Send + Sync + 'static,
-    C::Response: Connection + Read + Write + Send + Unpin + 'static,
+    C::Response: Stream + 'static,
     C::Future: Send + 'static,
     C::Error: std::error::Error + Send + Sync + 'static,
 {
+    let connector = connector
+        .map_response(|stream| Box::new(stream) as Box<dyn Stream>)
+        .map_err(BoxError::from);
+    BoxCloneSyncService::new(connector)
+}
+
+/// Adds TLS, timeouts, connection pooling and authentication to a connector.
+fn with_connector(connector: Connector, config: &Config) -> kube::Result<Transport> {
     let auth = config.auth_layer()?;
     let mut connector =
         TimeoutConnector::new(config.rustls_https_connector_with_connector(connector)?);
