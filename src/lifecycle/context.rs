@@ -155,7 +155,7 @@ impl Context {
         }
         let found = self.stateful_set().await?;
         let spec = found.and_then(|found| found.spec).unwrap_or_default();
-        if let Some(name) = pod::pvc_at(&spec, &self.config.pod_name, &self.data.path) {
+        if let Some(name) = pod::pvc_for_directory(&spec, &self.config.pod_name, &self.data.path) {
             let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
             return owner.map(Some).ok_or(Error::Missing { name });

@@ -220,7 +220,7 @@ async fn run_once(
     let Monitor {
         context, executor, ..
     } = monitor;
-    METRICS.enter("preparing");
+    METRICS.set_phase("preparing");
     // `prepared` also holds the data directory lock, so it must live as long as the agent.
     let (prepared, stand_in) = match prepare_start(signals, context, executor, command).await? {
         Preparation::Done(prepared) => {
@@ -240,7 +240,7 @@ async fn run_once(
         must_exit: false,
     };
     info!("started the agent");
-    METRICS.enter("running");
+    METRICS.set_phase("running");
     // The monitor must be dropped before the shutdown starts, because they share an executor.
     let outcome = agent
         .supervise(pin!(restart_on_panic("monitor", || monitor.run())))
@@ -343,7 +343,7 @@ impl Supervisor<'_> {
     /// Runs the steps of a shutdown that started at `started`, and then stops the agent. Returns
     /// `None` if the agent exited and the steps did not finish.
     async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<ShutdownOutcome> {
-        METRICS.enter("stopping");
+        METRICS.set_phase("stopping");
         let (executor, disk) = (&self.monitor.executor, &self.monitor.observer.disk);
         let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
         let steps = executor.run(async move || shut_down(&context, &args, started, trigger).await);

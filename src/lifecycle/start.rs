@@ -35,7 +35,7 @@ use crate::lifecycle::wiring;
 use crate::settings::{Config, Container, Role};
 use crate::volume::START_NOW;
 use advertise::Advertised;
-use commit::{record_start, settings};
+use commit::{record_start, state_to_persist};
 use convene_report::{Failure, Reason};
 use decide::{
     Decision, Rule, Start, StartFacts, decide, servers_with_data, should_suggest_start_now,
@@ -326,7 +326,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         let old = volume.node_id.take();
         let new = old.or_else(|| context.config.client_node_id());
         volume.node_id = context.config.agent.node_id().or(new);
-        volume.state = Some(settings(context, &address, None));
+        volume.state = Some(state_to_persist(context, &address, None));
     });
     persisted.or_else(|failure| handle_unwritable_volume(context, failure))?;
     delete_one_shot_files(context)?;

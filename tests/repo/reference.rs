@@ -339,7 +339,7 @@ fn values() -> String {
 /// Returns a table of the metrics, parsed from their Prometheus exposition.
 fn metrics() -> String {
     let metrics = Metrics::default();
-    metrics.enter("running");
+    metrics.set_phase("running");
     metrics.set_waiting(Some(Reason::PeerUnknown));
     metrics.set_restart_step("lock", 1.0);
     let (mut rows, mut help) = (Vec::new(), "");

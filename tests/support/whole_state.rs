@@ -26,15 +26,15 @@ pub struct WholeState(Vec<(ObjectKind, Value)>);
 struct ObjectKind {
     name: &'static str,
     method: Method,
-    write: String,
+    write_path: String,
     body: Value,
-    read: String,
+    read_path: String,
 }
 
 impl WholeState {
     /// Stores each kind that is missing. Returns `None` if a request fails; it is safe to retry.
     pub fn store(acls: Acls, agent: &AgentApi) -> Option<Self> {
-        Self::default().with(kinds(acls), agent)
+        Self::default().store_kinds(kinds(acls), agent)
     }
 
     /// Also stores the largest KV value that Consul accepts, which becomes a chunked log entry.
@@ -43,20 +43,26 @@ impl WholeState {
         // The JSON quotes add two bytes.
         let value = json!("x".repeat((512 << 10) - 2));
         let kind = put("large value", "kv/whole/large", value, "kv/whole/large");
-        until(kind.name, || self.clone().with(vec![kind.clone()], agent))
+        until(kind.name, || {
+            self.clone().store_kinds(vec![kind.clone()], agent)
+        })
     }
 
-    fn with(self, kinds: Vec<ObjectKind>, agent: &AgentApi) -> Option<Self> {
+    fn store_kinds(self, kinds: Vec<ObjectKind>, agent: &AgentApi) -> Option<Self> {
         let mut stored = self.0;
         for mut kind in kinds {
             if kind.name == "lock" {
                 let (_, sessions) = stored.iter().find(|(kind, _)| kind.name == "session")?;
-                kind.write += sessions[0]["ID"].as_str()?;
+                kind.write_path += sessions[0]["ID"].as_str()?;
             }
-            let path = format!("{}?consistent", kind.read);
+            let path = format!("{}?consistent", kind.read_path);
             let read = || agent.get(&path).filter(|found| *found != json!([]));
             if read().is_none() {
-                agent.request_json(kind.method.clone(), &kind.write, &kind.body.to_string())?;
+                agent.request_json(
+                    kind.method.clone(),
+                    &kind.write_path,
+                    &kind.body.to_string(),
+                )?;
             }
             stored.push((kind, read()?));
         }
@@ -80,7 +86,7 @@ impl WholeState {
     fn missing(&self, agent: &AgentApi) -> Vec<&'static str> {
         let mut missing = Vec::new();
         for (kind, stored) in &self.0 {
-            let found = agent.get(&format!("{}?stale", kind.read));
+            let found = agent.get(&format!("{}?stale", kind.read_path));
             if !found.is_some_and(|found| contains(&found, stored)) {
                 missing.push(kind.name);
             }
@@ -106,10 +112,10 @@ fn contains(found: &Value, stored: &Value) -> bool {
 
 /// Returns all kinds in dependency order.
 fn kinds(acls: Acls) -> Vec<ObjectKind> {
-    let all = [catalog(), configuration(), others()].concat();
+    let all = [catalog(), config_entry_kinds(), other_kinds()].concat();
     match acls {
         Acls::Off => all,
-        Acls::On => [all, access()].concat(),
+        Acls::On => [all, acl_kinds()].concat(),
     }
 }
 
@@ -117,9 +123,9 @@ fn put(name: &'static str, write: &str, body: Value, read: &str) -> ObjectKind {
     ObjectKind {
         name,
         method: Method::PUT,
-        write: format!("/v1/{write}"),
+        write_path: format!("/v1/{write}"),
         body,
-        read: format!("/v1/{read}"),
+        read_path: format!("/v1/{read}"),
     }
 }
 
@@ -146,7 +152,7 @@ fn catalog() -> Vec<ObjectKind> {
     ]
 }
 
-fn configuration() -> Vec<ObjectKind> {
+fn config_entry_kinds() -> Vec<ObjectKind> {
     let entry = |kind: &'static str, name: &str, mut entry: Value| {
         (entry["Kind"], entry["Name"]) = (json!(kind), json!(name));
         put(kind, "config", entry, &format!("config/{kind}/{name}"))
@@ -177,7 +183,7 @@ fn configuration() -> Vec<ObjectKind> {
     ]
 }
 
-fn others() -> Vec<ObjectKind> {
+fn other_kinds() -> Vec<ObjectKind> {
     let session = json!({"Node": NODE, "NodeChecks": []});
     let query = json!({"Name": "db", "Service": {"Service": "db"}});
     vec![
@@ -201,7 +207,7 @@ fn others() -> Vec<ObjectKind> {
     ]
 }
 
-fn access() -> Vec<ObjectKind> {
+fn acl_kinds() -> Vec<ObjectKind> {
     let policy = json!({"Name": "app", "Rules": r#"key_prefix "app/" { policy = "read" }"#});
     let role = json!({"Name": "app", "Policies": [{"Name": "app"}]});
     let token = json!({"AccessorID": TOKEN_ID, "Roles": [{"Name": "app"}]});

@@ -150,7 +150,7 @@ impl AgentCommand {
     pub fn runs_other_programs(&self) -> bool {
         let is_on = |key| self.config.boolean(key) == Some(true);
         !self.read_errors.is_empty()
-            || self.wrapper_words() > 0
+            || self.wrapper_word_count() > 0
             || self.config.get("watches").is_some()
             || is_on("enable_script_checks")
             || is_on("enable_local_script_checks")
@@ -158,7 +158,7 @@ impl AgentCommand {
     }
 
     /// Returns the number of arguments before Consul or its image's entrypoint.
-    pub fn wrapper_words(&self) -> usize {
+    pub fn wrapper_word_count(&self) -> usize {
         let program_at = self.words.windows(2).position(starts_agent);
         self.words
             .iter()

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The size and idle timeout of the connection pool of [`shared`].
+/// The size and idle timeout of the connection pool of [`cached_local_client`].
 const IDLE_CONNECTIONS: usize = 3;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -51,14 +51,14 @@ pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
 }
 
 /// Returns a builder for a client of the local agent, whose certificate is not verified.
-pub(super) fn local(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
+pub(super) fn local_builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
     // The agent runs in the same Pod, and with auto-encrypt only Consul has the CA certificate.
     Ok(builder(identity)?.tls_danger_accept_invalid_certs(true))
 }
 
 /// Returns the cached TLS client for the local agent, rebuilding it if `identity` has changed. It
 /// pools connections, because a handshake costs more than most requests.
-pub(super) fn shared(identity: Option<&[u8]>) -> Result<Client, Error> {
+pub(super) fn cached_local_client(identity: Option<&[u8]>) -> Result<Client, Error> {
     static CACHE: Mutex<Option<(Option<Vec<u8>>, Client)>> = Mutex::new(None);
     if let Ok(cache) = CACHE.lock()
         && let Some((cached_identity, client)) = &*cache
@@ -66,7 +66,7 @@ pub(super) fn shared(identity: Option<&[u8]>) -> Result<Client, Error> {
     {
         return Ok(client.clone());
     }
-    let builder = local(identity)?
+    let builder = local_builder(identity)?
         .pool_max_idle_per_host(IDLE_CONNECTIONS)
         .pool_idle_timeout(IDLE_TIMEOUT);
     let client = build(builder)?;
@@ -77,7 +77,7 @@ pub(super) fn shared(identity: Option<&[u8]>) -> Result<Client, Error> {
 }
 
 /// Builds a TLS client for an agent on another host.
-pub(super) fn remote(tls: &Tls, identity: Option<&[u8]>) -> Result<Client, Error> {
+pub(super) fn remote_client(tls: &Tls, identity: Option<&[u8]>) -> Result<Client, Error> {
     let mut roots = Vec::new();
     for file in ca_files(tls)? {
         let found = Certificate::from_pem_bundle(&read(&file)?);

@@ -56,7 +56,7 @@ struct CatalogCheck {
 
 /// The health of the local node and its services, according to the leader's catalog.
 #[derive(Debug, Default)]
-pub struct Catalog {
+pub struct NodeHealth {
     /// The IDs of the services whose TTL check is passing.
     pub passing: BTreeSet<String>,
     /// The names of critical node-level checks. Any of them hides all of the node's services from
@@ -163,14 +163,14 @@ impl AgentClient {
 
     /// Returns the health of the local node and its services from the leader's catalog. Requires
     /// `agent:read`, `node:read` and `service:read`.
-    pub async fn catalog(&self) -> Result<Catalog, Error> {
+    pub async fn node_health(&self) -> Result<NodeHealth, Error> {
         let node = self.agent_self().await?.config.node_name;
         let path = format!("/v1/health/node/{}", percent_encoded(&node));
-        Ok(Catalog::from_checks(self.get(&path, TIMEOUT).await?))
+        Ok(NodeHealth::from_checks(self.get(&path, TIMEOUT).await?))
     }
 }
 
-impl Catalog {
+impl NodeHealth {
     fn from_checks(checks: Vec<CatalogCheck>) -> Self {
         let mut catalog = Self::default();
         for check in checks {
@@ -196,7 +196,7 @@ mod tests {
                 {"CheckID": "web", "Name": "any", "ServiceID": "web", "Status": "passing"},
                 {"CheckID": "api", "Name": "any", "ServiceID": "api", "Status": "warning"},
             ]);
-            let catalog = Catalog::from_checks(serde_json::from_value(checks).unwrap());
+            let catalog = NodeHealth::from_checks(serde_json::from_value(checks).unwrap());
             assert_eq!(catalog.failed_node_checks.len(), failed, "{status}");
             assert_eq!(catalog.passing, BTreeSet::from(["web".to_owned()]));
         }

@@ -66,7 +66,8 @@ impl AgentClient {
         if !can_change_source || !result.as_ref().is_err_and(may_be_connection_limit) {
             return result;
         }
-        let fallback = client::build(client::local(identity)?.local_address(FALLBACK_SOURCE_IP))?;
+        let fallback =
+            client::build(client::local_builder(identity)?.local_address(FALLBACK_SOURCE_IP))?;
         match self.send_via(fallback, request).await {
             retried @ (Ok(_) | Err(Error::Status { .. })) => retried,
             Err(_) => result,
@@ -126,8 +127,8 @@ impl AgentClient {
                 None => client::build(client::builder(None)?)
                     .map(|client| PLAIN.get_or_init(|| client).clone()),
             },
-            Endpoint::Tcp { .. } if self.is_remote => client::remote(&self.tls, identity),
-            Endpoint::Tcp { .. } => client::shared(identity),
+            Endpoint::Tcp { .. } if self.is_remote => client::remote_client(&self.tls, identity),
+            Endpoint::Tcp { .. } => client::cached_local_client(identity),
         }
     }
 }

@@ -142,7 +142,7 @@ impl SecretsController {
                 // An object was modified concurrently. Retry with its latest version.
                 Err(Error::Kubernetes(kubernetes::Error::Conflict { .. })) => sleep(retry).await,
                 Err(error) => {
-                    let (reason, is_fatal) = error.reason();
+                    let (reason, is_fatal) = error.reason_and_is_fatal();
                     if is_fatal {
                         return Failure::from_error(reason, &error);
                     }
@@ -295,7 +295,8 @@ impl SecretsController {
             }
             if denial.is_none() {
                 if self.log_limit.allows() {
-                    let text = format!("waiting until Consul is reachable and has a leader: {error}");
+                    let text =
+                        format!("waiting until Consul is reachable and has a leader: {error}");
                     self.warn_deduplicated(Reason::NoLeader, text);
                 }
                 // DNS may have returned the stale address of a deleted Service. Resolve it again.
@@ -416,7 +417,7 @@ impl SecretsController {
 
 impl Error {
     /// Returns the reason to log, and whether the error is fatal.
-    fn reason(&self) -> (Reason, bool) {
+    fn reason_and_is_fatal(&self) -> (Reason, bool) {
         match self {
             // Exit on missing RBAC permissions, because `CrashLoopBackOff` is easier to notice than
             // a log line.

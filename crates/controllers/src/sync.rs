@@ -190,7 +190,7 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         let mut responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
         let mut failed = BTreeMap::new();
         while let Some((change, response)) = responses.next().await {
-            let (id, service) = change.service();
+            let (id, service) = change.id_and_service();
             self.sent.remove(id);
             let first = self
                 .rejections
@@ -243,7 +243,7 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         if waiting.is_empty() {
             return Ok(true);
         }
-        let catalog = agent.catalog().await?;
+        let catalog = agent.node_health().await?;
         let is_hidden = !catalog.failed_node_checks.is_empty();
         let is_discoverable = |service: &Service| {
             service.health != Health::Passing || !is_hidden && catalog.passing.contains(&service.id)

@@ -99,10 +99,14 @@ pub fn unmet_condition<'a>(pod: &'a Pod, condition: &str) -> Option<&'a PodCondi
 
 /// Returns the name of the PVC that holds `directory` in a StatefulSet's Pod. `None` if the
 /// directory is not on a PVC.
-pub fn pvc_at(stateful_set: &StatefulSetSpec, pod: &str, directory: &Path) -> Option<String> {
+pub fn pvc_for_directory(
+    stateful_set: &StatefulSetSpec,
+    pod: &str,
+    directory: &Path,
+) -> Option<String> {
     let ancestors = mounts(stateful_set).filter(|(_, path)| directory.starts_with(path));
     let (volume, _) = ancestors.max_by_key(|(_, path)| path.len())?;
-    if has_template(stateful_set, volume) {
+    if has_claim_template(stateful_set, volume) {
         return Some(format!("{volume}-{pod}"));
     }
     let volumes = stateful_set.template.spec.iter();
@@ -120,7 +124,7 @@ pub fn mounts_pvc(pod: &PodSpec, claim: &str) -> bool {
 
 /// Returns the name and mount path of the first volume that comes from a `volumeClaimTemplate`.
 pub fn first_templated_volume(stateful_set: &StatefulSetSpec) -> Option<(&str, &str)> {
-    mounts(stateful_set).find(|(name, _)| has_template(stateful_set, name))
+    mounts(stateful_set).find(|(name, _)| has_claim_template(stateful_set, name))
 }
 
 fn mounts(stateful_set: &StatefulSetSpec) -> impl Iterator<Item = (&str, &str)> {
@@ -133,7 +137,7 @@ fn mounts(stateful_set: &StatefulSetSpec) -> impl Iterator<Item = (&str, &str)> 
     mounts.map(|mount| (mount.name.as_str(), mount.mount_path.as_str()))
 }
 
-fn has_template(stateful_set: &StatefulSetSpec, volume: &str) -> bool {
+fn has_claim_template(stateful_set: &StatefulSetSpec, volume: &str) -> bool {
     let mut templates = stateful_set.volume_claim_templates.iter().flatten();
     templates.any(|claim| claim.metadata.name.as_deref() == Some(volume))
 }

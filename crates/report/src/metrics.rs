@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 
 /// The content type of [`Metrics::text`]. Prometheus 3 fails a scrape without one.
-pub const TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::default);
 
@@ -46,7 +46,7 @@ impl Metrics {
     }
 
     /// Sets the agent's phase: `preparing`, `running` or `stopping`.
-    pub fn enter(&self, phase: &str) {
+    pub fn set_phase(&self, phase: &str) {
         self.phase.clear();
         self.phase
             .get_or_create(&[("phase", phase.to_owned())])

@@ -5,7 +5,7 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::volume::PersistedState;
 use convene_kubernetes::Error;
-use convene_kubernetes::pod::{mounts_pvc, pvc_at};
+use convene_kubernetes::pod::{mounts_pvc, pvc_for_directory};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 /// Returns the UID of the PVC that held a server's latest data, if that PVC has been deleted. UIDs
@@ -63,7 +63,9 @@ pub async fn peer_on_old_claim(
             .filter(|pod| pod.volumes.is_some())
         {
             Some(spec) => mounts_pvc(&spec, name),
-            None => pvc_at(&spec, pod, &context.data.path).is_none_or(|used| used == *name),
+            None => {
+                pvc_for_directory(&spec, pod, &context.data.path).is_none_or(|used| used == *name)
+            }
         };
         if is_used {
             return Ok(Some(pod.to_owned()));

@@ -91,14 +91,14 @@ impl Failover {
             let address = serving_address(pod)?;
             let entry = self.unreachable.get(&address)?;
             let is_due = entry.failed_rounds >= FAILURE_THRESHOLD && !entry.is_marked;
-            (is_due && !self.would_replace(pod)).then(|| (pod.clone(), address))
+            (is_due && !self.controller_would_delete(pod)).then(|| (pod.clone(), address))
         })
     }
 
     /// Whether the StatefulSet controller would delete this Pod as soon as it is not ready. It does
     /// that to outdated Pods under the `Parallel` policy (`stateful_set_control.go` in Kubernetes
     /// 1.37). Marking such a Pod by mistake would restart a server out of order.
-    fn would_replace(&self, pod: &Pod) -> bool {
+    fn controller_would_delete(&self, pod: &Pod) -> bool {
         let StatefulSet {
             metadata,
             spec,

@@ -40,7 +40,7 @@ pub async fn complete_recovery(
 ) -> Result<RecoveryOutcome, Failure> {
     let Context { config, data, .. } = context;
     let words = command.with_flag(last_flag);
-    let (wrapper, agent) = words.split_at(command.wrapper_words());
+    let (wrapper, agent) = words.split_at(command.wrapper_word_count());
     let recovery = apply_peers_json(wrapper, agent, data, config).await?;
     // Retry only if a wrapper may be at fault. Codes from 128 up mean death by a signal.
     if wrapper.is_empty() || !matches!(recovery, RecoveryOutcome::Failed(..128)) {

@@ -36,7 +36,7 @@ pub(super) async fn record_start(
         },
         node_id: node_id(context, start, &facts.discovery),
         cluster_id: new_id(),
-        settings: settings(context, address, start.bootstrap_expect),
+        settings: state_to_persist(context, address, start.bootstrap_expect),
     };
     let was_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
     match try_record_start(context, start, &starting, facts).await {
@@ -124,7 +124,7 @@ fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeIdSour
 }
 
 /// Builds the contents of the state file for this start.
-pub(super) fn settings(
+pub(super) fn state_to_persist(
     context: &Context,
     address: &Advertised,
     bootstrap_expect: Option<u32>,

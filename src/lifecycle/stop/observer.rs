@@ -55,14 +55,14 @@ impl Shutdown<'_> {
                 .data
                 .snapshots_since(oldest)
                 .unwrap_or_default(),
-            has_temp_snapshot: self.looks_for_stall()
+            has_temp_snapshot: self.should_probe_for_stall()
                 && temp_snapshot::size(&std::env::temp_dir(), oldest).is_some(),
         }
     }
 
     /// Whether to run the probes that only serve to detect a stall. They can be slow, so a shutdown
     /// that does not have to wait skips them.
-    fn looks_for_stall(&self) -> bool {
+    fn should_probe_for_stall(&self) -> bool {
         !self.progress.params.is_permanent && self.started.elapsed() >= QUICK_TIMEOUT
     }
 
@@ -70,7 +70,7 @@ impl Shutdown<'_> {
     async fn down_voters(&self, cluster: &ClusterView) -> ServerAddrs {
         let mut unresponsive = &cluster.voters() - &cluster.own;
         unresponsive.retain(|voter| !cluster.others.contains_key(voter));
-        if !self.looks_for_stall()
+        if !self.should_probe_for_stall()
             || !matches!(cluster.commits(&unresponsive), Commits::StalledAt(_))
         {
             return ServerAddrs::new();
@@ -97,7 +97,7 @@ impl Shutdown<'_> {
         };
         // Do not mistake a connection timeout, such as to a deleted Service, for a blocked leader.
         if cluster.others.contains_key(&leader)
-            || cluster.is_leader() && self.looks_for_stall() && port::accepts(leader).await
+            || cluster.is_leader() && self.should_probe_for_stall() && port::accepts(leader).await
         {
             cluster.is_leader_blocked = port::is_blocked(&self.local.agent, leader).await;
         }

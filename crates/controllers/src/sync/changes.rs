@@ -35,7 +35,7 @@ pub enum ServiceChange<'a> {
 
 impl<'a> ServiceChange<'a> {
     /// Returns the service ID and, unless this is a deregistration, the service definition.
-    pub fn service(self) -> (&'a str, Option<&'a Service>) {
+    pub fn id_and_service(self) -> (&'a str, Option<&'a Service>) {
         match self {
             Self::Register(service) | Self::Update(service) => (&service.id, Some(service)),
             Self::Deregister(id) => (id, None),
@@ -83,7 +83,7 @@ pub fn changes<'a>(
     // therefore retried soon.
     changes
         .filter(|change| {
-            let (id, service) = change.service();
+            let (id, service) = change.id_and_service();
             rejected.get(id).is_none_or(|rejection| {
                 rejection.service.as_ref() != service
                     || now - rejection.last >= MAX_BACKOFF.min(rejection.last - rejection.first)

@@ -28,7 +28,7 @@ impl<T> Known<T> {
 impl<T> Known<Vec<T>> {
     /// Returns the items, or an empty slice if they are unknown. An empty result does not prove
     /// absence.
-    pub fn seen(&self) -> &[T] {
+    pub fn items_or_empty(&self) -> &[T] {
         self.get().map_or(&[], Vec::as_slice)
     }
 }

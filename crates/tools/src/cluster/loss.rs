@@ -86,14 +86,16 @@ impl ClusterState {
         match server.starts {
             0 if is_first_pod && !claim.has_source => OldVolume::Deleted,
             1 if is_first_pod => OldVolume::Mounted,
-            _ if self.shows_first_start(claim, server) == Some(true) => OldVolume::Mounted,
+            _ if self.is_node_id_from_first_start(claim, server) == Some(true) => {
+                OldVolume::Mounted
+            }
             _ => OldVolume::Unknown,
         }
     }
 
     /// Whether the node ID is about as old as the PVC, and the PVC is newer than the cluster. If
     /// the disk were unmounted, the node ID would date from a later start.
-    fn shows_first_start(&self, claim: &Claim, server: &Server) -> Option<bool> {
+    fn is_node_id_from_first_start(&self, claim: &Claim, server: &Server) -> Option<bool> {
         let first_start = |server: &Server| server.disk.get()?.first_start;
         let cluster = self.with_data().filter_map(first_start).min()?;
         let delay = first_start(server)?.duration_since(claim.created);

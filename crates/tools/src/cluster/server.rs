@@ -274,7 +274,7 @@ impl Server {
     pub fn unresolved_log(&self) -> &[LogLine] {
         let mut parts = self
             .log
-            .seen()
+            .items_or_empty()
             .rsplit(|line| LogPattern::Synced.matches(&line.text));
         parts.next().unwrap_or_default()
     }

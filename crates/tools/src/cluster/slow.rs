@@ -67,9 +67,12 @@ impl ClusterState {
 impl Server {
     /// Returns the Pod's latest Event that adds information to its status.
     pub fn last_event(&self) -> Option<&Event> {
-        (self.normal_events.iter().chain(self.events.seen()))
-            .filter(|event| !has_reason(event, &REDUNDANT_REASONS))
-            .max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))
+        (self
+            .normal_events
+            .iter()
+            .chain(self.events.items_or_empty()))
+        .filter(|event| !has_reason(event, &REDUNDANT_REASONS))
+        .max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))
     }
 
     /// Describes the Pod's state, followed by its latest Event.
@@ -91,7 +94,7 @@ impl Server {
 
     /// Whether convene is delaying the agent's start for `reason`, according to its latest Event.
     pub fn is_waiting_for(&self, reason: Reason) -> bool {
-        let last = self.events.seen().iter().rfind(|event| {
+        let last = self.events.items_or_empty().iter().rfind(|event| {
             event
                 .source
                 .iter()

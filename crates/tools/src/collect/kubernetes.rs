@@ -123,7 +123,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
     try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
     if let Some(rescue) = &view.rescue {
         for server in &mut view.servers {
-            pod::note_restart(server, &view.objects.container.name, rescue.at);
+            pod::attribute_exit_to_rescue(server, &view.objects.container.name, rescue.at);
         }
     }
     Ok(view)
@@ -133,14 +133,20 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
 fn extra(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
     let mut names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
     for template in view.objects.claim_templates() {
-        names.extend(view.objects.claims.seen().iter().filter_map(|claim| {
-            Some(
-                claim
-                    .name_any()
-                    .strip_prefix(&format!("{template}-"))?
-                    .to_owned(),
-            )
-        }));
+        names.extend(
+            view.objects
+                .claims
+                .items_or_empty()
+                .iter()
+                .filter_map(|claim| {
+                    Some(
+                        claim
+                            .name_any()
+                            .strip_prefix(&format!("{template}-"))?
+                            .to_owned(),
+                    )
+                }),
+        );
     }
     let ordinals: BTreeSet<u32> = names
         .iter()
@@ -226,10 +232,10 @@ async fn offers_volumes(
     claim: &str,
     needed: usize,
 ) -> Option<bool> {
-    let mut claims = objects.claims.seen().iter();
+    let mut claims = objects.claims.items_or_empty().iter();
     let claim = claims.find(|one| one.name_any() == claim)?;
     let name = claim.spec.as_ref()?.storage_class_name.as_ref()?;
-    let mut classes = objects.storage_classes.seen().iter();
+    let mut classes = objects.storage_classes.items_or_empty().iter();
     if classes.find(|class| class.name_any() == *name)?.provisioner != NO_PROVISIONER {
         return Some(true);
     }
@@ -313,7 +319,7 @@ pub async fn read_doctor_objects(kube: &Kube) -> Objects {
 
 /// Returns the volume of a PVC that should be kept, but that `kubectl apply --prune` could delete.
 pub async fn read_prunable(kube: &Kube, objects: &Objects) -> Option<PersistentVolume> {
-    let claim = objects.claims.seen().iter().find(|claim| {
+    let claim = objects.claims.items_or_empty().iter().find(|claim| {
         claim.labels().contains_key(KEEP_LABEL) && claim.labels().contains_key(APPLY_SET_LABEL)
     })?;
     let name = claim.spec.as_ref()?.volume_name.as_ref()?;

@@ -74,7 +74,7 @@ pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
 
 /// Marks a container as restarting instead of crashed if a rescue killed its agent. `noted` is the
 /// time of the rescue's last step.
-pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
+pub fn attribute_exit_to_rescue(server: &mut Server, container: &str, noted: Timestamp) {
     let is_by_rescue = last_termination(server, container).is_some_and(|terminated| {
         let times = terminated
             .started_at

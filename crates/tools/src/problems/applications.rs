@@ -14,7 +14,7 @@ pub fn not_synced(view: &ClusterState) -> Option<Finding> {
     let pods = || {
         view.objects
             .all_pods
-            .seen()
+            .items_or_empty()
             .iter()
             .filter(|pod| !has_terminated(pod))
     };

@@ -11,33 +11,37 @@ const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(30);
 
 /// Finds a CronJob that is suspended, or whose last run did not succeed.
 pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
-    view.objects.backups.seen().iter().find_map(|backup| {
-        let object = format!("cronjob/{}", backup.name_any());
-        if backup.spec.as_ref()?.suspend == Some(true) {
-            let resume = view.patch(&object, &json!({"spec": {"suspend": false}}));
-            return Some(Finding::new(object, "the CronJob is suspended", resume));
-        }
-        let status = backup.status.as_ref()?;
-        let scheduled = status.last_schedule_time.as_ref()?.0;
-        let success = status.last_successful_time.as_ref().map(|time| time.0);
-        let runs = status.active.iter().flatten().next().is_some()
-            && view.now.duration_since(scheduled) < RUN_TIMEOUT;
-        if runs || success >= Some(scheduled) {
-            return None;
-        }
-        // Backups from an earlier CronJob may still exist.
-        let last = success.map_or("this CronJob has saved no backup yet".to_owned(), |time| {
-            format!("the last backup is from {time}")
-        });
-        // The last log line of each container explains why its step failed.
-        let logs = "logs -l app.kubernetes.io/name=consul,app.kubernetes.io/component=backup \
+    view.objects
+        .backups
+        .items_or_empty()
+        .iter()
+        .find_map(|backup| {
+            let object = format!("cronjob/{}", backup.name_any());
+            if backup.spec.as_ref()?.suspend == Some(true) {
+                let resume = view.patch(&object, &json!({"spec": {"suspend": false}}));
+                return Some(Finding::new(object, "the CronJob is suspended", resume));
+            }
+            let status = backup.status.as_ref()?;
+            let scheduled = status.last_schedule_time.as_ref()?.0;
+            let success = status.last_successful_time.as_ref().map(|time| time.0);
+            let runs = status.active.iter().flatten().next().is_some()
+                && view.now.duration_since(scheduled) < RUN_TIMEOUT;
+            if runs || success >= Some(scheduled) {
+                return None;
+            }
+            // Backups from an earlier CronJob may still exist.
+            let last = success.map_or("this CronJob has saved no backup yet".to_owned(), |time| {
+                format!("the last backup is from {time}")
+            });
+            // The last log line of each container explains why its step failed.
+            let logs = "logs -l app.kubernetes.io/name=consul,app.kubernetes.io/component=backup \
                     --all-containers --ignore-errors --prefix --tail=1";
-        Some(Finding::new(
-            object,
-            format!("the last run failed, and {last}"),
-            view.kubectl(logs),
-        ))
-    })
+            Some(Finding::new(
+                object,
+                format!("the last run failed, and {last}"),
+                view.kubectl(logs),
+            ))
+        })
 }
 
 /// Finds backups on a volume that would be deleted with its PVC. No annotation prevents `kubectl`

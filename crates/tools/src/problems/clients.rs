@@ -12,7 +12,7 @@ use kube::ResourceExt;
 const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
 
 pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
-    let crashing: Vec<_> = (view.objects.all_pods.seen().iter())
+    let crashing: Vec<_> = (view.objects.all_pods.items_or_empty().iter())
         .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
             let container = client_container(view, pod)?;

@@ -8,7 +8,7 @@ use k8s_openapi::api::rbac::v1::Role;
 use kube::ResourceExt;
 
 pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
-    let roles = view.objects.roles.seen();
+    let roles = view.objects.roles.items_or_empty();
     let (marker, first) = (marker_name(&view.name), view.servers.first()?);
     // A Role that names no Pod applies to all of them.
     let role = roles

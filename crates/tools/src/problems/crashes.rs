@@ -88,7 +88,7 @@ pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str>
     if let Some((_, cause)) = harmless.find(|(logged, _)| server.has_logged(*logged)) {
         return Some(cause);
     }
-    let mut events = server.events.seen().iter();
+    let mut events = server.events.items_or_empty().iter();
     let is_probed = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
     (is_probed && probe_kills_servers(view).is_some()).then_some("its liveness probe kills it")
 }
@@ -98,7 +98,7 @@ pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str>
 fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str> {
     match &server.state {
         PodState::Missing if view.extra.iter().all(|extra| extra.name != server.name) => {
-            let mut events = view.objects.events.seen().iter();
+            let mut events = view.objects.events.items_or_empty().iter();
             events
                 .any(|event| event.reason.as_deref() == Some("FailedCreate"))
                 .then_some("Kubernetes refuses to create its Pod")
@@ -110,7 +110,12 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
             // `convene init` deliberately blocks a server whose disk is empty.
             Some(init) if init.runs_convene => None,
             Some(_) => Some("an init container has not completed"),
-            None => server.events.seen().iter().rev().find_map(why_not_set_up),
+            None => server
+                .events
+                .items_or_empty()
+                .iter()
+                .rev()
+                .find_map(why_not_set_up),
         },
         _ => None,
     }

@@ -67,7 +67,7 @@ fn has_room(server: &Server) -> Option<bool> {
 /// Returns the log line showing that the running agent's Raft log is sealed and rejects writes.
 fn why_sealed<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a LogLine> {
     server.agent.get()?;
-    let lines = server.log.seen().iter().rev();
+    let lines = server.log.items_or_empty().iter().rev();
     lines
         .take_while(|line| !LogPattern::Started.matches(&line.text))
         .find(|line| LogPattern::WalSealed.matches(&line.text))
@@ -144,7 +144,7 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
         view.manage(name, "consul kv export -stale"),
         view.exec(name, &format!("tar c -h -C {data} raft")),
     );
-    let mut claims = view.objects.claims.seen().iter();
+    let mut claims = view.objects.claims.items_or_empty().iter();
     let claim = claims.find(|listed| {
         server
             .claim()
@@ -343,7 +343,7 @@ pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
     let fixes: Vec<_> = view
         .objects
         .policies
-        .seen()
+        .items_or_empty()
         .iter()
         .filter(|policy| {
             let selector = policy
@@ -446,20 +446,27 @@ pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
         .iter()
         .filter(|server| server.starts > 1)
         .find_map(|server| {
-            server.events.seen().iter().rev().find_map(|event| {
-                let (message, time) = (event.message.as_ref()?, event.last_timestamp.as_ref()?.0);
-                // Restarting a hung server is correct. The probe is at fault only if it fails while
-                // the agent responds.
-                let fails_again = server.agent.get().is_some()
-                    && Some(time) > server.started
-                    && view.is_recent(time);
-                // A probe can fail once or twice during any restart.
-                let is_cause = message.starts_with("Liveness probe failed")
-                    && event.count.unwrap_or(1) >= threshold
-                    && (LogPattern::Denied.matches(message) || !needs_leader)
-                    && (fails_again || none_is_ready && view.is_within(PROBE_FAILURE_WINDOW, time));
-                is_cause.then_some(message)
-            })
+            server
+                .events
+                .items_or_empty()
+                .iter()
+                .rev()
+                .find_map(|event| {
+                    let (message, time) =
+                        (event.message.as_ref()?, event.last_timestamp.as_ref()?.0);
+                    // Restarting a hung server is correct. The probe is at fault only if it fails while
+                    // the agent responds.
+                    let fails_again = server.agent.get().is_some()
+                        && Some(time) > server.started
+                        && view.is_recent(time);
+                    // A probe can fail once or twice during any restart.
+                    let is_cause = message.starts_with("Liveness probe failed")
+                        && event.count.unwrap_or(1) >= threshold
+                        && (LogPattern::Denied.matches(message) || !needs_leader)
+                        && (fails_again
+                            || none_is_ready && view.is_within(PROBE_FAILURE_WINDOW, time));
+                    is_cause.then_some(message)
+                })
         })?;
     let port = view.servers.first()?.settings.server_port;
     let probe = json!({"exec": null, "httpGet": null, "tcpSocket": {"port": port}});

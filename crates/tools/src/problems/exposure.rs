@@ -39,13 +39,18 @@ fn limits_networks(spec: &ServiceSpec) -> bool {
 }
 
 fn open_service(view: &ClusterState, counts: fn(&ServiceSpec) -> bool) -> Option<Finding> {
-    let service = view.objects.services.seen().iter().find(|service| {
-        service.spec.as_ref().is_some_and(|spec| {
-            let is_outside = matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
-                || spec.external_ips.iter().flatten().count() > 0;
-            is_outside && counts(spec) && open_ports(view, service).next().is_some()
-        })
-    })?;
+    let service = view
+        .objects
+        .services
+        .items_or_empty()
+        .iter()
+        .find(|service| {
+            service.spec.as_ref().is_some_and(|spec| {
+                let is_outside = matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
+                    || spec.external_ips.iter().flatten().count() > 0;
+                is_outside && counts(spec) && open_ports(view, service).next().is_some()
+            })
+        })?;
     let object = format!("service/{}", service.name_any());
     // A server may advertise the address of its per-Pod load balancer.
     let close = if view.server(&service.name_any()).is_some() {
@@ -59,11 +64,16 @@ fn open_service(view: &ClusterState, counts: fn(&ServiceSpec) -> bool) -> Option
 }
 
 fn open_ingress(view: &ClusterState) -> Option<Finding> {
-    let ingress = view.objects.ingresses.seen().iter().find(|ingress| {
-        let mut annotations = ingress.annotations().keys();
-        let is_guarded = annotations.any(|key| GUARDS.iter().any(|guard| key.contains(guard)));
-        !is_guarded && backends(ingress).any(|backend| is_open(view, backend))
-    })?;
+    let ingress = view
+        .objects
+        .ingresses
+        .items_or_empty()
+        .iter()
+        .find(|ingress| {
+            let mut annotations = ingress.annotations().keys();
+            let is_guarded = annotations.any(|key| GUARDS.iter().any(|guard| key.contains(guard)));
+            !is_guarded && backends(ingress).any(|backend| is_open(view, backend))
+        })?;
     let fix = format!(
         "# require authentication on this Ingress, or remove its rule for Consul\n{SECURE}"
     );
@@ -83,7 +93,7 @@ fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressServiceBackend> {
 
 fn is_open(view: &ClusterState, backend: &IngressServiceBackend) -> bool {
     let wanted = backend.port.clone().unwrap_or_default();
-    let services = view.objects.services.seen().iter();
+    let services = view.objects.services.items_or_empty().iter();
     services
         .filter(|service| service.name_any() == backend.name)
         .flat_map(|service| open_ports(view, service))

@@ -21,7 +21,7 @@ pub fn foreign_servers(view: &ClusterState) -> Option<Finding> {
     let mut details = Vec::new();
     for address in view.external_peers() {
         // With `hostNetwork`, several Pods have the node's address.
-        let pods: Vec<_> = (own.all_pods.seen().iter())
+        let pods: Vec<_> = (own.all_pods.items_or_empty().iter())
             .filter(|pod| !has_terminated(pod) && addresses(pod).contains(&address))
             .filter(|pod| (pod.spec.iter()).any(|spec| spec.containers.iter().any(runs_consul)))
             .collect();

@@ -22,7 +22,7 @@ pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
 pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::NodeIdChanged.to_string();
     let started = view.names(|server| {
-        let mut log = server.log.seen().iter();
+        let mut log = server.log.items_or_empty().iter();
         server.has_data() && log.any(|line| line.text.contains(&reason))
     });
     started.first()?;

@@ -89,24 +89,27 @@ impl ClusterState {
     /// Like [`Self::repeated`], for join errors. Consul may log these only once or at long
     /// intervals, so a line also counts if one of the Pods in `agents` has not been ready since it
     /// was logged.
-    pub(super) fn refused<'a>(
+    pub(super) fn ongoing_join_error<'a>(
         &self,
         agents: impl IntoIterator<Item = &'a Pod>,
         is: impl Fn(&str) -> bool,
     ) -> Option<&str> {
         self.repeated(&is).or_else(|| {
             let since = agents.into_iter().filter_map(not_ready_since).min()?;
-            let mut lines = self.servers.iter().flat_map(|server| server.log.seen());
+            let mut lines = self
+                .servers
+                .iter()
+                .flat_map(|server| server.log.items_or_empty());
             let line = lines.find(|line| since <= line.time && is(&line.text))?;
             (!self.is_recent(since)).then_some(line.text.as_str())
         })
     }
 
-    /// Like [`Self::refused`], for the servers. A Pod without a readiness probe is always ready, so
+    /// Like [`Self::ongoing_join_error`], for the servers. A Pod without a readiness probe is always ready, so
     /// while any server reports no leader, every unresolved line counts.
     pub(super) fn server_join_error(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
         if self.agents().all(|(server, _)| server.reports_leader()) {
-            return self.refused(self.servers.iter().flat_map(|server| &server.pod), is);
+            return self.ongoing_join_error(self.servers.iter().flat_map(|server| &server.pod), is);
         }
         let mut lines = self.servers.iter().flat_map(Server::unresolved_log);
         Some(&lines.find(|line| is(&line.text))?.text)

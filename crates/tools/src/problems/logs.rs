@@ -106,13 +106,13 @@ fn refused_clients(view: &ClusterState) -> BTreeSet<IpAddr> {
     let mut senders: BTreeSet<_> = view
         .servers
         .iter()
-        .flat_map(|server| server.log.seen())
+        .flat_map(|server| server.log.items_or_empty())
         .filter(|line| is_gossip_key_error(&line.text))
         .filter_map(|line| sender_ip(&line.text))
         .collect();
     senders.retain(|from| {
         let pod = client_at(view, *from);
-        let line = view.refused(pod, |line| {
+        let line = view.ongoing_join_error(pod, |line| {
             is_gossip_key_error(line) && sender_ip(line) == Some(*from)
         });
         // Report such a client immediately, because it will never get a key by waiting.
@@ -130,7 +130,7 @@ fn has_no_secret(view: &ClusterState, client: &Pod) -> bool {
 }
 
 fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
-    view.objects.all_pods.seen().iter().find(|pod| {
+    view.objects.all_pods.items_or_empty().iter().find(|pod| {
         // A sidecar can be an init container.
         let mut containers = (pod.spec.iter()).flat_map(|spec| {
             spec.init_containers

@@ -104,7 +104,7 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
             return Some((server.progress(), view.wait_for(&[server])));
         }
         let fix = if why.contains("anti-affinity") {
-            find_node(view)
+            too_few_nodes_fix(view)
         } else if let Some((_, fix)) = KNOWN_ERRORS.iter().find(|(words, _)| why.contains(words)) {
             (*fix).to_owned()
         } else if why.contains(UNBOUND_CLAIM) {
@@ -126,7 +126,7 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
 
 pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
     view.each("pod", |server| {
-        let mut claims = view.objects.claims.seen().iter();
+        let mut claims = view.objects.claims.items_or_empty().iter();
         let claim = claims.find(|claim| {
             claim.metadata.deletion_timestamp.is_some()
                 && (server.pod.iter().flat_map(|pod| &pod.spec))
@@ -152,7 +152,7 @@ pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the fix for a Pod that is unschedulable because every node already runs a server.
-fn find_node(view: &ClusterState) -> String {
+fn too_few_nodes_fix(view: &ClusterState) -> String {
     // A scale-down removes the highest ordinals. Without a leader, their data may be needed.
     let are_last = view
         .servers
@@ -246,7 +246,7 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
         let mut causes = view
             .objects
             .events
-            .seen()
+            .items_or_empty()
             .iter()
             .filter_map(|event| event.message.as_ref()?.split_once("failed error: "));
         if let Some((_, cause)) = causes.next_back() {
@@ -305,7 +305,7 @@ fn why_waiting(
         .unwrap_or_default();
     let log = match &server.init {
         Some(init) if init.name == container.name => init.log.as_slice(),
-        _ if container.name == view.objects.container.name => server.log.seen(),
+        _ if container.name == view.objects.container.name => server.log.items_or_empty(),
         _ => &[],
     };
     let log = log.iter().map(|line| line.text.as_str());
@@ -363,7 +363,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
             return None;
         }
         let waited = view.now.duration_since(not_ready_since(pod)?);
-        let event = server.events.seen().last();
+        let event = server.events.items_or_empty().last();
         let event = event.and_then(|event| {
             Some(format!(
                 "{}: {}",
@@ -410,7 +410,7 @@ fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
 pub fn unprotected(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ConfigurationUnclear.to_string();
     view.each("pod", |server| {
-        let mut events = server.events.seen().iter();
+        let mut events = server.events.items_or_empty().iter();
         let event = events.rfind(|event| event.reason.as_ref() == Some(&reason));
         // The container may have restarted since the Event, with a repaired configuration.
         let is_unprotected = server.is_unprotected.unwrap_or(event.is_some());
@@ -443,7 +443,7 @@ pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ClusterMarkerRefused;
     let mut servers = view.servers.iter();
     let server = servers.find(|server| server.is_waiting_for(reason))?;
-    let mut events = server.events.seen().iter();
+    let mut events = server.events.items_or_empty().iter();
     let event = events.rfind(|event| event.reason == Some(reason.to_string()))?;
     Some(Finding::new(
         format!("configmap/{}", marker_name(&view.name)),

@@ -78,7 +78,7 @@ fn selects_servers(view: &ClusterState, name: &str) -> bool {
     let labels = view.objects.pod_labels();
     view.objects
         .services
-        .seen()
+        .items_or_empty()
         .iter()
         .filter(|service| service.name_any() == name)
         .flat_map(|service| &service.spec)
@@ -98,7 +98,7 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
     let service = if own == Some(name) {
         objects.headless.get()?.as_ref()
     } else {
-        let mut services = objects.services.seen().iter();
+        let mut services = objects.services.items_or_empty().iter();
         services.find(|service| service.name_any() == name)
     };
     let headless = format!(
@@ -169,28 +169,32 @@ pub fn moved_port(view: &ClusterState) -> Option<Finding> {
     if view.objects.pod_spec.containers.len() > 1 {
         return None;
     }
-    view.objects.services.seen().iter().find_map(|service| {
-        let name = service.name_any();
-        // With a headless Service, callers choose the port themselves.
-        if is_headless(service) || !selects_servers(view, &name) && name != server.name {
-            return None;
-        }
-        let ports = service.spec.as_ref()?.ports.iter().flatten();
-        let targets: Vec<_> = ports
-            .filter_map(|port| Some((target(view, port)?, &port.protocol)))
-            .collect();
-        let (usual, port) = targets.iter().find_map(|(usual, protocol)| {
-            let port = moved.get(usual)?;
-            let is_used = moved.values().any(|other| other == usual);
-            (!is_used && !targets.contains(&(*port, protocol))).then_some((usual, port))
-        })?;
-        let fix = format!(
-            "# set targetPort to {port}, here and in your manifest\n{}",
-            view.kubectl(&format!("edit service {name}"))
-        );
-        let details = format!("the servers listen on port {port} instead of {usual}");
-        Some(Finding::new(format!("service/{name}"), details, fix))
-    })
+    view.objects
+        .services
+        .items_or_empty()
+        .iter()
+        .find_map(|service| {
+            let name = service.name_any();
+            // With a headless Service, callers choose the port themselves.
+            if is_headless(service) || !selects_servers(view, &name) && name != server.name {
+                return None;
+            }
+            let ports = service.spec.as_ref()?.ports.iter().flatten();
+            let targets: Vec<_> = ports
+                .filter_map(|port| Some((target(view, port)?, &port.protocol)))
+                .collect();
+            let (usual, port) = targets.iter().find_map(|(usual, protocol)| {
+                let port = moved.get(usual)?;
+                let is_used = moved.values().any(|other| other == usual);
+                (!is_used && !targets.contains(&(*port, protocol))).then_some((usual, port))
+            })?;
+            let fix = format!(
+                "# set targetPort to {port}, here and in your manifest\n{}",
+                view.kubectl(&format!("edit service {name}"))
+            );
+            let details = format!("the servers listen on port {port} instead of {usual}");
+            Some(Finding::new(format!("service/{name}"), details, fix))
+        })
 }
 
 pub fn server_address(view: &ClusterState) -> Option<Finding> {

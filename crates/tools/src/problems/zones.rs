@@ -67,7 +67,7 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
     let zones: BTreeSet<_> = view
         .objects
         .nodes
-        .seen()
+        .items_or_empty()
         .iter()
         .filter(|node| accepts(view, node))
         .filter_map(|node| node.labels().get(ZONE))

@@ -344,7 +344,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
     let server = &mut view.servers[1];
     let (name, log) = (
         collect::pod::unfinished_init(server).unwrap(),
-        server.log.seen().to_vec(),
+        server.log.items_or_empty().to_vec(),
     );
     assert_eq!(name, "convene");
     (server.init, server.probe) = (

@@ -130,7 +130,7 @@ pub fn can_reach_disk(view: &ClusterState, server: &Server) -> bool {
 
 /// Whether the server's PVC is `ReadWriteOncePod`, so that no helper Pod can mount it.
 fn is_read_write_once_pod(view: &ClusterState, server: &Server) -> bool {
-    (view.objects.claims.seen().iter())
+    (view.objects.claims.items_or_empty().iter())
         .filter(|claim| {
             server
                 .claim()

@@ -1,7 +1,7 @@
 //! Tests when data counts as present, lost or unknown.
 
 use crate::cluster::{InitContainer, RaftRole};
-use crate::collect::pod::note_restart;
+use crate::collect::pod::attribute_exit_to_rescue;
 use crate::rescue::fixtures::*;
 
 /// Records that the server's container terminated `age` seconds ago, after running for `ran`
@@ -128,7 +128,7 @@ fn waits_for_an_agent_restarted_by_an_earlier_run() {
         let mut view = changed(two_disks_lost(), |view| {
             ended(view, 0, code, reason, age, ran)
         });
-        note_restart(&mut view.servers[0], "consul", ago(21));
+        attribute_exit_to_rescue(&mut view.servers[0], "consul", ago(21));
         assert_eq!(outcome(&view), Err(expected), "{code} {age} {ran}");
     }
 }
