@@ -39,8 +39,8 @@ pub struct AgentCommand {
     /// Whether the command starts an agent that persists data. convene runs any other command
     /// unchanged.
     pub persists_data: bool,
-    /// Whether another program, such as `su-exec`, precedes `consul agent` in the command. The
-    /// image's entrypoint counts too if `consul` follows it.
+    /// Whether another program, such as `su-exec`, precedes `consul agent` in the command. Also
+    /// true for `docker-entrypoint.sh consul agent`, but not for `docker-entrypoint.sh agent`.
     pub has_wrapper: bool,
     /// The agent's working directory, against which it resolves relative paths, if known.
     pub directory: Option<PathBuf>,
@@ -167,6 +167,7 @@ impl AgentCommand {
             .map_or(0, |last| last + 1)
     }
 
+    /// Returns the full command line with `last` appended as its final argument.
     pub fn with_flag(&self, last: &OsStr) -> Vec<OsString> {
         [&self.words[..], &[last.to_owned()]].concat()
     }
@@ -211,8 +212,8 @@ impl AgentCommand {
         }
         self.put_flags(flags);
         self.config.resolve_paths(self.directory.as_deref());
-        // Never guess `server`, `node_name` or `data_dir`. If one of them is invalid, convene runs
-        // the command unchanged.
+        // Never guess `server`, `node_name` or `data_dir`. An invalid value, or a missing data
+        // directory setting, is recorded as a read error, and convene runs the command unchanged.
         let Self {
             config,
             read_errors: unclear,

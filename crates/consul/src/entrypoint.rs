@@ -62,7 +62,8 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<EnvValue>) -> Ve
         .and_then(|at| words.get(at + 1).copied());
     let directory = match value_of("CONSUL_CONFIG_DIR") {
         Some(EnvValue::Literal(directory)) if !directory.is_empty() => directory,
-        // Any `-config-dir` or `-config-file` flag might refer to the unknown directory.
+        // The directory is unknown, so any `-config-dir` or `-config-file` flag might refer to it.
+        // Search the command for the common prefix of these flags instead of a path.
         Some(EnvValue::Unknown) => "-config-".to_owned(),
         _ => CONFIG_DIR.to_owned(),
     };

@@ -36,6 +36,7 @@ impl Events {
         }
     }
 
+    /// Creates a recorder for a Pod that was already fetched, so its UID needs no lookup.
     pub fn on(kube: &Kube, pod: &Pod) -> Self {
         Self {
             target: Some((kube.clone(), pod.name_any())),
@@ -68,7 +69,8 @@ impl Events {
         self.publish(EventType::Normal, reason, message).await;
     }
 
-    /// Publishes an Event on a best-effort basis: a failure is only logged.
+    /// Publishes an Event on a best-effort basis. Does nothing if the Pod cannot be looked up, and
+    /// only logs a failed write.
     pub async fn publish(&self, type_: EventType, reason: Reason, message: &str) {
         let Some((kube, pod)) = self.pod().await else {
             return;

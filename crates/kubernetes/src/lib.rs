@@ -42,8 +42,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// server is still starting.
 const API_STARTUP_PERIOD: Duration = Duration::from_secs(60);
 /// How many seconds a watch lasts before it is renewed. If the API server's host loses power, the
-/// watch misses events for up to this long. The load is modest: 5,000 nodes renew 125 watches per
-/// second, compared with 500 node leases.
+/// watch misses events for up to this long. The load is modest: 5,000 nodes cause 125 watch
+/// renewals per second, while their kubelets already renew 500 node leases per second.
 const WATCH_TIMEOUT_SECONDS: u32 = 40;
 /// The number of objects per page of a list, as in kubectl.
 const PAGE_SIZE: u32 = 500;
@@ -412,7 +412,8 @@ impl Kube {
         };
         let api = self.api::<Event>();
         let dry_run = self.request::<Event, _, _>("create", pod, || api.create(&params, &event));
-        // This rejection comes before any admission webhook, so the read timeout is enough.
+        // A terminating namespace rejects the request before any admission webhook runs, so the
+        // extra time that writes normally get for webhooks is not needed.
         matches!(
             timeout(TIMEOUT, dry_run).await,
             Ok(Err(Error::NamespaceTerminating))

@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 pub(super) const API_SERVER: &str = "";
 /// The status codes of an API server that is overloaded or restarting.
 const RETRYABLE_CODES: [u16; 3] = [429, 503, 504];
-/// The timeout for a target whose last request timed out, so that a series of requests waits out
-/// the full timeout only once.
+/// The shortened timeout for a target whose last request timed out. Without it, each request in a
+/// series to an unresponsive target would block for the full timeout.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long [`UNRESPONSIVE_TIMEOUT`] applies. After that, a target that is merely slow gets the
 /// full timeout again.

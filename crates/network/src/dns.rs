@@ -98,7 +98,7 @@ impl Dns {
     }
 
     /// Appends `NAMESPACE.svc` to a name of the form `SERVICE` or `POD.SERVICE`, and returns `None`
-    /// for any other name. `POD.SERVICE` looks like an external name, so it only qualifies if
+    /// for any other name. `POD.SERVICE` looks like an external name, so it gets the suffix only if
     /// `hosts`, the content of /etc/hosts, lists `SERVICE` as this Pod's headless Service.
     fn qualify_in_namespace(&self, hosts: &str, name: &str) -> Option<String> {
         let domain = format!("{}.svc", self.namespace()?);

@@ -67,11 +67,12 @@ reasons! {
     /// This server's restart is waiting, because another server holds the restart lock. To do:
     /// Wait. If this takes several minutes, read the log of the server named in the message.
     RestartLockHeld => Done,
-    /// The server lost its volume and is starting without data, so the leader removed its old Raft
-    /// peer.
+    /// The server lost its volume and is starting without data, so the leader removed this server's
+    /// old Raft peer.
     PredecessorRemoved => Done,
-    /// The server has a new address, and its previous agent did not leave. convene marked the
-    /// gossip member at the old address as `left`, so the peers accept the new address immediately.
+    /// The server has a new address, and its previous agent stopped without leaving the cluster.
+    /// convene marked the gossip member at the old address as `left`, so the peers accept the new
+    /// address immediately.
     OldAddressLeft => Done,
     /// The server has a new address, but convene could not mark the gossip member at the old
     /// address as `left`. The agent starts anyway. To do: Wait a minute. If the server is still not
@@ -389,8 +390,7 @@ reasons! {
 
 impl Reason {
     /// Whether the operator can make a server with an empty volume skip this wait, by creating the
-    /// file `convene/start-now`. Waits for a stale volume, or for one that is in use, cannot be
-    /// skipped.
+    /// file `convene/start-now`. A wait cannot be skipped if the volume is stale or in use.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// For a result that readiness or a failover is currently waiting on.
 const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// For cheap local queries, and for any query whose subject looks unhealthy.
+/// For cheap local queries, and for other queries while there are signs of trouble.
 const FAST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// For queries that reach other servers while nothing is known to be wrong.
 const STEADY_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,6 +39,8 @@ fn client_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     } else {
         CLIENT_MEMBERSHIP_POLL_INTERVAL
     };
+    // Expect the catalog to list this client only if there is a leader, and only after the first
+    // minute since the start.
     let should_be_listed =
         state.agent.has_leader() && state.now() >= CLIENT_MEMBERSHIP_POLL_INTERVAL;
     vec![

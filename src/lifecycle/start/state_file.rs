@@ -38,7 +38,8 @@ pub(super) async fn replace_if_safe(
     Ok(())
 }
 
-/// Whether this volume has this server's latest data.
+/// Whether evidence other than the state file shows that this is the server's current volume,
+/// rather than another server's volume or a copy.
 async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
     let listed = facts
         .discovery
@@ -51,7 +52,8 @@ async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
             let recorded = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
             is_listed && recorded == context.pvc().await.map(|claim| &claim.uid)
         }
-        // Without a marker, data is never considered stale.
+        // Without a cluster marker, convene does not check for stale data, so a matching node ID or
+        // node name is enough.
         MarkerStatus::Unused => {
             is_listed || last_node_name(context).as_deref() == Some(facts.node_name)
         }

@@ -6,7 +6,8 @@ use crate::markdown::Markdown;
 use std::process::Command;
 use std::sync::Mutex;
 
-/// Returns the `sh run` code blocks under a heading of a page.
+/// Returns the `sh run` code blocks under a heading of a page in `docs/`. The docs write `sh run`
+/// after the opening fence of each block that the tests execute.
 #[track_caller]
 fn blocks(page: &str, heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
@@ -21,7 +22,8 @@ fn blocks(page: &str, heading: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the only `sh run` block under a heading that contains `text`.
+/// Returns the `sh run` block that contains `text`. Panics unless there is exactly one such block
+/// under `heading`.
 #[track_caller]
 pub fn block(page: &str, heading: &str, text: &str) -> String {
     let mut blocks = blocks(page, heading);
@@ -55,7 +57,8 @@ impl TestNamespace {
             .try_for_each(|block| self.run_script(block, variables).map(drop))
     }
 
-    /// Runs the only block under a heading that contains `text`, and panics if it fails.
+    /// Runs the one `sh run` block under `heading` whose code contains `text`, and panics if it
+    /// fails.
     #[track_caller]
     pub fn run_block(&self, page: &str, heading: &str, text: &str, variables: &[(&str, &str)]) {
         if let Err(error) = self.run_script(&block(page, heading, text), variables) {
@@ -64,7 +67,8 @@ impl TestNamespace {
     }
 
     /// Runs a script in the test's directory, with the test's namespace as the kubectl default, and
-    /// returns its stdout. The binary under test is available as `convene` and `./convene`.
+    /// returns its stdout. The binary under test is on the `PATH`. If the script contains
+    /// `./convene rescue`, the binary is also linked as `./convene`.
     ///
     /// # Errors
     /// Returns the script's stderr if it fails.

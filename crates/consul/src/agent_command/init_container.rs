@@ -96,7 +96,8 @@ fn has_args(container: &Container, wanted: &[&str]) -> bool {
         .all(|wanted| args(container).any(|arg| arg == *wanted))
 }
 
-/// Sidecars such as `vault agent` and `consul snapshot agent` do not count.
+/// Whether a container runs a Consul agent. Sidecars such as `vault agent` and `consul snapshot
+/// agent` do not count.
 fn runs_agent(container: &Container) -> bool {
     let program = args(container).take_while(|arg| *arg != "agent").last();
     let is_consul = match program {

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 /// The unit of a process's start time in `/proc`, in milliseconds.
 const TICK_MS: u64 = 10;
 /// How long after its start a process may take to read its config files. The entrypoint of Consul's
-/// image writes one of them first.
+/// image writes `local.json` during this time, which must not count as a config change.
 const CONFIG_READ_DELAY: Duration = Duration::from_secs(1);
 
 /// An agent process in this container or on this host.
@@ -75,8 +75,9 @@ impl RunningAgent {
 }
 
 impl AgentCommand {
-    /// Parses a running agent's command, and also returns its data directory. Drops the last
-    /// argument if convene added it, since it contains no user settings.
+    /// Parses a running agent's command, and also returns its data directory. If the last argument
+    /// is `-hcl=` with the content of convene's rendered config file, convene added it. That
+    /// argument contains no user settings, so it is dropped.
     fn of_running(words: Vec<OsString>, directory: Option<PathBuf>) -> Option<(PathBuf, Self)> {
         let as_json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
         let read = |words: &[OsString]| {
@@ -86,7 +87,8 @@ impl AgentCommand {
             let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
             Some((directory, agent))
         };
-        // Read the files only once, because this runs in every exec probe.
+        // Try the command without its last argument first. If convene added that argument, the
+        // config files are then read only once, which matters because every exec probe runs this.
         if let Some((last, others)) = words.split_last()
             && let Some(last) = last.as_bytes().strip_prefix(b"-hcl=").and_then(as_json)
             && let Some((directory, mut agent)) = read(others)

@@ -11,8 +11,8 @@ use uuid::Uuid;
 
 /// The Secret with the management token, which has all permissions.
 pub const MANAGEMENT_ACL_SECRET: &str = "consul-management-acl";
-/// The Secret with the servers' agent token. It also holds the management token as
-/// `initial_management`, from which the first leader creates it in Consul.
+/// The Secret with the servers' agent token. It also sets `acl.tokens.initial_management` to the
+/// management token, so that the first leader creates that token in Consul.
 pub const SERVER_ACL_SECRET: &str = "consul-server-acl";
 /// The data key of the bare token.
 const TOKEN_KEY: &str = "token";

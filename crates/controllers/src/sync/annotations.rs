@@ -41,7 +41,9 @@ type AnnotationErrors = BTreeSet<String>;
 
 struct Annotations<'a> {
     pod: &'a Pod,
+    /// The annotation prefix that the Pod uses, such as `convene.dev`.
     domain: &'static str,
+    /// The corresponding service ID prefix: `convene` or `katalog-sync`.
     origin: &'static str,
 }
 
@@ -171,8 +173,8 @@ impl Annotations<'_> {
         annotation(self.pod, &format!("{}/{name}", self.domain)).map(str::trim)
     }
 
-    /// Returns the annotation `NAME-SERVICE`, falling back to `NAME`, which applies to all
-    /// services.
+    /// Returns the annotation for one service, such as `service-port-web`, or else the annotation
+    /// for all of the Pod's services, such as `service-port`.
     fn get_for(&self, name: &str, service: &str) -> Option<&str> {
         self.get(&format!("{name}-{service}"))
             .or_else(|| self.get(name))

@@ -7,7 +7,7 @@ use super::programs::{CONVENE, is_consul, is_convene};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Script {
-    /// The script does not contain the command in question.
+    /// The script does not call the command that was searched for: `consul agent` or `convene run`.
     NoAgent,
     /// The script needs no change.
     Unchanged,
@@ -159,7 +159,7 @@ fn is_blank(line: &str) -> bool {
     line.trim().is_empty() || line.trim_start().starts_with('#')
 }
 
-/// Classifies a command by the text that follows its terminator.
+/// Returns the flow of a command that ends just before `text`, which is the rest of the script.
 fn flow_before(text: &str) -> Flow {
     let Some(next) = text.lines().map(str::trim).find(|line| !is_blank(line)) else {
         return Flow::Last;
@@ -173,7 +173,8 @@ fn flow_before(text: &str) -> Flow {
     }
 }
 
-/// Scans the rest of a command for the operator that terminates it.
+/// Returns the flow of the command whose remaining arguments start `text`, by scanning for the
+/// operator that terminates the command.
 fn flow_after(text: &str) -> Flow {
     let (mut quote, mut depth, mut previous) = (None, 0, ' ');
     let mut characters = text.char_indices();

@@ -13,14 +13,16 @@ pub enum Severity {
     Warning,
 }
 
-/// How a problem relates to an outage.
+/// How a problem relates to an outage. Determines whether its finding is shown during an outage,
+/// and whether it is reported as the reason why a server is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Consul accepts no writes.
     Outage,
     /// Keeps a server down, and does not resolve without intervention.
     Cause,
-    /// May be relevant during an outage.
+    /// May be relevant to an outage, so it stays visible during one, but is not reported as a
+    /// cause.
     Related,
     /// Not urgent, and therefore hidden during an outage.
     Later,
@@ -51,6 +53,7 @@ pub(super) enum Need {
     Agents,
     /// Agent state that ACLs can hide.
     Token,
+    /// The files in the servers' containers.
     Files,
     Logs,
     Events,
@@ -58,12 +61,17 @@ pub(super) enum Need {
     Ingresses,
     /// The environment variables that `envFrom` sets.
     Variables,
+    /// PodDisruptionBudgets.
     Budgets,
     Roles,
+    /// PVCs.
     Claims,
+    /// The node affinity of the volumes of unscheduled Pods.
     Volumes,
     Nodes,
+    /// The Pods in all namespaces.
     AllPods,
+    /// CronJobs, which may take backups.
     Backups,
 }
 

@@ -97,15 +97,18 @@ pub enum Action {
     Restore,
 }
 
-/// The kinds of action that are recorded in the annotation, so that a later run can resume. Their
-/// stored names are a fixed format: earlier versions reject any others.
+/// The kinds of action that a rescue records in an annotation on the StatefulSet, so that a later
+/// run can resume. Their stored names are a fixed format: earlier versions reject any others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Milestone {
     Adopt,
+    /// Creating or binding a Pod, or scaling the StatefulSet.
     Start,
+    /// Exchanging gossip keys.
     Keyring,
     RollBack,
     ForceLeader,
+    /// Correcting `bootstrap_expect=1`.
     Expect,
 }
 
@@ -158,7 +161,7 @@ pub struct Blocker {
 /// What it would take to get past a [`Blocker`]. Determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
-    /// Consul accepts writes, but some servers are unhealthy.
+    /// The remaining unhealthy servers have to recover. Consul already accepts writes.
     AllServers,
     /// The problem may clear on its own, so a retry can help.
     Time,
@@ -220,7 +223,8 @@ impl Action {
             )
     }
 
-    /// Whether the action replaces data or Pods. If it has no effect, later steps must not run.
+    /// Whether the action replaces data or Pods. If such an action keeps failing or does not take
+    /// effect, the rescue stops instead of skipping it.
     pub fn is_destructive(&self) -> bool {
         matches!(
             self,
@@ -236,7 +240,7 @@ impl Action {
         )
     }
 
-    /// Returns what to record in the annotation for this action, if anything.
+    /// Returns what to record in the StatefulSet's rescue annotation for this action, if anything.
     pub fn milestone(&self) -> Option<Milestone> {
         match self {
             Self::Adopt { .. } => Some(Milestone::Adopt),
@@ -251,7 +255,7 @@ impl Action {
 }
 
 impl Milestone {
-    /// The name stored in the annotation.
+    /// The name stored in the StatefulSet's rescue annotation.
     pub fn stored_name(self) -> String {
         let name = match self {
             Self::Adopt => "Adopt",
@@ -354,8 +358,8 @@ impl RescueStep {
 }
 
 impl Blocker {
-    /// A blocker that only the operator can resolve. The short timeout lets a second view confirm
-    /// it.
+    /// A blocker that only the operator can resolve. It still has a short timeout, so that the
+    /// rescue queries the cluster again to confirm the problem before it gives up.
     pub(super) fn needs_operator(problem: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             problem: problem.into(),

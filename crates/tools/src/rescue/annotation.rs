@@ -45,7 +45,8 @@ async fn try_write(
     if note.by != current_operator() && view.is_within(ABANDONED_AFTER, note.at) {
         return Ok(Some(note.by));
     }
-    // Capture the strategy again unless it is paused: it may have changed since an earlier run.
+    // Record the StatefulSet's update strategy again, because it may have changed since an earlier
+    // run. While a rescue has paused rollouts, keep the recorded original instead.
     if view.paused_strategy().is_none() {
         note.strategy = json!(view.objects.stateful_set.update_strategy);
     }
