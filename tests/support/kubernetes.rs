@@ -51,7 +51,8 @@ impl Kubernetes {
     }
 
     /// Serves the same objects at `address` through `handler`, which can observe, modify or
-    /// override each request.
+    /// override each request. If `handler` returns `None`, the connection is closed without a
+    /// response.
     pub fn at(
         &self,
         address: SocketAddr,
@@ -138,6 +139,7 @@ impl Kubernetes {
         self.lock().access_reviews
     }
 
+    /// Returns how many requests have hit an injected failure.
     pub fn failed(&self) -> usize {
         self.lock().failed
     }

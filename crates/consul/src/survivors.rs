@@ -11,8 +11,9 @@ use std::net::{IpAddr, SocketAddr};
 pub const WAL_SEGMENT_SIZE: u64 = 64 << 20;
 /// Serf's snapshot of known members, relative to the data directory.
 pub const SERF_SNAPSHOT_FILE: &str = "serf/local.snapshot";
-/// The name of the file that flags a snapshot as built from a copy of the log for a recovery. Such
-/// a snapshot may contain uncommitted entries, so it must be deleted if the recovery is cancelled.
+/// The name of an empty file in a snapshot's directory. It marks a snapshot that a recovery built
+/// from a copy of the log. Such a snapshot may contain uncommitted entries, so it must be deleted
+/// if the recovery is cancelled.
 pub const SNAPSHOT_MARK: &str = "for-recovery";
 
 /// The mount point of a container's cgroup.
@@ -52,9 +53,11 @@ impl ContainerMemory {
     }
 
     /// Whether there is enough free memory for temporary agents to recover a copy of `size` bytes
-    /// of data. The estimate is the higher of a multiple of `size` and the container's current
-    /// usage, plus a baseline. The usage reflects the overhead of many small objects, but only once
-    /// the running agent has applied its log.
+    /// of data.
+    ///
+    /// They are assumed to need a baseline plus the higher of two estimates: a multiple of `size`,
+    /// and the container's current usage. The first is too low if the data consists of many small
+    /// objects. The second is too low until the running agent has applied its log.
     pub fn fits_copy(self, size: u64) -> bool {
         let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
         self.limit.saturating_sub(self.used) >= data.saturating_add(BASE_MEMORY)
@@ -134,8 +137,8 @@ pub fn parse_serf_snapshot(text: &str) -> KnownMembers {
 }
 
 /// Resolves a Raft peer to a node name. Looks up `id` in `nodes`, which are pairs of node ID and
-/// name. Falls back to looking up `address` in the Serf snapshots, unless several nodes have had
-/// that address.
+/// name. Falls back to looking up `address` in `remembered`, the parsed Serf snapshots, unless
+/// several nodes have had that address.
 pub fn name_of_peer<'a>(
     id: Option<&str>,
     address: IpAddr,

@@ -99,7 +99,8 @@ pub struct SecretsController {
     /// The last logged message, used to suppress duplicates.
     last_message: String,
     log_limit: LogRateLimiter,
-    /// The number of days that the last CA expiry warning reported. Limits it to one warning a day.
+    /// The days until the CA expires, as reported by the last warning. The warning is repeated only
+    /// when this number changes, which is once a day.
     last_warned_days: Option<i64>,
 }
 
@@ -164,9 +165,9 @@ impl SecretsController {
         let name = names.required.first().cloned().unwrap_or_default();
         if let Some(problem) = gossip::ensure(&self.objects).await? {
             // The gossip Secret has no key. On a new installation, fail before creating
-            // `consul-server-acl`: servers cannot start without it, so none starts with unencrypted
-            // gossip. Otherwise only warn, because existing servers still need their certificate
-            // renewed.
+            // `consul-server-acl`. Servers cannot start without that Secret, so this keeps them
+            // from starting with unencrypted gossip. On an existing installation, only warn,
+            // because the servers still need their certificate renewed.
             if self
                 .objects
                 .secret(tokens::SERVER_ACL_SECRET)

@@ -10,9 +10,9 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-/// The target under which timeouts of access reviews are tracked. After a request times out,
-/// further requests to the same target get a much shorter timeout (see `request.rs`). With a
-/// separate target, a slow authorizer does not shorten the timeout of all other API requests.
+/// The `target` that access reviews pass to `request_to`. After a request times out, further
+/// requests with the same target get a much shorter timeout. Access reviews have their own target,
+/// so that a slow authorizer does not shorten the timeout of all other API requests.
 const AUTHORIZER: &str = "authorizer";
 
 impl Kube {

@@ -2,10 +2,11 @@
 //! time.
 //!
 //! A server takes the lock before it shuts down, and releases the lock when it is ready again. The
-//! holder identity is the Pod name, so it survives the Pod's replacement. The lock does not expire.
-//! Instead, a waiting server takes it over once the holder has not changed for half of the waiting
-//! server's grace period. It does so immediately if a scale-down removed the holder, and the holder
-//! is no longer a Raft peer.
+//! holder identity is the Pod name, so it survives the Pod's replacement.
+//!
+//! The lock does not expire. Instead, a server that has waited for the same holder for half of its
+//! own grace period takes the lock over. It does so immediately if a scale-down removed the holder,
+//! and the holder is no longer a Raft peer.
 
 use crate::{Error, Kube};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};

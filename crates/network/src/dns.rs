@@ -218,6 +218,7 @@ fn nameserver(address: &SocketAddr) -> NameServerConfig {
     server
 }
 
+/// Builds a resolver that has no cache and ignores /etc/hosts, which `Dns::addresses` reads itself.
 fn build((config, mut options): (ResolverConfig, ResolverOpts)) -> Result<TokioResolver, String> {
     options.timeout = TIMEOUT / 2;
     options.attempts = 1;

@@ -91,8 +91,9 @@ pub fn flush() {
     let Some(worker) = queue().take() else {
         return;
     };
-    // Dropping the guard flushes. If the queue is full, it also prints to stdout, which may be the
-    // same full pipe, so it needs a thread that can be abandoned.
+    // Dropping the guard flushes the queue. If the queue is full, the guard also prints a message
+    // to stdout, which may be the same full pipe and block forever. Drop it on a separate thread,
+    // so that this function can time out.
     let (done, flushed) = mpsc::channel();
     let _ = thread::Builder::new().spawn(move || {
         drop(worker);

@@ -171,8 +171,8 @@ impl AgentObserver {
         let result = self.config.agent_client.leader().await;
         let mut answer = classify_leader_result(&result);
         // Fall back to the server RPC port only if the HTTP API may still work for other clients,
-        // as after a rate limit or a TLS error. An API that times out or refuses connections serves
-        // nobody, whatever the port reports.
+        // as after a rate limit or a TLS error. If the API times out or refuses connections, it is
+        // down for all clients, and a leader reported by the RPC port must not hide that.
         if answer.is_unknown()
             && self.config.role == Role::Server
             && let Some(report) = self.local().report().await

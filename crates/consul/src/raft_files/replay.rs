@@ -25,8 +25,9 @@ const MESH_COMMANDS: [u8; 3] = [8, 12, 22];
 const FIRST_UNKNOWN_COMMAND: u8 = 32;
 /// The flag in the type byte that allows older Consul versions to ignore the command.
 const IGNORE_UNKNOWN_FLAG: u8 = 0x80;
-/// The prefix of a checkpoint's extensions field (raft-wal 0.4). Any other non-empty extensions
-/// mark a chunk of a chunked log entry.
+/// raft-wal 0.4 writes checkpoint entries to verify the log, and starts their `extensions` field
+/// with these bytes. Any other entry with a non-empty `extensions` field is one chunk of a chunked
+/// log entry.
 const CHECKPOINT_MAGIC: [u8; 8] = 0xafd1_f9d6_0392_a503_u64.to_le_bytes();
 
 /// A summary of the snapshot and log entries that a `peers.json` recovery would replay.

@@ -16,15 +16,17 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of attempts, because `kubectl exec` can silently truncate its output.
 const MAX_ATTEMPTS: usize = 3;
-/// `RECORD` terminates each command's output and exit code. `PAGE` terminates each file within an
-/// output.
+/// In the output of a script, follows each command's stdout and each exit code.
 const RECORD: char = '\x1e';
+/// In the output of a command that prints several files, follows each file.
 const PAGE: char = '\x0c';
 /// Sets `p` to the agent's directory in /proc and prints its PID. Without an agent, it fails and
 /// sets `p` to that of PID 1, whose arguments may include the agent's command.
 const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
   p=${p%/comm}; tr '\0' '\n' <$p/cmdline | grep -qx agent && break; p=
 done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
+/// Prints the config files that the agent's `-config-file` and `-config-dir` flags refer to, each
+/// followed by a form feed. Must run after `FIND_AGENT`, which sets `p`.
 const CONFIGURATION: &str = r#"cd $p/cwd
 for c in $(tr '\0' '\n' <$p/cmdline | sed -n -E 's/^--?config-(dir|file)=//p; /^--?config-(dir|file)$/{n;p;}'); do
   for f in $c $c/*; do case $f in $c | *.json | *.hcl) cat "$f"; printf '\f';; esac; done
@@ -32,7 +34,7 @@ done; true"#;
 /// Prints only the names of Consul's environment variables, because the values can be secrets.
 const VARIABLES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
 
-/// Consul's container in a server's Pod.
+/// Runs shell commands in the Consul container of a server's Pod.
 pub struct Shell<'a> {
     pub kubectl: &'a Kubectl,
     pub pod: &'a str,
@@ -226,6 +228,7 @@ fn available(text: &str) -> Option<u64> {
     kibibytes(words.take_while(|word| !word.ends_with('%')).last()?)
 }
 
+/// Returns a shell command that prints `file`, or that fails if `file` is `None`.
 fn cat(file: &Option<PathBuf>) -> String {
     file.as_ref().map_or("false".to_owned(), |file| {
         format!("cat {}", quoted(&file.to_string_lossy()))

@@ -167,8 +167,8 @@ fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server
         .with_timeout(if is_counted { 2 } else { 15 }, Needs::Operator)
 }
 
-/// Returns the servers that must be suspended before any of them receives new data. Otherwise their
-/// leader would append its own entries to it.
+/// Returns the servers that must be suspended before any of them receives new data. Otherwise the
+/// leader of their old cluster would append its own entries to the new data.
 fn to_stop(
     situation: &Situation,
     problem: &str,

@@ -154,7 +154,8 @@ fn require_all_accounted_for(
     let unknown: Vec<_> = voters
         .iter()
         .filter(|voter| situation.data_of_voter(voter) == ServerData::Unknown)
-        // Avoid suggesting a name that now belongs to a server with other data, because `--lost`
+        // Suggest the voter's most readable identifier for `--lost`. If its name now belongs to a
+        // server with other data, suggest its node ID or address instead, because `--lost=NAME`
         // would discard that data too.
         .filter_map(|voter| {
             let is_taken = view.server_of(voter).is_some_and(Server::has_data);
@@ -208,7 +209,8 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
         match fence(situation, server)? {
             Some(step) => steps.push(step),
             None if has_marker => {}
-            // Its Raft configuration is unknown, and empty servers would vote for it.
+            // This server's data cannot be fenced. If it comes back, the emptied servers would vote
+            // for it. Its Raft configuration is unknown, so those votes may be a majority.
             None => {
                 return Err(Blocker::needs_operator(
                     format!(
@@ -223,14 +225,14 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     Ok(steps)
 }
 
-/// Whether the cluster marker serves as the fence: convene never starts data that predates a
-/// recovery.
+/// Whether the cluster marker fences the other servers' data. That requires a marker, and that
+/// `chosen` uses convene, which never starts an agent on data that predates a recovery.
 fn has_marker(situation: &Situation, chosen: &Server) -> bool {
     chosen.uses_convene() && situation.view.has_marker == Some(true)
 }
 
-/// Whether a server has the same log as `original` without being one of its voters. Such a server
-/// can neither vote nor be elected.
+/// Whether `server` has the same last log position and the same voters as `original`, but is not
+/// one of those voters. Such a server can neither vote nor be elected.
 fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
     let voters = situation.view.voters_of(original);
     server.last_log().is_some()
@@ -385,15 +387,16 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
         })
         .filter_map(|server| fence(situation, server).transpose())
         .collect::<Result<_, _>>()?;
-    // An empty server would vote for stale data that comes back.
+    // Do not remove a server's data while the state of another's data is unknown. That data may be
+    // stale, and if it came back, the emptied server would vote for it.
     if !steps.is_empty() {
         situation.require_known(&view.servers)?;
     }
     Ok(steps)
 }
 
-/// Deletes the cluster marker if all data was declared lost. Empty servers with convene do not
-/// bootstrap while the marker records an existing cluster.
+/// Deletes the cluster marker if all data was declared lost. While the marker records an existing
+/// cluster, convene does not let empty servers bootstrap a new one.
 pub fn new_cluster(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let all_wait = view

@@ -29,8 +29,9 @@ pub fn leftover_key(situation: &Situation) -> RuleResult {
         .collect())
 }
 
-/// Stops at any other mix of servers with and without a gossip key. Only the operator knows whether
-/// the cluster should use encryption.
+/// Blocks the rescue if connections are rejected because only some servers have a gossip key, and
+/// moving a leftover key aside does not fix that. Only the operator knows whether the cluster
+/// should use encryption.
 pub fn missing_key(situation: &Situation) -> RuleResult {
     match rejected_key_split(situation) {
         Some(split) => Err(Blocker::needs_operator(
@@ -118,7 +119,8 @@ pub fn join(situation: &Situation) -> RuleResult {
 }
 
 /// Returns as many servers as can join without letting a log older than the hub's win an election.
-/// Raft guarantees that on its own only if no disk was restored from an older copy.
+/// Raft's own election rules protect committed entries only if no disk was restored from an older
+/// copy.
 fn safe_to_join<'a>(
     view: &'a ClusterState,
     hub: &'a Server,
