@@ -12,9 +12,10 @@ pub mod restart_lock;
 pub mod stateful_set;
 pub mod this_pod;
 mod transport;
+mod watched_pod;
 
 use convene_report::{Failure, Reason};
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt};
 use hyper::Request;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Event, ObjectReference, Pod};
@@ -33,6 +34,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use transport::Transport;
+use watched_pod::WatchedPod;
 
 pub use cli::{CredentialPlugins, Destination};
 
@@ -437,15 +439,18 @@ impl Kube {
         node: &str,
     ) -> impl Stream<Item = watcher::Result<watcher::Event<Pod>>> + use<> {
         let fields = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
-        let pods = Api::<Pod>::all(self.client.clone());
+        let pods = Api::<WatchedPod>::all(self.client.clone());
         // Serve the initial list from the watch cache. Otherwise older Kubernetes versions read
         // every Pod of the cluster from etcd for each node.
         let config = watcher::Config::default()
             .fields(&fields)
             .any_semantic()
             .timeout(WATCH_TIMEOUT_SECONDS);
-        watcher(pods, config).default_backoff().modify(|pod| {
-            pod.metadata.managed_fields = None;
-        })
+        watcher(pods, config)
+            .default_backoff()
+            .map_ok(WatchedPod::into_pod_event)
+            .modify(|pod| {
+                pod.metadata.managed_fields = None;
+            })
     }
 }

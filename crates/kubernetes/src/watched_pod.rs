@@ -1,0 +1,54 @@
+//! A wrapper that keeps a second copy of the `Pod` deserializer out of the binary.
+//!
+//! serde buffers the object of a watch event, and so generates a separate deserializer for every
+//! type that a Pod contains. Parsing the object from JSON text reuses that of ordinary requests.
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
+use kube::api::ObjectMeta;
+use kube::runtime::watcher::Event;
+use serde::de::{Deserialize, Deserializer, Error};
+use serde_json::Value;
+
+#[derive(Debug, Clone)]
+pub struct WatchedPod(Pod);
+
+impl WatchedPod {
+    pub fn into_pod_event(event: Event<Self>) -> Event<Pod> {
+        match event {
+            Event::Apply(Self(pod)) => Event::Apply(pod),
+            Event::Delete(Self(pod)) => Event::Delete(pod),
+            Event::Init => Event::Init,
+            Event::InitApply(Self(pod)) => Event::InitApply(pod),
+            Event::InitDone => Event::InitDone,
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for WatchedPod {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = Value::deserialize(deserializer)?.to_string();
+        serde_json::from_str(&text).map(Self).map_err(Error::custom)
+    }
+}
+
+impl Resource for WatchedPod {
+    const API_VERSION: &str = Pod::API_VERSION;
+    const GROUP: &str = Pod::GROUP;
+    const KIND: &str = Pod::KIND;
+    const VERSION: &str = Pod::VERSION;
+    const URL_PATH_SEGMENT: &str = Pod::URL_PATH_SEGMENT;
+    type Scope = NamespaceResourceScope;
+}
+
+impl Metadata for WatchedPod {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.0.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.0.metadata
+    }
+}
