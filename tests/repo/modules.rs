@@ -60,7 +60,7 @@ fn one_module_asks_server_ports_and_one_counts_majorities() {
         using("TcpStream::connect"),
         ["lifecycle/gossip", "lifecycle/observe/port"]
     );
-    for count in ["is_majority(", "needed("] {
+    for count in ["is_majority(", "quorum_size("] {
         assert_eq!(using(count), ["lifecycle/quorum"]);
     }
 }
