@@ -76,7 +76,8 @@ reference: ## generate docs/reference from the source code
 
 lint: ## check formatting, code and documentation; also scripts and dependencies if shellcheck and cargo-deny are installed
 	cargo fmt --all --check
-	cargo clippy --locked --workspace --all-targets --test e2e --all-features -- -D warnings
+	cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
+	cargo clippy --locked --workspace --test e2e --all-features -- -D warnings
 	cargo clippy --locked --package consul-convene --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	@if command -v shellcheck >/dev/null; then shellcheck $$(git grep -lE '^#!.*sh$$'); else echo "not checked: scripts (shellcheck)"; fi

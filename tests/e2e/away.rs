@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
-use support::namespace::{SERVERS, Servers};
+use support::namespace::{SERVERS, TestNamespace};
 
 /// How long each new Pod stays unscheduled. This exceeds the 60 s after which another server may
 /// take over the restart lock.
@@ -14,7 +14,7 @@ fn is_gated(pod: &Value) -> bool {
 }
 
 /// Waits for the next Pod that is held by a scheduling gate, and returns its name.
-fn next_gated(servers: &Servers) -> String {
+fn next_gated(servers: &TestNamespace) -> String {
     let pod = servers.until("a new Pod", || {
         servers.pods(SERVERS).into_iter().find(is_gated)
     });
@@ -22,17 +22,17 @@ fn next_gated(servers: &Servers) -> String {
 }
 
 /// Removes a Pod's scheduling gate after [`SCHEDULING_DELAY`].
-fn ungate_after_delay(servers: &Servers, name: &str) {
+fn ungate_after_delay(servers: &TestNamespace, name: &str) {
     sleep(SCHEDULING_DELAY);
     let open = json!({"spec": {"schedulingGates": null}}).to_string();
-    servers.repeat("the removal of the scheduling gate", || {
+    servers.retry("the removal of the scheduling gate", || {
         servers.try_kubectl(&["patch", "pod", name, "--type=merge", "--patch", &open])
     });
 }
 
 #[test]
 fn writes_continue_while_pods_stay_down_past_the_lock_timeout() {
-    let (servers, before) = Servers::formed_with(&[]);
+    let (servers, before) = TestNamespace::formed_with(&[]);
     let gate = json!({"template": {"spec": {"schedulingGates": [{"name": "node"}]}}});
     let (writes, after) = servers.disturb(3, || {
         servers.patch(gate);

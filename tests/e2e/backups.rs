@@ -2,20 +2,20 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::namespace::{Servers, consul_upgrade};
+use support::namespace::{TestNamespace, consul_upgrade};
 use support::whole_state::Acls;
 
 #[test]
 fn backup_restores_data_after_all_volumes_are_lost() {
-    let (servers, _) = Servers::formed_with(&["backup", "backup-volume"]);
+    let (servers, _) = TestNamespace::formed_with(&["backup", "backup-volume"]);
     let run = |page: &str, heading: &str| servers.run_commands(page, heading).unwrap();
-    let keys = || servers.ask_any(Method::GET, "/v1/kv/?keys&separator=/&consistent", "");
-    servers.ask_any(Method::PUT, "/v1/kv/a", "1");
+    let keys = || servers.request_any(Method::GET, "/v1/kv/?keys&separator=/&consistent", "");
+    servers.request_any(Method::PUT, "/v1/kv/a", "1");
     let state = servers.store_whole_state(Acls::Off);
     servers.run_block("backups.md", "Back up", "job/backup", &[]);
     run("runbook.md", "All volumes are lost");
     servers.formed(3);
-    servers.ask_any(Method::PUT, "/v1/kv/b", "2");
+    servers.request_any(Method::PUT, "/v1/kv/b", "2");
     for job in ["job/preview", "job/restore"] {
         servers.run_block("backups.md", "Restore a backup", job, &[]);
     }
@@ -25,7 +25,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     // different IDs. Wait until the new servers have replaced them.
     let after = servers.formed(3);
     servers.wait_for("the new nodes in the catalog", || {
-        let nodes = servers.ask_any(Method::GET, "/v1/catalog/nodes", "");
+        let nodes = servers.request_any(Method::GET, "/v1/catalog/nodes", "");
         let has = |id: &str| {
             nodes
                 .as_array()

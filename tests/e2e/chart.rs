@@ -4,9 +4,9 @@
 use reqwest::Method;
 use serde_json::json;
 use std::net::TcpStream;
-use support::agent::{Voter, ids};
+use support::agent::{ListedVoter, ids};
 use support::command::variable;
-use support::namespace::{Servers, TOKEN, addresses, is_ready};
+use support::namespace::{TOKEN, TestNamespace, addresses, is_ready};
 use support::whole_state::Acls;
 
 /// Creates the Secrets and config for gossip encryption, ACLs, TLS and an HTTPS-only API. In a real
@@ -28,7 +28,7 @@ kubectl create configmap consul-secure --from-literal=address=https://localhost:
 
 /// Applies the servers with the image in the environment variable named `image`. Servers with an
 /// ordinal below `partition` are not updated.
-fn release(servers: &Servers, image: &str, update: &str, partition: usize) {
+fn release(servers: &TestNamespace, image: &str, update: &str, partition: usize) {
     let (image, partition) = (variable(image), partition.to_string());
     let words = [
         ("NAMESPACE", &*servers.namespace),
@@ -45,7 +45,7 @@ fn release(servers: &Servers, image: &str, update: &str, partition: usize) {
 }
 
 /// Adds the per-Pod Services and convene's Role.
-fn services(servers: &Servers) {
+fn services(servers: &TestNamespace) {
     servers.kubectl(concat!(
         "apply --warnings-as-errors -k ",
         env!("CARGO_MANIFEST_DIR"),
@@ -55,7 +55,7 @@ fn services(servers: &Servers) {
 
 /// Updates the servers one at a time, as users do with the chart's `server.updatePartition`.
 /// Asserts that no write is lost and that there are always at least two voters.
-fn update_by_partition(servers: &Servers, image: &str, update: &str) -> Vec<Voter> {
+fn update_by_partition(servers: &TestNamespace, image: &str, update: &str) -> Vec<ListedVoter> {
     let mut voters = Vec::new();
     let writes = servers.under_writes(|| {
         for number in (0..3).rev() {
@@ -67,7 +67,7 @@ fn update_by_partition(servers: &Servers, image: &str, update: &str) -> Vec<Vote
                 pods.iter()
                     .any(|pod| pod["metadata"]["annotations"]["update"] == update && is_ready(pod))
             });
-            voters = servers.all_vote(3);
+            voters = servers.wait_for_voters(3);
         }
     });
     writes.assert_kept();
@@ -77,8 +77,8 @@ fn update_by_partition(servers: &Servers, image: &str, update: &str) -> Vec<Vote
 
 /// Updates all servers in one rollout. Asserts that they keep their addresses and that all three
 /// remain voters throughout.
-fn update_without_losing_voters(servers: &Servers) {
-    let before = servers.all_vote(3);
+fn update_without_losing_voters(servers: &TestNamespace) {
+    let before = servers.wait_for_voters(3);
     for voter in &before {
         let service = &servers.get(&format!("service {}", voter.name))[0];
         assert!(addresses(service).contains(&voter.ip), "{before:?}");
@@ -96,7 +96,7 @@ fn update_without_losing_voters(servers: &Servers) {
 
 #[test]
 fn convene_can_be_added_to_and_removed_from_a_secure_release() {
-    let servers = Servers::new(&["tls"]);
+    let servers = TestNamespace::new(&["tls"]);
     servers.sh(SECURE);
     release(&servers, "CONSUL_IMAGE", "first", 0);
     // Bootstrap ACLs, as the chart's Job does.
@@ -104,7 +104,7 @@ fn convene_can_be_added_to_and_removed_from_a_secure_release() {
     servers.wait_for("a token", || {
         // If the bootstrap response was lost, the token already exists and the lookup succeeds.
         servers.agents().iter().any(|agent| {
-            let created = agent.ask(Method::PUT, "/v1/acl/bootstrap", &bootstrap);
+            let created = agent.request_json(Method::PUT, "/v1/acl/bootstrap", &bootstrap);
             created.is_some() || agent.get("/v1/acl/token/self").is_some()
         })
     });
@@ -123,7 +123,7 @@ fn convene_can_be_added_to_and_removed_from_a_secure_release() {
         assert_eq!(ids(&after), before, "{update}");
     }
     update_without_losing_voters(&servers);
-    servers.snapshot_logs();
+    servers.take_raft_snapshots();
     servers.kubectl("annotate pods -l component=server convene.dev/leave=always");
     assert_eq!(
         ids(&update_by_partition(&servers, "CONSUL_IMAGE", "back")),

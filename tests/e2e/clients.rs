@@ -3,12 +3,12 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::net::IpAddr;
-use support::namespace::{Servers, address, is_ready};
+use support::namespace::{TestNamespace, address, is_ready};
 
 const CLIENTS: &str = "app.kubernetes.io/component=client";
 
 /// Applies `deploy/client` without its hostPort, which the namespace's Pod Security level forbids.
-fn apply_clients(servers: &Servers) {
+fn apply_clients(servers: &TestNamespace) {
     let no_host_port =
         json!([{"op": "remove", "path": "/spec/template/spec/containers/0/ports/0/hostPort"}]);
     servers.apply(
@@ -18,18 +18,18 @@ fn apply_clients(servers: &Servers) {
 }
 
 /// Returns the leader address that a client reports.
-fn leader(servers: &Servers, client: &Value) -> Option<IpAddr> {
+fn leader(servers: &TestNamespace, client: &Value) -> Option<IpAddr> {
     servers.agent(address(client)?).leader()
 }
 
 #[test]
 fn clients_rejoin_after_all_server_addresses_change() {
-    let servers = Servers::new(&["pod-ip"]);
+    let servers = TestNamespace::new(&["pod-ip"]);
     // The clients start before the servers.
     apply_clients(&servers);
     servers.apply("server", json!([]));
     let before = servers.formed(3);
-    let all_report_leader_among = |voters: &[support::agent::Voter]| {
+    let all_report_leader_among = |voters: &[support::agent::ListedVoter]| {
         let clients = servers.pods(CLIENTS);
         let knows = |client: &Value| {
             voters
@@ -61,12 +61,12 @@ fn clients_rejoin_after_all_server_addresses_change() {
 /// without leaving, Consul rejects the next client on that node.
 #[test]
 fn all_clients_return_after_a_rollout_of_servers_and_clients() {
-    let (mut servers, _) = Servers::formed_with(&["secure"]);
+    let (mut servers, _) = TestNamespace::formed_with(&["secure"]);
     servers.components = &["acls", "tls", "gossip-encryption"];
     apply_clients(&servers);
     servers.components = &["secure"];
     let are_alive = || {
-        let members = servers.ask_any(Method::GET, "/v1/agent/members", "");
+        let members = servers.request_any(Method::GET, "/v1/agent/members", "");
         let clients = servers.pods(CLIENTS);
         let is_alive = |client: &Value| {
             members.as_array().into_iter().flatten().any(|member| {
@@ -87,7 +87,7 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
 
 #[test]
 fn an_application_starts_once_its_agent_has_joined() {
-    let servers = Servers::new(&[]);
+    let servers = TestNamespace::new(&[]);
     servers.apply("examples/sidecar", json!([]));
     let applications = || servers.pods("app.kubernetes.io/name=app");
     let is_running =
@@ -114,7 +114,7 @@ fn an_application_starts_once_its_agent_has_joined() {
 
 #[test]
 fn existing_clients_get_tcp_and_udp_host_ports() {
-    let mut servers = Servers::new(&[]);
+    let mut servers = TestNamespace::new(&[]);
     // The clients use hostPorts. This test only inspects the DaemonSet, so no Pod is scheduled.
     servers.allow_root();
     let nowhere =

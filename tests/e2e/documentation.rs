@@ -9,7 +9,7 @@ use std::process::Command;
 use support::command::run;
 use support::kustomize::relative;
 use support::markdown::Markdown;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 
 /// The images that examples may use: those that the docs build, and public ones.
 const IMAGES: [&str; 4] = [
@@ -71,7 +71,7 @@ fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> 
 
 #[test]
 fn kubernetes_accepts_every_example() {
-    let servers = Servers::new(&[]);
+    let servers = TestNamespace::new(&[]);
     // Clients use hostPorts.
     let level =
         "pod-security.kubernetes.io/enforce=privileged pod-security.kubernetes.io/warn=privileged";

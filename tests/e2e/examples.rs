@@ -2,13 +2,13 @@
 
 use reqwest::Method;
 use serde_json::json;
-use support::agent::{Voter, ids};
+use support::agent::{ListedVoter, ids};
 use support::command::variable;
-use support::namespace::{Servers, address};
+use support::namespace::{TestNamespace, address};
 
 /// Takes one cluster through both stages, which saves forming a second one.
 fn check_example(manifest: &str) {
-    let mut servers = Servers::new(&[]);
+    let mut servers = TestNamespace::new(&[]);
     servers.name = "consul".to_owned();
     let mut manifest = manifest.to_owned();
     for (image, name) in [
@@ -27,17 +27,17 @@ fn check_example(manifest: &str) {
     servers.assert_no_findings("");
 }
 
-fn assert_first_write_kept(servers: &Servers) {
-    let kept = servers.ask_any(Method::GET, "/v1/kv/kept?consistent", "");
+fn assert_first_write_kept(servers: &TestNamespace) {
+    let kept = servers.request_any(Method::GET, "/v1/kv/kept?consistent", "");
     assert_eq!(kept[0]["Key"], "kept");
 }
 
 /// Asserts that the servers form a cluster that passes `convene doctor`, find each other after all
 /// addresses have changed, even without the first disk, and keep a leader while two of them leave.
-fn survives_at_pod_addresses(servers: &Servers, file: &str) {
+fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
     let before = ids(&servers.formed(3));
     assert_eq!(
-        servers.ask_any(Method::PUT, "/v1/kv/kept", "x"),
+        servers.request_any(Method::PUT, "/v1/kv/kept", "x"),
         json!(true)
     );
     servers.assert_no_findings("");
@@ -58,7 +58,7 @@ fn survives_at_pod_addresses(servers: &Servers, file: &str) {
 }
 
 /// Applies the output of `convene inject` to the running servers. Returns the voters afterwards.
-fn inject(servers: &Servers) -> Vec<Voter> {
+fn inject(servers: &TestNamespace) -> Vec<ListedVoter> {
     let before = ids(&servers.formed(3));
     let (writes, voters) = servers.disturb(3, || {
         servers.sh("convene inject consul.yaml | kubectl apply --warnings-as-errors -f -");
@@ -75,7 +75,7 @@ fn inject(servers: &Servers) -> Vec<Voter> {
 
 /// Asserts that a rollout keeps all three voters, and that neither a lost disk nor scaling loses a
 /// write.
-fn survives_with_full_protection(servers: &Servers, voters: &[Voter]) {
+fn survives_with_full_protection(servers: &TestNamespace, voters: &[ListedVoter]) {
     let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_kept();
     assert_eq!(writes.fewest_voters(), 3);
@@ -92,7 +92,7 @@ fn survives_with_full_protection(servers: &Servers, voters: &[Voter]) {
     writes.assert_kept();
 }
 
-fn scale_to_one_and_back(servers: &Servers, node_ids: &[String]) {
+fn scale_to_one_and_back(servers: &TestNamespace, node_ids: &[String]) {
     // The last server is the leader, as it often is after a rollout.
     servers.make_leader(2);
     servers.scale(1);

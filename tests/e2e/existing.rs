@@ -2,7 +2,7 @@
 //! so the module name sorts early to make them start first.
 
 use support::command::variable;
-use support::namespace::{SERVERS, Servers, address};
+use support::namespace::{SERVERS, TestNamespace, address};
 use support::whole_state::Acls;
 
 /// A typical hand-written manifest for three servers. The tests select them by the `component`
@@ -38,7 +38,7 @@ spec:
 
 #[test]
 fn migration_guide_adds_convene_to_a_custom_statefulset() {
-    let servers = Servers::new(&[]);
+    let servers = TestNamespace::new(&[]);
     servers.allow_root();
     let image = variable("CONSUL_IMAGE");
     servers.write("consul.yaml", &MANIFEST.replace("CONSUL_IMAGE", &image));
@@ -74,7 +74,7 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
 
 #[test]
 fn convene_can_be_removed_from_a_custom_statefulset() {
-    let servers = Servers::new(&[]);
+    let servers = TestNamespace::new(&[]);
     servers.allow_root();
     let image = variable("CONSUL_IMAGE");
     let with_min_ready = "  replicas: 3\n  minReadySeconds: 30";
@@ -85,7 +85,7 @@ fn convene_can_be_removed_from_a_custom_statefulset() {
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
     servers.formed(3);
     let state = servers.store_whole_state(Acls::Off);
-    servers.snapshot_logs();
+    servers.take_raft_snapshots();
     let writes = servers.under_writes(|| {
         servers
             .run_commands("migrate.md", "Remove convene")

@@ -3,8 +3,8 @@
 
 use serde_json::json;
 use std::net::IpAddr;
-use support::agent::Voter;
-use support::namespace::Servers;
+use support::agent::ListedVoter;
+use support::namespace::TestNamespace;
 
 /// Returns an address from a documentation range (RFC 5737, RFC 3849), in the IP family of
 /// `inside`. On each node, kube-proxy forwards it to the server.
@@ -18,7 +18,7 @@ fn external(inside: IpAddr, number: usize) -> IpAddr {
 
 /// Writes the load balancers' addresses into the servers' Services, as a cloud provider's
 /// controller does.
-fn report_addresses(servers: &Servers, inside: IpAddr) {
+fn report_addresses(servers: &TestNamespace, inside: IpAddr) {
     for number in 0..3 {
         let status =
             json!({"status": {"loadBalancer": {"ingress": [{"ip": external(inside, number)}]}}})
@@ -37,13 +37,13 @@ fn report_addresses(servers: &Servers, inside: IpAddr) {
     }
 }
 
-fn ips(voters: &[Voter]) -> Vec<IpAddr> {
+fn ips(voters: &[ListedVoter]) -> Vec<IpAddr> {
     voters.iter().map(|voter| voter.ip).collect()
 }
 
 #[test]
 fn servers_switch_to_load_balancer_addresses() {
-    let (mut servers, inside) = Servers::formed_with(&[]);
+    let (mut servers, inside) = TestNamespace::formed_with(&[]);
     servers.components = &["external"];
     servers.apply("server", json!([]));
     // The load balancers have no addresses yet, so the servers keep their old addresses.

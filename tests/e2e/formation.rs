@@ -3,19 +3,19 @@
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use support::agent::{Voter, ids};
+use support::agent::{ListedVoter, ids};
 use support::command::variable;
-use support::namespace::{SERVERS, Servers, address};
+use support::namespace::{SERVERS, TestNamespace, address};
 
 /// Restarts the servers. Asserts that writes are not disrupted and that the voters are unchanged.
-fn restart_without_disruption(servers: &Servers, before: &[Voter]) {
+fn restart_without_disruption(servers: &TestNamespace, before: &[ListedVoter]) {
     let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_steady();
     assert_eq!(after, before);
 }
 
 /// Asserts that each server exports every metric that the alerts use.
-fn assert_alert_metrics(servers: &Servers) {
+fn assert_alert_metrics(servers: &TestNamespace) {
     let alerts = include_str!("../../deploy/components/monitoring/alerts.yaml");
     let words = alerts.split(|next: char| !next.is_alphanumeric() && next != '_');
     let names: BTreeSet<&str> = words.filter(|word| word.starts_with("consul_")).collect();
@@ -39,7 +39,7 @@ fn assert_alert_metrics(servers: &Servers) {
 
 #[test]
 fn servers_form_a_cluster_at_the_addresses_of_their_services() {
-    let (servers, before) = Servers::formed_with(&[]);
+    let (servers, before) = TestNamespace::formed_with(&[]);
     for voter in &before {
         let service = &servers.get(&format!("service {}", voter.name))[0];
         assert_eq!(address(service), Some(voter.ip));
@@ -63,7 +63,7 @@ fn servers_form_a_cluster_at_the_addresses_of_their_services() {
 
 #[test]
 fn init_container_and_pre_stop_hook_restart_without_disruption() {
-    let (servers, before) = Servers::formed_with(&["init-container"]);
+    let (servers, before) = TestNamespace::formed_with(&["init-container"]);
     let first = servers.kubectl("exec consul-server-0 -c consul -- cat /proc/1/comm");
     assert_eq!(first.trim(), "consul", "Consul must be PID 1");
     restart_without_disruption(&servers, &before);
@@ -71,7 +71,7 @@ fn init_container_and_pre_stop_hook_restart_without_disruption() {
 
 #[test]
 fn without_the_kubernetes_api_dns_is_enough() {
-    let (servers, before) = Servers::formed_with(&["no-kubernetes-api"]);
+    let (servers, before) = TestNamespace::formed_with(&["no-kubernetes-api"]);
     assert_eq!(
         servers.try_kubectl(&["get", "role", "consul-server"]).ok(),
         None
@@ -81,7 +81,7 @@ fn without_the_kubernetes_api_dns_is_enough() {
 
 #[test]
 fn with_pod_ips_servers_leave_and_rejoin_one_at_a_time() {
-    let (servers, before) = Servers::formed_with(&["pod-ip"]);
+    let (servers, before) = TestNamespace::formed_with(&["pod-ip"]);
     let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_kept();
     assert_eq!(writes.fewest_voters(), 2);
@@ -95,7 +95,7 @@ fn with_pod_ips_servers_leave_and_rejoin_one_at_a_time() {
 #[test]
 fn rollouts_upgrade_consul() {
     let images = variable("CONSUL_UPGRADES");
-    let servers = Servers::new(&["locks"]);
+    let servers = TestNamespace::new(&["locks"]);
     let apply = |image: &str| {
         // Use the fully qualified name, because the kustomization would replace the tag of a short
         // one.
@@ -128,7 +128,7 @@ fn rollouts_upgrade_consul() {
 }
 
 /// Starts a Pod that holds a lock with Consul's Go client, and exits if it loses the lock.
-fn hold_lock(servers: &Servers) {
+fn hold_lock(servers: &TestNamespace) {
     let restricted = json!({
         "allowPrivilegeEscalation": false, "runAsNonRoot": true, "runAsUser": 100,
         "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
@@ -150,7 +150,7 @@ fn hold_lock(servers: &Servers) {
 
 #[test]
 fn secure_cluster_rejects_anonymous_requests_and_leaks_no_secrets() {
-    let servers = Servers::new(&["secure"]);
+    let servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
     let before = servers.formed(3);
     servers.rolled_out("deployment/consul-secure");

@@ -4,12 +4,12 @@ use std::process::Command;
 use support::agent::ids;
 use support::command::run;
 use support::kustomize;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
 /// Runs `helm` in the test's namespace.
-fn helm(servers: &Servers, arguments: &[&str]) -> Result<String, String> {
+fn helm(servers: &TestNamespace, arguments: &[&str]) -> Result<String, String> {
     let namespace = ["--namespace", &servers.namespace];
     run(Command::new("helm").args(arguments).args(namespace))
 }
@@ -28,7 +28,12 @@ fn images() -> String {
 }
 
 /// Installs or upgrades a release with backups enabled and the test cluster's images.
-fn apply(servers: &Servers, command: &str, release: &str, values: &str) -> Result<String, String> {
+fn apply(
+    servers: &TestNamespace,
+    command: &str,
+    release: &str,
+    values: &str,
+) -> Result<String, String> {
     let images = images();
     let values = format!("backup.enabled=true,{values}");
     helm(
@@ -49,7 +54,7 @@ fn apply(servers: &Servers, command: &str, release: &str, values: &str) -> Resul
 
 #[test]
 fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
-    let servers = Servers::new(&["secure"]);
+    let servers = TestNamespace::new(&["secure"]);
     let notes = apply(&servers, "install", "first", "").unwrap();
     // The notes contain the commands for the token and for the UI.
     let commands: Vec<&str> = notes
@@ -94,7 +99,7 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
 #[test]
 fn a_template_that_is_applied_twice_changes_nothing() {
     for (components, secure) in [(&["secure"][..], true), (&[], false)] {
-        let servers = Servers::new(components);
+        let servers = TestNamespace::new(components);
         let apply = format!(
             "helm template consul '{DEPLOY}' --skip-tests --set-string={} \
              --set=backup.enabled=true,secure={secure} >all.yaml; kubectl apply -f all.yaml",

@@ -3,7 +3,7 @@
 use std::os::unix::fs::symlink;
 use std::process::Command;
 use support::command::run;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -30,7 +30,7 @@ fn release_archive_works_as_a_kubectl_plugin() {
     run(&mut bash).unwrap();
     let installed = directory.path().join("installed");
     symlink("convene", installed.join("kubectl-convene")).unwrap();
-    let (servers, _) = Servers::formed_with(&[]);
+    let (servers, _) = TestNamespace::formed_with(&[]);
     let path = format!("{}:{}", installed.display(), std::env::var("PATH").unwrap());
     let elsewhere = tempfile::tempdir().unwrap();
     let mut plugin = Command::new("kubectl");
@@ -39,5 +39,5 @@ fn release_archive_works_as_a_kubectl_plugin() {
         .env("PATH", path)
         .current_dir(&elsewhere);
     // Retry, because `doctor` also reports transient conditions such as an election.
-    servers.repeat("a doctor run without findings", || run(&mut plugin));
+    servers.retry("a doctor run without findings", || run(&mut plugin));
 }

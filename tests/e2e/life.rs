@@ -13,7 +13,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 use support::kustomize;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 use support::whole_state::WholeState;
 
 /// The maximum write pause in a planned step. A longer one means that quorum was lost. The
@@ -23,7 +23,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 
 struct Lifecycle {
-    servers: Servers,
+    servers: TestNamespace,
     /// The content of `my-values.yaml`.
     values: Value,
     state: WholeState,
@@ -44,7 +44,7 @@ impl Lifecycle {
     /// Creates a namespace, and copies the chart to `deploy` in the test directory with the test
     /// cluster's images as its defaults.
     fn new(values: Value) -> Self {
-        let mut servers = Servers::new(&[]);
+        let mut servers = TestNamespace::new(&[]);
         servers.write_every = WRITE_EVERY;
         servers.sh(concat!("cp -R '", env!("CARGO_MANIFEST_DIR"), "/deploy' ."));
         let file = servers.directory.path().join("deploy/values.yaml");

@@ -2,12 +2,12 @@
 
 use reqwest::Method;
 use serde_json::json;
-use support::namespace::{SERVERS, Servers};
+use support::namespace::{SERVERS, TestNamespace};
 use support::whole_state::Acls;
 
 #[test]
 fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
-    let servers = Servers::new(&["secure"]);
+    let servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
     servers.formed(3);
     servers.rolled_out("deployment/consul-secure");
@@ -31,7 +31,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         // Write a KV entry first. Consul cannot take a snapshot while the last log entry is a
         // configuration change.
         let key = format!("/v1/kv/{number}");
-        servers.ask_any(Method::PUT, &key, "x");
+        servers.request_any(Method::PUT, &key, "x");
         if situation == "A bad rollout" {
             servers.kubectl("set image statefulset consul-server consul=missing");
             servers.wait_for("the bad Pod", || {
@@ -41,20 +41,20 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
             });
         }
         if situation == "Start without convene" {
-            servers.snapshot_logs();
+            servers.take_raft_snapshots();
         }
         let lost = [("LOST", "consul-server-2")];
         let run = || servers.run_commands_with(page, situation, &lost);
         if situation == "Not sure what is wrong" {
             // Retry, because `doctor` also reports transient conditions such as an election.
-            servers.repeat(situation, run);
+            servers.retry(situation, run);
         } else if situation == "A bad rollout" {
             servers.run_block(page, situation, "rollout undo", &[]);
         } else {
             run().unwrap();
         }
         servers.formed(3);
-        servers.ask_any(Method::GET, &key, "");
+        servers.request_any(Method::GET, &key, "");
         servers.assert_whole(&state);
     }
 }

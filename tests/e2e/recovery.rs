@@ -7,15 +7,15 @@ mod copies;
 use reqwest::Method;
 use serde_json::json;
 use std::net::SocketAddr;
-use support::agent::{Voter, ids};
-use support::namespace::{SERVERS, Servers};
+use support::agent::{ListedVoter, ids};
+use support::namespace::{SERVERS, TestNamespace};
 use support::whole_state::{Acls, WholeState};
 
 const BOTH: &str = "--lost=consul-server-1,consul-server-2";
 
 /// Creates three servers with ACLs and TLS, and waits until each has the complete test state.
-fn secure(components: &'static [&'static str]) -> (Servers, Vec<Voter>, WholeState) {
-    let (servers, voters) = Servers::formed_with(components);
+fn secure(components: &'static [&'static str]) -> (TestNamespace, Vec<ListedVoter>, WholeState) {
+    let (servers, voters) = TestNamespace::formed_with(components);
     servers.rolled_out("deployment/consul-secure");
     let state = servers.store_whole_state(Acls::On);
     servers.assert_whole(&state);
@@ -24,11 +24,15 @@ fn secure(components: &'static [&'static str]) -> (Servers, Vec<Voter>, WholeSta
 
 /// Applies `deploy/recover` for the first server. Returns the exit code and the failed
 /// preconditions.
-fn recover(servers: &Servers, arguments: &[&str]) -> (i64, Vec<String>) {
+fn recover(servers: &TestNamespace, arguments: &[&str]) -> (i64, Vec<String>) {
     recover_with(servers, &[], arguments)
 }
 
-fn recover_with(servers: &Servers, components: &[&str], arguments: &[&str]) -> (i64, Vec<String>) {
+fn recover_with(
+    servers: &TestNamespace,
+    components: &[&str],
+    arguments: &[&str],
+) -> (i64, Vec<String>) {
     let arguments = [&["recover"], arguments].concat();
     let patch = json!([{"op": "replace", "path": "/spec/containers/0/args", "value": arguments}]);
     let patches = json!([{"target": {"kind": "Pod"}, "patch": patch.to_string()}]);
@@ -52,13 +56,17 @@ fn recover_with(servers: &Servers, components: &[&str], arguments: &[&str]) -> (
     )
 }
 
-fn scale(servers: &Servers, replicas: usize) {
+fn scale(servers: &TestNamespace, replicas: usize) {
     servers.scale(replicas);
     servers.wait_for("the Pods", || servers.pods(SERVERS).len() == replicas);
 }
 
 /// Wipes two disks while keeping their PVCs, and follows "Recover by hand".
-fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter], token: &str) {
+fn lose_two_disks_and_recover_by_hand(
+    servers: &TestNamespace,
+    before: &[ListedVoter],
+    token: &str,
+) {
     for server in &before[1..] {
         servers.wipe(&server.name);
     }
@@ -124,7 +132,7 @@ fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
     assert_eq!(recover(&servers, &[&stopped, "--yes"]), (0, vec![]));
     scale(&servers, 1);
     servers.formed(1);
-    servers.ask_any(Method::PUT, "/v1/kv/after", "x");
+    servers.request_any(Method::PUT, "/v1/kv/after", "x");
     // The two returning servers were a majority of the previous cluster, so with their stale data
     // they could elect their own leader.
     scale(&servers, 3);
@@ -137,7 +145,7 @@ fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
             .all(|(new, old)| new.id != old.id),
         "{after:?}"
     );
-    servers.ask_any(Method::GET, "/v1/kv/after?consistent", "");
+    servers.request_any(Method::GET, "/v1/kv/after?consistent", "");
     servers.assert_whole(&state);
 
     let alone = json!([{"id": after[2].id, "address": SocketAddr::new(after[2].ip, 8300)}]);

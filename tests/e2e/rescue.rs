@@ -3,8 +3,8 @@
 use reqwest::Method;
 use serde_json::json;
 use std::process::Command;
-use support::agent::Agent;
-use support::namespace::{Servers, TOKEN};
+use support::agent::AgentApi;
+use support::namespace::{TOKEN, TestNamespace};
 use support::whole_state::{Acls, WholeState};
 
 const MANIFEST: &str = include_str!("plain.yaml");
@@ -27,8 +27,8 @@ kubectl create configmap consul --from-literal=CONSUL_HTTP_ADDR=localhost:8501 -
 
 /// Starts the servers, writes test data of every kind (the [`WholeState`]), and waits until each
 /// server has all of it.
-fn start(acls: Acls) -> (Servers, WholeState) {
-    let servers = Servers::new(if acls == Acls::On { &["tls"] } else { &[] });
+fn start(acls: Acls) -> (TestNamespace, WholeState) {
+    let servers = TestNamespace::new(if acls == Acls::On { &["tls"] } else { &[] });
     if acls == Acls::On {
         servers.run_script(SECURE, &[("TOKEN", TOKEN)]).unwrap();
     }
@@ -40,10 +40,10 @@ fn start(acls: Acls) -> (Servers, WholeState) {
 }
 
 /// Waits until no server has a leader, and then rescues the cluster.
-fn rescue(servers: &Servers, state: &WholeState) {
+fn rescue(servers: &TestNamespace, state: &WholeState) {
     servers.wait_for("the loss of the leader", || {
         let agents = servers.agents();
-        let has_none = |agent: &Agent| agent.get("/v1/status/leader") == Some(json!(""));
+        let has_none = |agent: &AgentApi| agent.get("/v1/status/leader") == Some(json!(""));
         !agents.is_empty() && agents.iter().all(has_none)
     });
     let rescued = Command::new(env!("CARGO_BIN_EXE_convene"))
@@ -53,7 +53,7 @@ fn rescue(servers: &Servers, state: &WholeState) {
         .output()
         .unwrap();
     assert!(rescued.status.success(), "{rescued:?}");
-    servers.all_vote(3);
+    servers.wait_for_voters(3);
     servers.assert_whole(state);
 }
 
@@ -69,9 +69,9 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
     servers.kubectl("delete pvc --all --wait=false");
     servers.kubectl("delete pod --all --force --grace-period=0");
     servers.formed(3);
-    servers.ask_any(Method::PUT, "/v1/kv/new", "x");
+    servers.request_any(Method::PUT, "/v1/kv/new", "x");
     assert_eq!(
-        servers.ask_any(Method::GET, "/v1/kv/?keys", ""),
+        servers.request_any(Method::GET, "/v1/kv/?keys", ""),
         json!(["new"])
     );
     let directory = servers.directory.path();
@@ -87,7 +87,7 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
         .run_commands_with("runbook.md", "Use saved data", &variables)
         .unwrap();
     assert_eq!(
-        servers.ask_any(Method::GET, "/v1/kv/?keys&separator=/", ""),
+        servers.request_any(Method::GET, "/v1/kv/?keys&separator=/", ""),
         json!(["whole/"])
     );
     servers.assert_whole(&state);
@@ -97,7 +97,7 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
 fn servers_scaled_down_long_ago_rejoin_with_their_data() {
     let (servers, state) = start(Acls::Off);
     // Take Raft snapshots, so that Consul drops no log entries when the servers restart.
-    servers.snapshot_logs();
+    servers.take_raft_snapshots();
     // After a week offline, Consul refuses to start and advises deleting the data.
     let old = r#"echo '{"last_seen_unix":1700000000}' >/consul/data/server_metadata.json"#;
     for server in ["consul-1", "consul-2"] {

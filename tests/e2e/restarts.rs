@@ -1,11 +1,11 @@
 //! Tests that the cluster stays available through every way that Kubernetes can stop a server.
 
 use serde_json::Value;
-use support::namespace::{SERVERS, Servers, is_ready};
+use support::namespace::{SERVERS, TestNamespace, is_ready};
 use support::wait::in_parallel;
 
 /// Evicts two servers. Kubernetes allows the second eviction only after the first server is back.
-fn drain(servers: &Servers) {
+fn drain(servers: &TestNamespace) {
     let first = || servers.get("pod consul-server-0").remove(0);
     let before = first();
     // The disruption budget takes a moment to count the last server that became ready.
@@ -21,7 +21,7 @@ fn drain(servers: &Servers) {
 }
 
 /// Kills all agents simultaneously, and waits until Kubernetes has restarted their containers.
-fn kill_agents(servers: &Servers) {
+fn kill_agents(servers: &TestNamespace) {
     // The command may fail, because the container exits while it is running.
     in_parallel(0..3, |ordinal| {
         servers
@@ -38,7 +38,7 @@ fn kill_agents(servers: &Servers) {
 /// A planned shutdown must not disrupt writes, and a crash must not lose any.
 #[test]
 fn cluster_survives_every_kind_of_shutdown() {
-    let (servers, before) = Servers::formed_with(&[]);
+    let (servers, before) = TestNamespace::formed_with(&[]);
     let disturb = |what: &str, disturb: &dyn Fn()| {
         eprintln!("{what}");
         let (writes, after) = servers.disturb(3, disturb);
@@ -55,7 +55,7 @@ fn cluster_survives_every_kind_of_shutdown() {
 #[test]
 fn changing_replicas_scales_the_cluster() {
     // Five servers run on three nodes here, so they need the component `one-node`.
-    let (servers, three) = Servers::formed_with(&["one-node"]);
+    let (servers, three) = TestNamespace::formed_with(&["one-node"]);
     let writes = servers.under_writes(|| {
         for count in [5, 3, 1, 3] {
             servers.scale(count);

@@ -1,11 +1,11 @@
 //! Tests that the secrets of `deploy/components/secure` can be replaced.
 
 use serde_json::{Value, json};
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 
 #[test]
 fn replaced_secrets_stay_replaced() {
-    let mut servers = Servers::new(&["secure"]);
+    let mut servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
     let ip = servers.formed(3)[0].ip;
     servers.rolled_out("deployment/consul-secure");
@@ -37,14 +37,14 @@ fn replaced_secrets_stay_replaced() {
 
     let old = value("consul-gossip", "gossip.json");
     // A keyring change succeeds only if every agent responds within 3 s.
-    servers.repeat("a new gossip key", || {
+    servers.retry("a new gossip key", || {
         servers.run_commands("security.md", "A new gossip key")
     });
     let new = value("consul-gossip", "gossip.json");
     assert_ne!(new, old);
     let list = "exec deployment/consul-secure -- consul keyring -list";
     let list: Vec<&str> = list.split(' ').collect();
-    let keys = servers.repeat("the keys of all agents", || servers.try_kubectl(&list));
+    let keys = servers.retry("the keys of all agents", || servers.try_kubectl(&list));
     let key = |text: &str| text.split('"').nth(3).unwrap().to_owned();
     assert!(keys.contains(&key(&new)) && !keys.contains(&key(&old)));
     let members = servers.kubectl("exec daemonset/consul-client -c consul -- consul members");
@@ -60,7 +60,7 @@ const WITH_SCRIPT: &str = "108c6a7";
 
 #[test]
 fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
-    let servers = Servers::new(&["secure"]);
+    let servers = TestNamespace::new(&["secure"]);
     servers.customize("server", servers.components, json!([]));
     let root = env!("CARGO_MANIFEST_DIR");
     servers.sh(&format!(

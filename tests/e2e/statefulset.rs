@@ -1,7 +1,7 @@
 //! Applies the manifests of `docs/statefulset.md` as they are printed, with ACLs enabled.
 
 use support::command::variable;
-use support::namespace::{Servers, TOKEN};
+use support::namespace::{TOKEN, TestNamespace};
 
 const PAGE: &str = "statefulset.md";
 
@@ -25,7 +25,7 @@ fn manifests(heading: &str) -> Vec<String> {
 }
 
 fn forms_a_cluster_and_uses_the_token(form: &str) {
-    let mut servers = Servers::new(&[]);
+    let mut servers = TestNamespace::new(&[]);
     servers.allow_root();
     servers.name = "consul".to_owned();
     servers.selector = "app=consul".to_owned();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
 use support::command::run;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
@@ -65,7 +65,7 @@ fn injected() -> [String; 2] {
 
 #[test]
 fn rendered_manifests_pass_strict_validation() {
-    let mut servers = Servers::new(&[]);
+    let mut servers = TestNamespace::new(&[]);
     servers.allow_root();
     // The Pod of `deploy/recover` is admitted only if its ServiceAccount exists.
     servers.kubectl("create serviceaccount consul-server");

@@ -4,14 +4,14 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use support::namespace::{Servers, is_ready};
+use support::namespace::{TestNamespace, is_ready};
 
 const WEB: &str = "app.kubernetes.io/name=web";
 const REPLICAS: usize = 5;
 
 /// Applies clients with `convene sync`, but without the hostPort, which the namespace's Pod
 /// Security level forbids.
-fn apply_clients(servers: &Servers) {
+fn apply_clients(servers: &TestNamespace) {
     let container = "/spec/template/spec/containers/0";
     // The test stops all clients at once. With Consul's default, a server can miss a leave message
     // and then lists the next client with that name as failed until convene repairs it.
@@ -30,7 +30,7 @@ fn apply_clients(servers: &Servers) {
 }
 
 /// Schedules the clients on all nodes or on none.
-fn run_clients(servers: &Servers, run: bool) {
+fn run_clients(servers: &TestNamespace, run: bool) {
     let selector = if run {
         Value::Null
     } else {
@@ -43,14 +43,14 @@ fn run_clients(servers: &Servers, run: bool) {
 }
 
 /// Returns the addresses of the application's passing instances in Consul.
-fn instances(servers: &Servers) -> BTreeSet<String> {
-    let found = servers.ask_any(Method::GET, "/v1/health/service/web?passing", "");
+fn instances(servers: &TestNamespace) -> BTreeSet<String> {
+    let found = servers.request_any(Method::GET, "/v1/health/service/web?passing", "");
     let address = |one: &Value| one["Service"]["Address"].as_str().unwrap().to_owned();
     found.as_array().unwrap().iter().map(address).collect()
 }
 
 /// Returns the IPs of the application's Pods, excluding terminating ones.
-fn pods(servers: &Servers) -> BTreeSet<String> {
+fn pods(servers: &TestNamespace) -> BTreeSet<String> {
     let pods = servers.pods(WEB).into_iter();
     pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
         .map(|pod| pod["status"]["podIP"].as_str().unwrap().to_owned())
@@ -59,7 +59,7 @@ fn pods(servers: &Servers) -> BTreeSet<String> {
 
 #[test]
 fn a_rollout_waits_until_consul_has_the_new_pods() {
-    let (mut servers, _) = Servers::formed_with(&[]);
+    let (mut servers, _) = TestNamespace::formed_with(&[]);
     servers.components = &["sync"];
     apply_clients(&servers);
     servers.apply_manifest(include_str!("web.yaml"));

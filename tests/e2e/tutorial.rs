@@ -2,11 +2,11 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 
 #[test]
 fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
-    let servers = Servers::new(&["one-node"]);
+    let servers = TestNamespace::new(&["one-node"]);
     // Equivalent to the "Prepare" section, but with the test cluster's images.
     servers.customize("server", servers.components, json!([]));
     let run = |heading: &str| servers.run_commands("tutorial.md", heading).unwrap();
@@ -27,7 +27,7 @@ fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
     });
 
     run("Read the key");
-    let key = servers.ask_any(Method::GET, "/v1/kv/greeting", "");
+    let key = servers.request_any(Method::GET, "/v1/kv/greeting", "");
     // "hello" in Base64.
     assert_eq!(key[0]["Value"], "aGVsbG8=");
 

@@ -1,14 +1,14 @@
 //! Tests what happens to a cluster when its StatefulSet, some volumes or all volumes are deleted.
 
 use serde_json::json;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 use support::whole_state::Acls;
 
 /// Deletes the StatefulSet of one cluster three times: alone, with one volume, and with all
 /// volumes.
 #[test]
 fn cluster_survives_statefulset_deletion_while_volumes_remain() {
-    let (servers, first) = Servers::formed_with(&[]);
+    let (servers, first) = TestNamespace::formed_with(&[]);
     let delete = || servers.kubectl("delete statefulset consul-server --cascade=foreground");
     let state = servers.store_whole_state(Acls::Off);
     delete();
@@ -49,7 +49,7 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
 
 #[test]
 fn wiped_disks_on_existing_pvcs_do_not_bootstrap_automatically() {
-    let (servers, before) = Servers::formed_with(&[]);
+    let (servers, before) = TestNamespace::formed_with(&[]);
     for server in &before {
         servers.wipe(&server.name);
     }

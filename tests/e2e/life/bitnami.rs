@@ -20,7 +20,7 @@ fn migration_from_bitnami_keeps_all_data() {
     let mut life = Lifecycle::new(json!({}));
     install_old_release(&life);
     life.servers.selector = OLD.to_owned();
-    life.servers.all_vote(3);
+    life.servers.wait_for_voters(3);
     life.state = life.servers.store_whole_state(Acls::Off);
 
     eprintln!("step: new servers join");

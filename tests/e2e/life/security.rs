@@ -144,7 +144,7 @@ fn mark_old_pods_unready(life: &Lifecycle) {
 
 fn remove_convene(life: &mut Lifecycle) {
     let section = |text| block("runbook.md", "Start without convene", text);
-    life.servers.snapshot_logs();
+    life.servers.take_raft_snapshots();
     life.step("remove convene", Disruption::LongPause, |life| {
         life.servers.sh(&section("kubectl patch"));
         life.servers.rolled_out("statefulset/consul-server");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
 use support::namespace::manual::block;
-use support::namespace::{SERVERS, Servers, consul_upgrade};
+use support::namespace::{SERVERS, TestNamespace, consul_upgrade};
 use support::whole_state::Acls;
 
 /// The poll interval for checks that spawn processes.
@@ -95,7 +95,7 @@ fn secure_cluster_survives_maintenance_and_restores_from_backups() {
 }
 
 /// Starts an S3-compatible server and creates the Secret with its rclone config.
-fn create_bucket(servers: &Servers) {
+fn create_bucket(servers: &TestNamespace) {
     let values = std::fs::read_to_string(servers.directory.path().join("deploy/values.yaml"));
     let values: Value = serde_json::from_str(&values.unwrap()).unwrap();
     let image = format!(
@@ -149,12 +149,12 @@ fn replace_gossip_key(life: &Lifecycle) {
     };
     let old = key();
     // A keyring change succeeds only if every agent responds within 3 s.
-    servers.repeat("a new gossip key", || {
+    servers.retry("a new gossip key", || {
         servers.run_commands("security.md", "A new gossip key")
     });
     let new = key();
     assert_ne!(new, old);
-    let rings = servers.ask_any(Method::GET, "/v1/operator/keyring", "");
+    let rings = servers.request_any(Method::GET, "/v1/operator/keyring", "");
     assert_eq!(rings[0]["Keys"], json!({new.as_str().unwrap(): 3}));
 }
 
@@ -174,21 +174,21 @@ fn back_up(life: &Lifecycle) {
         let operations: Value = (first..extra_key_count().min(first + MAX_TRANSACTION_OPS))
             .map(set)
             .collect();
-        servers.ask_any(Method::PUT, "/v1/txn", &operations.to_string());
+        servers.request_any(Method::PUT, "/v1/txn", &operations.to_string());
     }
-    servers.ask_any(Method::PUT, "/v1/kv/app/last", "x");
+    servers.request_any(Method::PUT, "/v1/kv/app/last", "x");
     life.run("backups.md", "Back up", &[]);
-    servers.ask_any(Method::PUT, "/v1/kv/app/late", "x");
+    servers.request_any(Method::PUT, "/v1/kv/app/late", "x");
 }
 
 fn keys(life: &Lifecycle, prefix: &str) -> Vec<Value> {
     let path = format!("/v1/kv/{prefix}?keys&consistent");
-    serde_json::from_value(life.servers.ask_any(Method::GET, &path, "")).unwrap()
+    serde_json::from_value(life.servers.request_any(Method::GET, &path, "")).unwrap()
 }
 
 fn restore_some_keys(life: &Lifecycle) {
     let servers = &life.servers;
-    servers.ask_any(Method::DELETE, "/v1/kv/app/last", "");
+    servers.request_any(Method::DELETE, "/v1/kv/app/last", "");
     let some = block("backups.md", "Restore a backup", "KEYS=");
     servers.run_script(&some, &[]).unwrap_err();
     servers.run_script(&some, &[("KEYS", "app/")]).unwrap();

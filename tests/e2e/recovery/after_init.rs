@@ -5,7 +5,7 @@ use super::{BOTH, lose_two_disks_and_recover_by_hand, recover_with, scale, secur
 use reqwest::Method;
 use std::collections::BTreeSet;
 use std::fs;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 use support::namespace::manual::block;
 use support::whole_state::{Acls, WholeState};
 
@@ -48,9 +48,9 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
 }
 
 /// Deletes and recreates an intention and a resolver.
-fn store_again(servers: &Servers) -> WholeState {
+fn store_again(servers: &TestNamespace) -> WholeState {
     for entry in ["service-intentions/db", "service-resolver/web"] {
-        servers.ask_any(Method::DELETE, &format!("/v1/config/{entry}"), "");
+        servers.request_any(Method::DELETE, &format!("/v1/config/{entry}"), "");
     }
     let state = servers.store_whole_state(Acls::On);
     servers.assert_whole(&state);
@@ -88,26 +88,26 @@ fn split_brain_is_resolved_with_the_data_of_either_cluster() {
         );
     }
     let same = servers.until("equal sums", || sums().ok().filter(|sums| sums.len() == 1));
-    servers.ask_any(Method::PUT, "/v1/kv/first", "x");
+    servers.request_any(Method::PUT, "/v1/kv/first", "x");
     servers.until("another sum", || {
         sums().ok().filter(|sums| sums.len() == 1 && *sums != same)
     });
 
     let state = split_off_the_last_server(&servers);
-    assert_eq!(servers.repeat("both sums", sums).len(), 2);
+    assert_eq!(servers.retry("both sums", sums).len(), 2);
     let snapshot = fs::metadata(servers.directory.path().join("consul-server-2.snap"));
     assert!(snapshot.unwrap().len() > 0);
     let variables = [("LOST", "consul-server-2"), ("CONSUL_HTTP_TOKEN", &token)];
     servers.run_block("recovery.md", "Two clusters", "delete pvc", &variables);
     servers.formed(3);
-    servers.ask_any(Method::GET, "/v1/kv/first", "");
+    servers.request_any(Method::GET, "/v1/kv/first", "");
     servers.run_block("recovery.md", "Two clusters", "--restore", &variables);
     servers.formed(3);
     servers.assert_whole(&state);
 }
 
 /// Makes `consul-server-2` leave and bootstrap its own cluster. Returns the state stored there.
-fn split_off_the_last_server(servers: &Servers) -> WholeState {
+fn split_off_the_last_server(servers: &TestNamespace) -> WholeState {
     // A restart of the container does not run `convene init`.
     let script = r#"cd /consul/data && mkdir old && mv raft serf node-id convene/state.json old &&
         jq '.bootstrap_expect = 1 | .retry_join = []' convene/agent.json >new.json &&

@@ -4,7 +4,7 @@ use super::{recover, scale, secure};
 use serde_json::json;
 use std::path::Path;
 use support::command::variable;
-use support::namespace::Servers;
+use support::namespace::TestNamespace;
 
 #[test]
 fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
@@ -37,7 +37,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     assert_eq!(servers.formed(3)[..2], before[..2]);
     servers.assert_whole(&state);
 
-    let copy = Servers::new(&["secure"]);
+    let copy = TestNamespace::new(&["secure"]);
     (0..2).for_each(|number| create_claim(&copy, number, &archive(number)));
     let none = json!([{"op": "replace", "path": "/spec/replicas", "value": 0}]);
     let none = json!([{"target": {"kind": "StatefulSet"}, "patch": none.to_string()}]);
@@ -50,7 +50,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     assert_eq!(servers.formed(3)[..2], before[..2]);
 }
 
-fn knows_all_claims(servers: &Servers) -> bool {
+fn knows_all_claims(servers: &TestNamespace) -> bool {
     let claims = servers.get("pvc");
     (0..3).all(|number| {
         let file = "/consul/data/convene/state.json";
@@ -64,7 +64,7 @@ fn knows_all_claims(servers: &Servers) -> bool {
     })
 }
 
-fn until_logged(servers: &Servers, server: &str, reason: &str) {
+fn until_logged(servers: &TestNamespace, server: &str, reason: &str) {
     servers.wait_for(reason, || {
         let log = servers.try_kubectl(&["logs", server]);
         log.is_ok_and(|log| log.contains(reason))
@@ -72,7 +72,7 @@ fn until_logged(servers: &Servers, server: &str, reason: &str) {
 }
 
 /// Creates a server's PVC and fills it from an archive.
-fn create_claim(servers: &Servers, number: usize, archive: &Path) {
+fn create_claim(servers: &TestNamespace, number: usize, archive: &Path) {
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": format!("data-consul-server-{number}")},
@@ -87,7 +87,7 @@ fn create_claim(servers: &Servers, number: usize, archive: &Path) {
 }
 
 /// Runs a command in a Pod that mounts a server's PVC at `/data`.
-fn on_claim(servers: &Servers, number: usize, command: &str) {
+fn on_claim(servers: &TestNamespace, number: usize, command: &str) {
     let claim = json!({"claimName": format!("data-consul-server-{number}")});
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "copy"},
