@@ -262,8 +262,10 @@ impl Summary {
             runs: runs.len(),
             seconds: Spread::of(runs.iter().map(|run| run.seconds))?,
             fewest_voters: impact().map(|impact| impact.writes.fewest_voters()).min(),
-            pause: Spread::of(impact().map(|impact| impact.writes.pause().as_secs_f64())),
-            all_accept: Spread::of(impact().map(|impact| impact.writes.last_failure())),
+            pause: Spread::of(impact().map(|impact| impact.writes.longest_pause().as_secs_f64())),
+            all_accept: Spread::of(
+                impact().map(|impact| impact.writes.seconds_until_last_failure()),
+            ),
             lost_writes: impact().map(|impact| impact.writes.lost.len()).sum(),
             locks: [0, 1].map(|kind| impact().map(|impact| impact.locks[kind]).sum()),
         })

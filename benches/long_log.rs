@@ -57,12 +57,12 @@ fn main() -> ExitCode {
             "| {} | {:.1} | {:.2} | {} of {} | {} |",
             side.name,
             writes.seconds(),
-            writes.pause().as_secs_f64(),
+            writes.longest_pause().as_secs_f64(),
             reads.without_data,
             reads.responses,
             reads.unready.len()
         );
-        let is_steady = reads.unready.is_empty() && writes.pause() <= LONGEST_PAUSE;
+        let is_steady = reads.unready.is_empty() && writes.longest_pause() <= LONGEST_PAUSE;
         if side.has_convene_run() && (reads.without_data > 0 || !is_steady) {
             missed.push("clients notice nothing".to_owned());
         }

@@ -128,8 +128,8 @@ fn measure(
         |((side, servers), (mut writes, fewest_ready))| {
             servers.formed(REPLICAS);
             let repaired = healed.elapsed().as_secs_f64();
-            writes.compare_with(&servers.agents());
-            eprintln!("  {side}: {:.1} s", writes.last_failure());
+            writes.record_lost_keys(&servers.agents());
+            eprintln!("  {side}: {:.1} s", writes.seconds_until_last_failure());
             NodeRun {
                 side,
                 row,
@@ -172,7 +172,7 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
             .collect();
         let spread = |figure: fn(&NodeRun) -> f64| Spread::of(runs.iter().copied().map(figure));
         let (Some(last), Some(failed), Some(repaired)) = (
-            spread(|run| run.writes.last_failure()),
+            spread(|run| run.writes.seconds_until_last_failure()),
             spread(|run| run.writes.failed.len() as f64),
             spread(|run| run.repaired),
         ) else {

@@ -168,7 +168,7 @@ impl DemoCluster {
     /// Fails unless all servers have all acknowledged writes. Returns their number.
     pub fn check_writes(&self) -> Result<usize> {
         let mut writes = self.writer.writes();
-        writes.compare_with(&self.agents);
+        writes.record_lost_keys(&self.agents);
         if !writes.lost.is_empty() {
             return Err(Error::other(format!("writes are lost: {:?}", writes.lost)));
         }

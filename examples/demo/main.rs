@@ -127,7 +127,7 @@ fn compare(clusters: &[DemoCluster; 3], svg_file: Option<PathBuf>) -> Result<()>
     )?;
     picture.print()?;
     for cluster in clusters {
-        let pause = cluster.writer.writes().pause().as_secs_f64();
+        let pause = cluster.writer.writes().longest_pause().as_secs_f64();
         let restarted = cluster.restarted.wait();
         let seconds = restarted.duration_since(picture.begun + MARGIN).as_secs();
         say(&format!(

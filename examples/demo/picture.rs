@@ -169,7 +169,10 @@ impl<'a> Timeline<'a> {
         }
         let texts = [
             format!("<tspan font-weight='bold'>{}</tspan>", cluster.name),
-            format!("writes pause for {:.1} s", writes.pause().as_secs_f64()),
+            format!(
+                "writes pause for {:.1} s",
+                writes.longest_pause().as_secs_f64()
+            ),
             cluster.fewest_voters().to_owned(),
         ];
         for (text, y) in texts.iter().zip((y + 13..).step_by(18)) {

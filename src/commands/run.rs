@@ -47,7 +47,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         let (context, executor) = (Arc::new(context), SerialExecutor::default());
         return match prepare_start(&mut signals, &context, &executor, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
-                &command.with_flag(&prepared.config_argument),
+                &command.words_with_final_argument(&prepared.config_argument),
                 Launch::Prepared,
             )),
             Preparation::Exit(code) => Ok(code),

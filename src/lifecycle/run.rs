@@ -229,7 +229,7 @@ async fn run_once(
         Preparation::Recovered(prepared) => (prepared, None),
         Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
     };
-    let words = command.with_flag(&prepared.config_argument);
+    let words = command.words_with_final_argument(&prepared.config_argument);
     let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
     let mut agent = Supervisor {
         process: Process::start(&words, launch)?,

@@ -16,7 +16,7 @@ use crate::volume::{DataDir, LOG_COPY, PersistedState, RaftPeer};
 use convene_consul::agent_command::RunningAgent;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
 use convene_consul::survivors::{
-    CGROUP, ContainerMemory, MEMORY_FILES, SNAPSHOT_MARK, recovery_drops_entries,
+    CGROUP, ContainerMemory, MEMORY_FILES, RECOVERY_SNAPSHOT_FLAG_FILE, recovery_drops_entries,
 };
 use convene_report::{Failure, Reason};
 use serde_json::json;
@@ -132,7 +132,7 @@ impl<'a> LogSnapshot<'a> {
         let data = self.data;
         if let Some(directory) = &self.directory {
             let made = format!("{LOG_COPY}/{directory}");
-            data.write(&format!("{made}/{SNAPSHOT_MARK}"), "")?;
+            data.write(&format!("{made}/{RECOVERY_SNAPSHOT_FLAG_FILE}"), "")?;
             peers_json::delete_snapshots(data)?;
             data.create_directory(SNAPSHOTS)?;
             data.rename(&made, directory)?;
@@ -157,7 +157,7 @@ pub fn lacks_memory(log: &Replay) -> bool {
         .iter()
         .filter_map(|name| fs::read_to_string(Path::new(CGROUP).join(name)).ok())
         .collect();
-    ContainerMemory::parse(&text).is_some_and(|memory| !memory.fits_copy(log.size))
+    ContainerMemory::parse(&text).is_some_and(|memory| !memory.has_memory_for_copy(log.size))
 }
 
 /// Returns the command line of a server agent that runs on the copy, on a free loopback port.

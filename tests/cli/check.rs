@@ -300,12 +300,13 @@ fn a_longer_probe_timeout_lets_a_slow_api_server_record_readiness() {
         assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
         serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
         set_probe_timeout(&kubernetes, &server, timeout_seconds);
-        let slow = kubernetes.at(SocketAddr::new(new_ip(), 6443), |api, request| {
-            if request.method != "GET" && request.path.contains("/configmaps") {
-                std::thread::sleep(Duration::from_secs(5));
-            }
-            Some(api.handle(request))
-        });
+        let slow =
+            kubernetes.serve_with_handler(SocketAddr::new(new_ip(), 6443), |api, request| {
+                if request.method != "GET" && request.path.contains("/configmaps") {
+                    std::thread::sleep(Duration::from_secs(5));
+                }
+                Some(api.handle(request))
+            });
         server.in_kubernetes(&slow);
         // On a busy machine, a probe can time out before it has read its Pod.
         server.until("a probe that reaches the write", || {

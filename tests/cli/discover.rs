@@ -87,7 +87,7 @@ fn table_lists_each_server_once_in_aligned_columns() {
         "statefulsets/a-long-name-of-consul-servers",
         json!({"spec": {"replicas": 3}}),
     );
-    kubernetes.pod(&names[1], pod);
+    kubernetes.create_or_replace_pod(&names[1], pod);
     kubernetes.apply(
         &format!("services/{}", names[1]),
         json!({"spec": {"clusterIPs": [service]}}),
@@ -171,7 +171,7 @@ fn service_without_the_server_port_is_reported_as_not_running() {
 fn host_port_is_used_on_the_host_network() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let node = new_ip();
-    kubernetes.pod("consul-abcde", node);
+    kubernetes.create_or_replace_pod("consul-abcde", node);
     let ports = json!([{"name": "serflan", "containerPort": 8301, "hostPort": 9301}]);
     kubernetes.apply(
         "pods/consul-abcde",

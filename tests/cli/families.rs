@@ -40,7 +40,7 @@ fn server_advertises_its_service_only_in_the_pods_ip_family() {
     for has_ipv4 in [true, false] {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         let mut server = fake("");
-        kubernetes.stateful_set("consul-server", &[server.ip]);
+        kubernetes.create_stateful_set("consul-server", &[server.ip]);
         // In these tests, a Service has the address of its Pod.
         let mut ips = vec!["fd00:96::7".to_owned()];
         ips.extend(has_ipv4.then(|| server.ip.to_string()));

@@ -479,8 +479,8 @@ fn leader_for_doctor(set: &Value) -> Value {
     let ip = new_ip();
     let kubernetes = Kubernetes::start(SocketAddr::new(ip, 6443));
     kubernetes.apply("statefulsets/consul", set.clone());
-    (0..3).for_each(|number| kubernetes.pod(&format!("consul-{number}"), ip));
-    let proxy = kubernetes.at(SocketAddr::new(ip, 6444), |api, request| {
+    (0..3).for_each(|number| kubernetes.create_or_replace_pod(&format!("consul-{number}"), ip));
+    let proxy = kubernetes.serve_with_handler(SocketAddr::new(ip, 6444), |api, request| {
         Some(match request.path.split_once(":8510/proxy/v1/") {
             Some((_, "status/leader")) => (200, json!(LEADER)),
             Some((_, "status/peers")) => (200, json!([LEADER])),

@@ -102,10 +102,10 @@ fn member_in_kubernetes() -> (Kubernetes, LocalServer) {
 fn servers_that_start_together_wait_for_each_others_addresses() {
     let (kubernetes, mut server) = member_in_kubernetes();
     let others = [new_ip(), new_ip()];
-    kubernetes.pod("consul-server-1", others[0]);
+    kubernetes.create_or_replace_pod("consul-server-1", others[0]);
     // The last Pod gets its address only after convene has listed the Pods.
     accept(SocketAddr::new(others[0], 8300), move |_| {
-        kubernetes.pod("consul-server-2", others[1]);
+        kubernetes.create_or_replace_pod("consul-server-2", others[1]);
     });
     assert_eq!(
         join_list(&mut server, &[SELECTOR, "--expect=3"]),
@@ -128,7 +128,7 @@ fn forbidden_error_names_the_missing_rbac_rule() {
 fn client_keeps_discovered_servers_if_another_source_is_slow() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let (mut client, other) = (LocalServer::new("client"), new_ip());
-    kubernetes.pod("consul-server-0", other);
+    kubernetes.create_or_replace_pod("consul-server-0", other);
     let unresponsive = std::net::UdpSocket::bind((new_ip(), 0)).unwrap();
     client.in_kubernetes(&kubernetes).fake_agent("");
     client.set(

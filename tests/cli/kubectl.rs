@@ -73,7 +73,7 @@ fn proxies_are_chosen_like_kubectl() {
 fn path_prefix_in_the_api_server_url_is_kept() {
     let (mut workstation, kubernetes) = workstation();
     let gateway = SocketAddr::new(new_ip(), 6443);
-    let proxied = kubernetes.at(gateway, |api, request| {
+    let proxied = kubernetes.serve_with_handler(gateway, |api, request| {
         let path = request.path.strip_prefix("/clusters/one")?.to_owned();
         Some(api.handle(&MockRequest {
             path,

@@ -181,7 +181,7 @@ fn leadership_transfer_avoids_a_recently_restarted_server() {
     for (second, third, expected) in [(2001, 2999, "id=1"), (2001, 2002, "id=2")] {
         let kubernetes = api();
         let mut server = LocalServer::new("consul-server-0");
-        kubernetes.stateful_set("consul-server", &[server.ip; 3]);
+        kubernetes.create_stateful_set("consul-server", &[server.ip; 3]);
         for (number, year) in [(0, 2000), (1, second), (2, third)] {
             let state = json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
             let status = json!({"containerStatuses": [{"name": "consul", "state": state}]});

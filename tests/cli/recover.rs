@@ -25,7 +25,7 @@ fn three() -> (Kubernetes, [LocalServer; 3]) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let mut servers = [0, 1, 2].map(|number| LocalServer::new(&format!("consul-server-{number}")));
     let ips = servers.each_ref().map(|server| server.ip);
-    kubernetes.stateful_set("consul-server", &ips);
+    kubernetes.create_stateful_set("consul-server", &ips);
     for (number, server) in servers.iter_mut().enumerate() {
         let address = format!("{}:8500", server.ip);
         server
@@ -33,7 +33,7 @@ fn three() -> (Kubernetes, [LocalServer; 3]) {
             .fake_agent("exit 7")
             .set("CONSUL_HTTP_ADDR", &address);
         let claim = format!("data-{}", server.name);
-        kubernetes.claim(&server.name, &server.data);
+        kubernetes.create_pvc(&server.name, &server.data);
         kubernetes.apply(
             &format!("persistentvolumeclaims/{claim}"),
             json!({"metadata": {"uid": claim}}),

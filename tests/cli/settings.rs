@@ -75,7 +75,7 @@ fn discover_uses_the_agents_retry_join() {
 fn unprotected_agent_is_reported() {
     let mut server = fake("sleep 60");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    kubernetes.stateful_set("consul-server", &[server.ip]);
+    kubernetes.create_stateful_set("consul-server", &[server.ip]);
     server.in_kubernetes(&kubernetes);
     let probes = SocketAddr::new(server.ip, 8510);
     server.set("CONVENE_PROBE_PORT", &probes.to_string());

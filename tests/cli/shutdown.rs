@@ -40,14 +40,15 @@ impl Terminating {
         let address = SocketAddr::new(server.ip, 8500);
         serve_agent(address, responses);
 
-        kubernetes.stateful_set("consul-server", &[server.ip; 3]);
+        kubernetes.create_stateful_set("consul-server", &[server.ip; 3]);
         kubernetes.terminate(NAME);
         let polls = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&polls);
-        let counting = kubernetes.at(SocketAddr::new(new_ip(), 6443), move |api, request| {
-            counter.fetch_add(usize::from(request.path.ends_with(NAME)), SeqCst);
-            Some(api.handle(request))
-        });
+        let counting =
+            kubernetes.serve_with_handler(SocketAddr::new(new_ip(), 6443), move |api, request| {
+                counter.fetch_add(usize::from(request.path.ends_with(NAME)), SeqCst);
+                Some(api.handle(request))
+            });
         // A snapshot of another test in the shared temporary directory would mask a stall.
         let temp_dir = server.file("").display().to_string();
         server
@@ -140,7 +141,7 @@ fn scale_down_is_recognized_after_a_long_throttle() {
     pod.start_hook();
     // At most 16 requests fit into the 5 s that other failures get.
     pod.server.until("more retries", || {
-        (pod.kubernetes.failed() > 16).then_some(())
+        (pod.kubernetes.failed_request_count() > 16).then_some(())
     });
     pod.kubernetes.clear_failures();
     assert_eq!(pod.cause_and_plan(), ["ScaledDown", "Leave"]);
@@ -152,7 +153,7 @@ fn throttled_lock_request_is_retried() {
     pod.kubernetes.fail("GET", "leases", 429);
     pod.start_hook();
     pod.server.until("more retries", || {
-        (pod.kubernetes.failed() > 20).then_some(())
+        (pod.kubernetes.failed_request_count() > 20).then_some(())
     });
     pod.kubernetes.clear_failures();
     assert_eq!(pod.server.wait_for_exit(), 0);

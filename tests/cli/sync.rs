@@ -124,9 +124,9 @@ fn missing_permissions_are_logged_once_for_all_pods() {
     node.sync.until_logged("KubernetesForbidden");
     node.kubernetes.clear_failures();
     node.kubernetes.fail("PATCH", "pods/", 403);
-    let before = node.kubernetes.failed();
+    let before = node.kubernetes.failed_request_count();
     node.sync.until("three rounds", || {
-        (node.kubernetes.failed() >= before + 6).then_some(())
+        (node.kubernetes.failed_request_count() >= before + 6).then_some(())
     });
     let lines = node.sync.count("KubernetesForbidden");
     assert!(lines <= 3, "{lines}");
@@ -158,12 +158,14 @@ fn watch_is_renewed_within_a_minute() {
     let mut node = node(|_| None);
     let watches: Arc<Mutex<Vec<String>>> = Arc::default();
     let (seen, address) = (Arc::clone(&watches), SocketAddr::new(new_ip(), 6443));
-    let proxy = node.kubernetes.at(address, move |api, request| {
-        if request.query.contains("watch=true") {
-            seen.lock().unwrap().push(request.query.clone());
-        }
-        Some(api.handle(request))
-    });
+    let proxy = node
+        .kubernetes
+        .serve_with_handler(address, move |api, request| {
+            if request.query.contains("watch=true") {
+                seen.lock().unwrap().push(request.query.clone());
+            }
+            Some(api.handle(request))
+        });
     node.sync.in_kubernetes(&proxy);
     node.start_sync();
     let query = node

@@ -78,7 +78,7 @@ fn init_warns_about_variables_of_the_agent_container() {
     for (key, expected) in [("command", &[LOCAL][..]), ("args", &[])] {
         let mut server = fake("");
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-        kubernetes.pod(&server.name, server.ip);
+        kubernetes.create_or_replace_pod(&server.name, server.ip);
         let container = json!({
             "name": "consul",
             key: ["consul", "agent", "-config-dir=/consul/config"],

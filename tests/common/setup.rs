@@ -26,9 +26,9 @@ pub fn stateful_set<const N: usize>(
     grace_period: &str,
 ) -> [LocalServer; N] {
     let mut servers = std::array::from_fn(|number| LocalServer::new(&format!("{name}-{number}")));
-    kubernetes.stateful_set(name, &servers.each_ref().map(|server| server.ip));
+    kubernetes.create_stateful_set(name, &servers.each_ref().map(|server| server.ip));
     for server in &mut servers {
-        kubernetes.claim(&server.name, &server.data);
+        kubernetes.create_pvc(&server.name, &server.data);
         server
             .in_kubernetes(kubernetes)
             .set("CONVENE_GRACE_PERIOD", grace_period);
@@ -46,8 +46,8 @@ pub fn installed<const N: usize>(grace_period: &str) -> (Kubernetes, [LocalServe
 /// Returns a StatefulSet of one server whose fake agent exits with 7.
 pub fn single_server() -> (Kubernetes, LocalServer) {
     let (kubernetes, mut server) = (api(), fake("exit 7"));
-    kubernetes.stateful_set("consul-server", &[server.ip]);
-    kubernetes.claim(&server.name, &server.data);
+    kubernetes.create_stateful_set("consul-server", &[server.ip]);
+    kubernetes.create_pvc(&server.name, &server.data);
     server.in_kubernetes(&kubernetes);
     (kubernetes, server)
 }

@@ -40,7 +40,7 @@ fn only_a_scale_down_leaves_under_run_exec_and_init() {
     let peers = || first.get("/v1/status/peers").as_array().unwrap().len();
     delete_with_hook(&kubernetes, with_exec);
     assert_eq!(peers(), 4, "a restart keeps the vote");
-    kubernetes.pod(&with_exec.name, with_exec.ip);
+    kubernetes.create_or_replace_pod(&with_exec.name, with_exec.ip);
     start_with(with_exec, &consul, &exec, &[ACLS]);
     until_ready(with_exec);
 

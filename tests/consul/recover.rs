@@ -215,7 +215,7 @@ fn adopted_copy_leads_alone_and_never_contacts_the_original() {
     original[0].assert_has(&state);
     let mut copy = LocalServer::new("drill-0");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    kubernetes.stateful_set("drill", &[copy.ip]);
+    kubernetes.create_stateful_set("drill", &[copy.ip]);
     copy.in_kubernetes(&kubernetes);
     original[0].kill();
     let copied = Command::new("cp")

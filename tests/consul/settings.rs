@@ -166,7 +166,7 @@ fn every_command_finds_the_bootstrap_token_of_hashicorps_chart() {
     let consul = consul_binary();
     let mut server = LocalServer::new("consul-server-0");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    kubernetes.stateful_set("consul-server", &[server.ip]);
+    kubernetes.create_stateful_set("consul-server", &[server.ip]);
     let secret = json!({"data": {"token": TOKEN_IN_BASE64}});
     kubernetes.apply("secrets/consul-bootstrap-acl-token", secret);
     server.in_kubernetes(&kubernetes);

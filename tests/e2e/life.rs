@@ -88,7 +88,7 @@ impl Lifecycle {
         }
         let writes = self.servers.under_writes(step);
         writes.assert_kept();
-        assert!(allowed == Disruption::LongPause || writes.pause() < MAX_PAUSE);
+        assert!(allowed == Disruption::LongPause || writes.longest_pause() < MAX_PAUSE);
     }
 
     fn write_values(&self) {

@@ -341,7 +341,7 @@ fn metrics() -> String {
     let metrics = Metrics::default();
     metrics.set_phase("running");
     metrics.set_waiting(Some(Reason::PeerUnknown));
-    metrics.set_restart_step("lock", 1.0);
+    metrics.set_restart_step_duration("lock", 1.0);
     let (mut rows, mut help) = (Vec::new(), "");
     let text = metrics.text();
     for line in text.lines() {

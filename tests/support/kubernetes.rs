@@ -47,13 +47,13 @@ impl Kubernetes {
             address,
             store: Arc::default(),
         };
-        this.at(address, |api, request| Some(api.handle(request)))
+        this.serve_with_handler(address, |api, request| Some(api.handle(request)))
     }
 
     /// Serves the same objects at `address` through `handler`, which can observe, modify or
     /// override each request. If `handler` returns `None`, the connection is closed without a
     /// response.
-    pub fn at(
+    pub fn serve_with_handler(
         &self,
         address: SocketAddr,
         handler: impl Fn(&Self, &MockRequest) -> Option<(u16, Value)> + Send + Sync + 'static,
@@ -140,12 +140,12 @@ impl Kubernetes {
     }
 
     /// Returns how many requests have hit an injected failure.
-    pub fn failed(&self) -> usize {
+    pub fn failed_request_count(&self) -> usize {
         self.lock().failed
     }
 
     /// Creates a new PVC for a StatefulSet's server, mounted at `data`.
-    pub fn claim(&self, server: &str, data: &Path) {
+    pub fn create_pvc(&self, server: &str, data: &Path) {
         let path = format!("statefulsets/{}", server.rsplit_once('-').unwrap().0);
         let container = &self.get(&path)["spec"]["template"]["spec"]["containers"][0];
         let mut mounts = container["volumeMounts"]
@@ -173,13 +173,13 @@ impl Kubernetes {
 
     /// Creates a StatefulSet with Pods at these addresses. Each Pod gets a per-Pod Service whose
     /// ClusterIP equals the Pod IP.
-    pub fn stateful_set(&self, name: &str, ips: &[IpAddr]) {
+    pub fn create_stateful_set(&self, name: &str, ips: &[IpAddr]) {
         self.apply(
             &format!("statefulsets/{name}"),
             json!({"metadata": {"uid": "set"}, "spec": {"replicas": ips.len()}}),
         );
         for (number, ip) in ips.iter().enumerate() {
-            self.pod(&format!("{name}-{number}"), *ip);
+            self.create_or_replace_pod(&format!("{name}-{number}"), *ip);
             self.apply(
                 &format!("services/{name}-{number}"),
                 json!({"spec": {"clusterIPs": [ip]}}),
@@ -188,7 +188,7 @@ impl Kubernetes {
     }
 
     /// Creates a Pod, replacing any existing Pod with this name.
-    pub fn pod(&self, name: &str, ip: IpAddr) {
+    pub fn create_or_replace_pod(&self, name: &str, ip: IpAddr) {
         let path = format!("pods/{name}");
         let spec = self.get(&path)["spec"].clone();
         self.delete(&path);

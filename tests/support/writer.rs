@@ -35,7 +35,7 @@ pub struct Writes {
     pub failed: Vec<Instant>,
     /// The number of voters in the leader's Raft configuration, recorded whenever it changed.
     pub voters: Vec<(Instant, usize)>,
-    /// Acknowledged keys that [`Self::compare_with`] found missing on a server.
+    /// Acknowledged keys that [`Self::record_lost_keys`] found missing on a server.
     pub lost: BTreeSet<String>,
 }
 
@@ -122,7 +122,7 @@ impl Writes {
     /// Adds to `lost` every acknowledged key that is missing from one of these servers' local
     /// state.
     #[track_caller]
-    pub fn compare_with(&mut self, agents: &[AgentApi]) {
+    pub fn record_lost_keys(&mut self, agents: &[AgentApi]) {
         assert!(!agents.is_empty());
         for agent in agents {
             let kept = agent.keys(PREFIX);
@@ -147,12 +147,12 @@ impl Writes {
     }
 
     /// The longest gap between acknowledged writes.
-    pub fn pause(&self) -> Duration {
+    pub fn longest_pause(&self) -> Duration {
         self.pauses().map(|(_, pause)| pause).max().unwrap()
     }
 
     /// Seconds from the start of the disruption to the start of the last failed write.
-    pub fn last_failure(&self) -> f64 {
+    pub fn seconds_until_last_failure(&self) -> f64 {
         let last = self.failed.iter().max().unwrap_or(&self.begun);
         last.duration_since(self.begun).as_secs_f64()
     }
@@ -178,7 +178,7 @@ impl Writes {
         self.assert_kept();
         assert_eq!(self.fewest_voters(), 3);
         // The limit allows for a busy machine. On an idle one, the pause is about a tenth of it.
-        assert!(self.pause() < Duration::from_secs(3));
+        assert!(self.longest_pause() < Duration::from_secs(3));
     }
 }
 
@@ -189,7 +189,7 @@ impl fmt::Display for Writes {
             "{:.1} s, {} writes, longest pause {:.1} s, never fewer than {} voters",
             self.seconds(),
             self.acknowledged.len(),
-            self.pause().as_secs_f64(),
+            self.longest_pause().as_secs_f64(),
             self.fewest_voters()
         )
     }

@@ -227,7 +227,7 @@ fn disturb(
         let (writes, _) = servers.disturb(after, || disturbance.run(servers, replicas));
         println!("        healthy after {writes}");
         assert!(
-            !disturbance.is_planned(side, replicas) || writes.pause() <= MAX_PAUSE,
+            !disturbance.is_planned(side, replicas) || writes.longest_pause() <= MAX_PAUSE,
             "a planned step paused writes for more than {MAX_PAUSE:?}"
         );
         let agents = servers.agents();
@@ -235,7 +235,7 @@ fn disturb(
             assert_eq!(cluster_id(servers, agent), first_cluster, "two clusters");
         }
         all_writes.acknowledged.extend(writes.acknowledged);
-        all_writes.compare_with(&agents);
+        all_writes.record_lost_keys(&agents);
         assert!(all_writes.lost.is_empty(), "lost: {:?}", all_writes.lost);
         state.assert_on(&agents);
         check_restarts(servers, after, writes.begun, &faulty_disks);

@@ -168,7 +168,7 @@ impl AgentCommand {
     }
 
     /// Returns the full command line with `last` appended as its final argument.
-    pub fn with_flag(&self, last: &OsStr) -> Vec<OsString> {
+    pub fn words_with_final_argument(&self, last: &OsStr) -> Vec<OsString> {
         [&self.words[..], &[last.to_owned()]].concat()
     }
 

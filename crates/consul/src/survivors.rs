@@ -14,7 +14,7 @@ pub const SERF_SNAPSHOT_FILE: &str = "serf/local.snapshot";
 /// The name of an empty file in a snapshot's directory. It marks a snapshot that a recovery built
 /// from a copy of the log. Such a snapshot may contain uncommitted entries, so it must be deleted
 /// if the recovery is cancelled.
-pub const SNAPSHOT_MARK: &str = "for-recovery";
+pub const RECOVERY_SNAPSHOT_FLAG_FILE: &str = "for-recovery";
 
 /// The mount point of a container's cgroup.
 pub const CGROUP: &str = "/sys/fs/cgroup";
@@ -58,7 +58,7 @@ impl ContainerMemory {
     /// They are assumed to need a baseline plus the higher of two estimates: a multiple of `size`,
     /// and the container's current usage. The first is too low if the data consists of many small
     /// objects. The second is too low until the running agent has applied its log.
-    pub fn fits_copy(self, size: u64) -> bool {
+    pub fn has_memory_for_copy(self, size: u64) -> bool {
         let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
         self.limit.saturating_sub(self.used) >= data.saturating_add(BASE_MEMORY)
     }
@@ -201,7 +201,8 @@ mod tests {
             ("max\nanon 30000000", 0, None),
             ("", 0, None),
         ] {
-            let holds = super::ContainerMemory::parse(text).map(|memory| memory.fits_copy(size));
+            let holds =
+                super::ContainerMemory::parse(text).map(|memory| memory.has_memory_for_copy(size));
             assert_eq!(holds, expected, "{text}");
         }
     }

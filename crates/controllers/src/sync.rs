@@ -331,7 +331,7 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
             warn!(%reason, pod = format!("{namespace}/{name}"), "{message}");
             let (events, message) = (
-                Events::on(&self.kube.in_namespace(&namespace), pod),
+                Events::for_fetched_pod(&self.kube.in_namespace(&namespace), pod),
                 message.to_owned(),
             );
             // Publish in the background, so that reconciliation is not delayed.

@@ -37,7 +37,7 @@ impl Events {
     }
 
     /// Creates a recorder for a Pod that was already fetched, so its UID needs no lookup.
-    pub fn on(kube: &Kube, pod: &Pod) -> Self {
+    pub fn for_fetched_pod(kube: &Kube, pod: &Pod) -> Self {
         Self {
             target: Some((kube.clone(), pod.name_any())),
             pod: OnceCell::new_with(Some(pod.object_ref(&()))),

@@ -72,7 +72,7 @@ impl Dns {
             ))
         };
         Self {
-            resolver: settings.and_then(build),
+            resolver: settings.and_then(build_resolver),
             search: names,
         }
     }
@@ -219,7 +219,9 @@ fn nameserver(address: &SocketAddr) -> NameServerConfig {
 }
 
 /// Builds a resolver that has no cache and ignores /etc/hosts, which `Dns::addresses` reads itself.
-fn build((config, mut options): (ResolverConfig, ResolverOpts)) -> Result<TokioResolver, String> {
+fn build_resolver(
+    (config, mut options): (ResolverConfig, ResolverOpts),
+) -> Result<TokioResolver, String> {
     options.timeout = TIMEOUT / 2;
     options.attempts = 1;
     options.cache_size = 0;

@@ -54,7 +54,7 @@ impl Metrics {
     }
 
     /// Records how long one step of the last restart took.
-    pub fn set_restart_step(&self, step: &str, seconds: f64) {
+    pub fn set_restart_step_duration(&self, step: &str, seconds: f64) {
         self.restart_step
             .get_or_create(&[("step", step.to_owned())])
             .set(seconds);

@@ -31,7 +31,7 @@ mod wiring;
 mod zones;
 
 pub use agents::servers_not_tracking_leader;
-pub use check::{Check, CheckOutcome, Finding, Kind, Severity};
+pub use check::{Check, CheckOutcome, Finding, OutageRelevance, Severity};
 pub use crashes::known_cause;
 pub use diagnosis::servers_with_sealed_log;
 pub use keys::KeySplit;

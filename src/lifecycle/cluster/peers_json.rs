@@ -6,7 +6,7 @@
 
 use crate::settings::Config;
 use crate::volume::{DataDir, Error, PEERS_INFO, PEERS_JSON, RaftPeer};
-use convene_consul::survivors::SNAPSHOT_MARK;
+use convene_consul::survivors::RECOVERY_SNAPSHOT_FLAG_FILE;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -76,5 +76,8 @@ pub fn delete_snapshots(data: &DataDir) -> Result<(), Error> {
 }
 
 fn is_recovery_snapshot(data: &DataDir, snapshot: &str) -> bool {
-    data.path.join(snapshot).join(SNAPSHOT_MARK).exists()
+    data.path
+        .join(snapshot)
+        .join(RECOVERY_SNAPSHOT_FLAG_FILE)
+        .exists()
 }

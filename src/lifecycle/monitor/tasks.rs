@@ -138,7 +138,7 @@ impl Monitor {
             temp_snapshot::size(&std::env::temp_dir(), self.observer.started)
         };
         for (step, seconds) in &state_file.last_restart {
-            METRICS.set_restart_step(step, *seconds);
+            METRICS.set_restart_step_duration(step, *seconds);
         }
         let mut state = self.state();
         state.address.record_current(state_file.advertise);
@@ -201,7 +201,9 @@ impl Monitor {
             "marked {} as not ready: {address} has been unreachable for 3 s",
             pod.name_any()
         );
-        Events::on(kube, &pod).warn(reason, &message).await;
+        Events::for_fetched_pod(kube, &pod)
+            .warn(reason, &message)
+            .await;
         Ok(())
     }
 
@@ -226,7 +228,7 @@ impl Monitor {
             }
         }
         let mut state = self.state();
-        METRICS.set_restart_step("start", state.now().as_secs_f64());
+        METRICS.set_restart_step_duration("start", state.now().as_secs_f64());
         state.voter.mark_readiness_recorded();
     }
 

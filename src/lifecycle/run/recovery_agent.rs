@@ -39,7 +39,7 @@ pub async fn complete_recovery(
     last_flag: &OsStr,
 ) -> Result<RecoveryOutcome, Failure> {
     let Context { config, data, .. } = context;
-    let words = command.with_flag(last_flag);
+    let words = command.words_with_final_argument(last_flag);
     let (wrapper, agent) = words.split_at(command.wrapper_word_count());
     let recovery = apply_peers_json(wrapper, agent, data, config).await?;
     // Retry only if a wrapper may be at fault. Codes from 128 up mean death by a signal.

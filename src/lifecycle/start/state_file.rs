@@ -20,7 +20,7 @@ pub(super) async fn replace_if_safe(
     };
     // Volume ownership is only checked on Kubernetes.
     let needs_proof = facts.volume.has_data && context.config.namespace.is_some();
-    if needs_proof && !is_own_volume(context, facts).await {
+    if needs_proof && !is_current_volume(context, facts).await {
         return Ok(());
     }
     let message = format!(
@@ -40,7 +40,7 @@ pub(super) async fn replace_if_safe(
 
 /// Whether evidence other than the state file shows that this is the server's current volume,
 /// rather than another server's volume or a copy.
-async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
+async fn is_current_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
     let listed = facts
         .discovery
         .listed_id(facts.node_name)

@@ -11,7 +11,7 @@ fn new_cluster_reports_an_exhausted_quota_and_starts_once_it_is_lifted() {
     const QUOTA: &str = "resourcequotas/small";
     let (kubernetes, mut server) = single_server();
     kubernetes.apply(QUOTA, json!({}));
-    let limited = kubernetes.at(SocketAddr::new(new_ip(), 6443), |api, request| {
+    let limited = kubernetes.serve_with_handler(SocketAddr::new(new_ip(), 6443), |api, request| {
         let creates = request.method == "POST" && request.path.ends_with("/configmaps");
         if !creates || api.get(QUOTA).is_null() {
             return Some(api.handle(request));

@@ -26,7 +26,7 @@ fn running_with(
 ) -> (LocalServer, [IpAddr; 3]) {
     let mut server = fake("echo up; exec sleep 600");
     let ips = [server.ip, new_ip(), new_ip()];
-    kubernetes.stateful_set("consul-server", &ips);
+    kubernetes.create_stateful_set("consul-server", &ips);
     let status = json!({"status": {"replicas": 3}});
     kubernetes.apply("statefulsets/consul-server", status);
     for number in 0..ips.len() {
@@ -136,7 +136,9 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
 
     assert_eq!(warnings(&leader), ["ServerSilent"]);
 
-    leader.until("a refusal", || (forbidden.failed() > 0).then_some(()));
+    leader.until("a refusal", || {
+        (forbidden.failed_request_count() > 0).then_some(())
+    });
     for (kubernetes, server, _blocked) in &others {
         assert!(kubernetes.access_reviews() > 0);
         assert_eq!(readiness(kubernetes, 2), "True");
@@ -186,7 +188,9 @@ fn auto_repair_annotation_survives_api_errors() {
 
     kubernetes.fail("GET", "pods/consul-server-0", 500);
     // The annotation poll and fast failover each read this Pod once per interval.
-    leader.until("a failed poll", || (kubernetes.failed() >= 2).then_some(()));
+    leader.until("a failed poll", || {
+        (kubernetes.failed_request_count() >= 2).then_some(())
+    });
     kubernetes.clear_failures();
     // Had the error enabled auto-repair, the Pod would be marked before the next poll.
     set_auto_repair(&kubernetes, &leader, true);

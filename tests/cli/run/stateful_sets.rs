@@ -17,7 +17,7 @@ fn with_lock_held(leader: bool) -> (Kubernetes, LocalServer) {
     // A server with data starts immediately.
     write_file(&server, "raft/raft.db", "");
     let pods = [server.ip, new_ip(), new_ip()];
-    kubernetes.stateful_set("consul-server", &pods);
+    kubernetes.create_stateful_set("consul-server", &pods);
     kubernetes.apply(LOCK, json!({"spec": {"holderIdentity": "consul-server-1"}}));
     let services = [server.ip, new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));
     let leader = json!(if leader { &services[1] } else { "" });

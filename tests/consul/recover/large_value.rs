@@ -39,7 +39,7 @@ fn restarted_survivor_is_elected_instead_of_recovered() {
     fs::remove_file(first.data.join("raft/peers.json")).unwrap();
     for server in others {
         server.wipe();
-        kubernetes.claim(&server.name, &server.data);
+        kubernetes.create_pvc(&server.name, &server.data);
         start(server, &consul);
     }
     until_voters(first, 3);

@@ -155,7 +155,7 @@ fn client_discovers_servers_at_new_addresses() {
         LocalServer::new("consul-server-0"),
         LocalServer::new("client"),
     );
-    kubernetes.pod("consul-server-0", server.ip);
+    kubernetes.create_or_replace_pod("consul-server-0", server.ip);
     start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
     client.in_kubernetes(&kubernetes);
     let command = client.consul(&consul, &[]);
@@ -163,7 +163,7 @@ fn client_discovers_servers_at_new_addresses() {
     client.until("a leader", || client.leader());
     server.kill();
     server.ip = new_ip();
-    kubernetes.pod("consul-server-0", server.ip);
+    kubernetes.create_or_replace_pod("consul-server-0", server.ip);
     start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
     client.until("the leader's new address", || {
         client.leader().filter(|leader| *leader == server.ip)

@@ -42,7 +42,7 @@ fn server_with_a_corrupt_or_missing_state_file_restarts_normally() {
         let labels = &kubernetes.get(&format!("pods/{}", server.name))["metadata"]["labels"];
         assert_eq!(labels["convene.dev/reachable"], "false", "{content:?}");
         assert_eq!(first.voters().len(), 3);
-        kubernetes.pod(&server.name, server.ip);
+        kubernetes.create_or_replace_pod(&server.name, server.ip);
         start(server, &consul);
         until_ready_again(server);
     }
@@ -70,7 +70,7 @@ fn deleted_pod_restarts_and_scaled_down_pod_leaves() {
     );
     assert_eq!(event_type(&kubernetes, "Restarting"), "Normal");
     assert_eq!(first.voters().len(), 3);
-    kubernetes.pod(&second.name, second.ip);
+    kubernetes.create_or_replace_pod(&second.name, second.ip);
     start(second, &consul);
     second.until("the lock's release", || {
         (holder() == Value::Null).then_some(())

@@ -26,7 +26,7 @@ const GRACE_PERIOD: &str = "60s";
 /// Deletes a server's Pod, waits until the server has stopped, and creates a new Pod.
 fn replace_pod(kubernetes: &Kubernetes, server: &mut LocalServer) {
     delete(kubernetes, server);
-    kubernetes.pod(&server.name, server.ip);
+    kubernetes.create_or_replace_pod(&server.name, server.ip);
 }
 
 /// Returns the KV keys in a server's local state, using a stale read. Omits the keys written by
@@ -50,7 +50,7 @@ fn until_only_key(server: &LocalServer, key: &str) {
 fn lose_volume(kubernetes: &Kubernetes, server: &mut LocalServer) {
     server.kill();
     server.wipe();
-    kubernetes.claim(&server.name, &server.data);
+    kubernetes.create_pvc(&server.name, &server.data);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
             server.ip = new_ip();
             let service = format!("services/{}", server.name);
             kubernetes.apply(&service, json!({"spec": {"clusterIPs": [server.ip]}}));
-            kubernetes.pod(&server.name, server.ip);
+            kubernetes.create_or_replace_pod(&server.name, server.ip);
             start(server, &consul);
         }
         for server in &servers {
@@ -205,7 +205,7 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
     servers.iter_mut().for_each(LocalServer::kill);
     // Two volumes move to new PVCs. They could also be stale copies, so the operator must decide.
     for server in &servers[1..] {
-        kubernetes.claim(&server.name, &server.data);
+        kubernetes.create_pvc(&server.name, &server.data);
     }
     servers.iter_mut().for_each(|server| start(server, &consul));
     for server in &servers[1..] {
@@ -325,7 +325,7 @@ fn empty_server_waits_while_the_api_server_starts() {
     kubernetes.simulate_startup();
     start(b, &consul);
     b.until("the first API request", || {
-        (kubernetes.failed() > 0).then_some(())
+        (kubernetes.failed_request_count() > 0).then_some(())
     });
     kubernetes.clear_failures();
     start(c, &consul);
@@ -444,12 +444,12 @@ fn ready_servers_disable_dead_server_cleanup_and_remove_scaled_down_voters() {
 
     // One of three servers is permanently lost, and a fourth one joins.
     let mut fourth = LocalServer::new("consul-server-3");
-    kubernetes.pod(&fourth.name, fourth.ip);
+    kubernetes.create_or_replace_pod(&fourth.name, fourth.ip);
     kubernetes.apply(
         "services/consul-server-3",
         json!({"spec": {"clusterIPs": [fourth.ip]}}),
     );
-    kubernetes.claim(&fourth.name, &fourth.data);
+    kubernetes.create_pvc(&fourth.name, &fourth.data);
     scale(&kubernetes, 4);
     start(fourth.in_kubernetes(&kubernetes), &consul);
     fourth.until_logged("Ready");
@@ -580,7 +580,7 @@ fn restored_volumes_elect_a_leader() {
             fs::remove_dir_all(&server.data).unwrap();
             copy(&server.file("backup"), &server.data);
             if has_new_claims {
-                kubernetes.claim(&server.name, &server.data);
+                kubernetes.create_pvc(&server.name, &server.data);
             }
         }
         servers.iter_mut().for_each(|server| start(server, &consul));
@@ -689,7 +689,7 @@ fn scale_to_one_during_a_full_restart_keeps_a_leader() {
     scale(&kubernetes, 1);
     delete_all(&kubernetes, &mut servers);
     let [first, ..] = &mut servers;
-    kubernetes.pod(&first.name, first.ip);
+    kubernetes.create_or_replace_pod(&first.name, first.ip);
     start(first, &consul);
     until_voters(first, 1);
     until_only_key(first, "a");

@@ -80,7 +80,7 @@ fn stateful_sets_that_stop_together_return_together() {
     delete_all(&kubernetes, &mut servers);
     scale_all(1);
     for server in &mut servers {
-        kubernetes.pod(&server.name, server.ip);
+        kubernetes.create_or_replace_pod(&server.name, server.ip);
         start_with(server, &consul, &[], &flags);
     }
     until_voters(&servers[0], 3);

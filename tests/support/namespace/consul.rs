@@ -188,7 +188,7 @@ impl TestNamespace {
             writer.during(|| agents.lock().unwrap().clone(), disturb);
         });
         let mut writes = writer.writes().clone();
-        writes.compare_with(&self.agents());
+        writes.record_lost_keys(&self.agents());
         writes
     }
 

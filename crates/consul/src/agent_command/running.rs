@@ -61,7 +61,8 @@ impl RunningAgent {
             return None;
         }
         let directory = fs::read_link(process.join("cwd")).ok();
-        let (data_dir, mut command) = AgentCommand::of_running(words.clone(), directory)?;
+        let (data_dir, mut command) =
+            AgentCommand::parse_running_command(words.clone(), directory)?;
         command.is_config_current = started_at(process).is_some_and(|started| {
             are_unmodified_since(&command.files, started + CONFIG_READ_DELAY)
         });
@@ -78,7 +79,10 @@ impl AgentCommand {
     /// Parses a running agent's command, and also returns its data directory. If the last argument
     /// is `-hcl=` with the content of convene's rendered config file, convene added it. That
     /// argument contains no user settings, so it is dropped.
-    fn of_running(words: Vec<OsString>, directory: Option<PathBuf>) -> Option<(PathBuf, Self)> {
+    fn parse_running_command(
+        words: Vec<OsString>,
+        directory: Option<PathBuf>,
+    ) -> Option<(PathBuf, Self)> {
         let as_json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
         let read = |words: &[OsString]| {
             let agent =
@@ -160,7 +164,7 @@ mod tests {
             fs::write(path.join(RENDERED_CONFIG), written).unwrap();
             let last = format!("-hcl={added}");
             let words = ["consul", "agent", &data_dir, &last].map(OsString::from);
-            let config = AgentCommand::of_running(words.to_vec(), None)
+            let config = AgentCommand::parse_running_command(words.to_vec(), None)
                 .unwrap()
                 .1
                 .config;

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The readiness gates that open once the Pod's services are in Consul's catalog.
 pub const GATES: [&str; 2] = ["convene.dev/registered", "katalog-sync.wish.com/synced"];
 /// The service metadata key that identifies the tool that registered a service.
-pub const SOURCE: &str = "external-sync-source";
+pub const SOURCE_META_KEY: &str = "external-sync-source";
 /// The supported annotation prefixes, each with its service ID prefix. If a Pod uses both, the
 /// first takes precedence.
 const ORIGINS: [(&str, &str); 2] = [
@@ -42,14 +42,14 @@ type AnnotationErrors = BTreeSet<String>;
 struct Annotations<'a> {
     pod: &'a Pod,
     /// The annotation prefix that the Pod uses, such as `convene.dev`.
-    domain: &'static str,
+    annotation_prefix: &'static str,
     /// The corresponding service ID prefix: `convene` or `katalog-sync`.
-    origin: &'static str,
+    service_id_prefix: &'static str,
 }
 
 /// Whether this metadata belongs to a service registered by `convene sync` or katalog-sync.
 pub fn is_synced(meta: &BTreeMap<String, String>) -> bool {
-    meta.get(SOURCE)
+    meta.get(SOURCE_META_KEY)
         .is_some_and(|source| ORIGINS.iter().any(|(_, name)| source == name))
 }
 
@@ -81,8 +81,8 @@ pub fn read(pod: &Pod) -> PodServices {
     };
     let annotations = Annotations {
         pod,
-        domain,
-        origin,
+        annotation_prefix: domain,
+        service_id_prefix: origin,
     };
     let phase = pod
         .status
@@ -170,7 +170,7 @@ fn split(text: Option<&str>) -> Vec<String> {
 
 impl Annotations<'_> {
     fn get(&self, name: &str) -> Option<&str> {
-        annotation(self.pod, &format!("{}/{name}", self.domain)).map(str::trim)
+        annotation(self.pod, &format!("{}/{name}", self.annotation_prefix)).map(str::trim)
     }
 
     /// Returns the annotation for one service, such as `service-port-web`, or else the annotation
@@ -192,13 +192,13 @@ impl Annotations<'_> {
             self.pod.name_any(),
         );
         let own = [
-            (SOURCE, "convene"),
+            (SOURCE_META_KEY, "convene"),
             ("external-source", "kubernetes"),
             ("external-k8s-ns", &namespace),
         ];
         let mut meta = BTreeMap::from(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
         // Prometheus and consul-template configs may select services by these katalog-sync keys.
-        if self.origin == "katalog-sync" {
+        if self.service_id_prefix == "katalog-sync" {
             let link = format!("{namespace}/{pod}");
             let keys = [("link", &link), ("namespace", &namespace), ("pod", &pod)];
             meta.extend(keys.map(|(key, value)| (format!("external-k8s-{key}"), value.clone())));
@@ -233,7 +233,7 @@ impl Annotations<'_> {
                 DEFAULT_TTL
             });
         Ok(Service {
-            id: format!("{}_{name}_{namespace}_{pod}", self.origin),
+            id: format!("{}_{name}_{namespace}_{pod}", self.service_id_prefix),
             name: name.to_owned(),
             address,
             port: self.port(name)?,
@@ -397,12 +397,14 @@ mod tests {
         assert_eq!(link, ["shop/web-1", "shop", "web-1"]);
         assert!(is_synced(&service.meta));
         assert!(is_synced(&BTreeMap::from([(
-            SOURCE.to_owned(),
+            SOURCE_META_KEY.to_owned(),
             "katalog-sync".to_owned()
         )])));
         assert!(
-            !is_synced(&BTreeMap::from([(SOURCE.to_owned(), "nomad".to_owned())]))
-                && !is_synced(&BTreeMap::new())
+            !is_synced(&BTreeMap::from([(
+                SOURCE_META_KEY.to_owned(),
+                "nomad".to_owned()
+            )])) && !is_synced(&BTreeMap::new())
         );
     }
 

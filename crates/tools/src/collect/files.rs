@@ -17,9 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of attempts, because `kubectl exec` can silently truncate its output.
 const MAX_ATTEMPTS: usize = 3;
 /// In the output of a script, follows each command's stdout and each exit code.
-const RECORD: char = '\x1e';
+const OUTPUT_TERMINATOR: char = '\x1e';
 /// In the output of a command that prints several files, follows each file.
-const PAGE: char = '\x0c';
+const FILE_TERMINATOR: char = '\x0c';
 /// Sets `p` to the agent's directory in /proc and prints its PID. Without an agent, it fails and
 /// sets `p` to that of PID 1, whose arguments may include the agent's command.
 const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
@@ -27,12 +27,12 @@ const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
 done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
 /// Prints the config files that the agent's `-config-file` and `-config-dir` flags refer to, each
 /// followed by a form feed. Must run after `FIND_AGENT`, which sets `p`.
-const CONFIGURATION: &str = r#"cd $p/cwd
+const PRINT_CONFIG_FILES: &str = r#"cd $p/cwd
 for c in $(tr '\0' '\n' <$p/cmdline | sed -n -E 's/^--?config-(dir|file)=//p; /^--?config-(dir|file)$/{n;p;}'); do
   for f in $c $c/*; do case $f in $c | *.json | *.hcl) cat "$f"; printf '\f';; esac; done
 done; true"#;
 /// Prints only the names of Consul's environment variables, because the values can be secrets.
-const VARIABLES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
+const PRINT_VARIABLE_NAMES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
 
 /// Runs shell commands in the Consul container of a server's Pod.
 pub struct Shell<'a> {
@@ -58,7 +58,7 @@ impl Shell<'_> {
                 return Err(kubectl::failure(&std::process::Output { stdout, ..output }));
             }
             let text = String::from_utf8_lossy(&output.stdout);
-            let parts: Vec<_> = text.split(RECORD).collect();
+            let parts: Vec<_> = text.split(OUTPUT_TERMINATOR).collect();
             let outputs = parts.as_chunks().0.iter();
             let outputs =
                 outputs.map(|[text, code]| (*code == "0").then(|| text.trim().to_owned()));
@@ -72,12 +72,12 @@ impl Shell<'_> {
     /// Returns the agent's config, and its PID if it is running.
     pub async fn settings(&self) -> io::Result<(Settings, Option<String>)> {
         let [process, Some(command), Some(files)] = self
-            .run([FIND_AGENT, "cat $p/cmdline", CONFIGURATION])
+            .run([FIND_AGENT, "cat $p/cmdline", PRINT_CONFIG_FILES])
             .await?
         else {
             return Err(io::Error::other("cannot read the agent's command"));
         };
-        let settings = Settings::read(command.split('\0'), files.split(PAGE));
+        let settings = Settings::read(command.split('\0'), files.split(FILE_TERMINATOR));
         Ok((settings, process))
     }
 
@@ -127,7 +127,7 @@ impl Shell<'_> {
             memory,
         ] = self
             .run([
-                VARIABLES,
+                PRINT_VARIABLE_NAMES,
                 &cat(&tls.cert_file),
                 &cat(&tls.ca_file),
                 &format!("cd {} && ls", quoted(&settings.data_dir)),

@@ -87,7 +87,7 @@ impl Invocation {
             flow: if ends_with_pipe(earlier) {
                 Flow::Forked
             } else {
-                flow_after(after)
+                flow_from_remaining_arguments(after)
             },
         }
     }
@@ -160,13 +160,14 @@ fn is_blank(line: &str) -> bool {
 }
 
 /// Returns the flow of a command that ends just before `text`, which is the rest of the script.
-fn flow_before(text: &str) -> Flow {
+fn flow_from_following_text(text: &str) -> Flow {
     let Some(next) = text.lines().map(str::trim).find(|line| !is_blank(line)) else {
         return Flow::Last;
     };
     // The enclosing group may itself be a subshell, part of a pipeline or a background job.
     let closes_group = matches!(next.split_whitespace().next(), Some("}" | "fi" | "done"));
-    if next.starts_with(')') || closes_group && flow_after(next) == Flow::Forked {
+    if next.starts_with(')') || closes_group && flow_from_remaining_arguments(next) == Flow::Forked
+    {
         Flow::Forked
     } else {
         Flow::Followed
@@ -175,7 +176,7 @@ fn flow_before(text: &str) -> Flow {
 
 /// Returns the flow of the command whose remaining arguments start `text`, by scanning for the
 /// operator that terminates the command.
-fn flow_after(text: &str) -> Flow {
+fn flow_from_remaining_arguments(text: &str) -> Flow {
     let (mut quote, mut depth, mut previous) = (None, 0, ' ');
     let mut characters = text.char_indices();
     while let Some((at, character)) = characters.next() {
@@ -196,7 +197,9 @@ fn flow_after(text: &str) -> Flow {
             }
             (None, '&' | '|') => return Flow::Forked,
             (None, '#') if !previous.is_whitespace() => {}
-            (None, '\n' | ';' | '#') => return flow_before(rest.trim_start_matches(';')),
+            (None, '\n' | ';' | '#') => {
+                return flow_from_following_text(rest.trim_start_matches(';'));
+            }
             _ => {}
         }
         previous = character;

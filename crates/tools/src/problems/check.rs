@@ -16,7 +16,7 @@ pub enum Severity {
 /// How a problem relates to an outage. Determines whether its finding is shown during an outage,
 /// and whether it is reported as the reason why a server is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum OutageRelevance {
     /// Consul accepts no writes.
     Outage,
     /// Keeps a server down, and does not resolve without intervention.
@@ -25,7 +25,7 @@ pub enum Kind {
     /// cause.
     Related,
     /// Not urgent, and therefore hidden during an outage.
-    Later,
+    NotUrgent,
 }
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub(super) enum Need {
     /// Agent state that ACLs can hide.
     Token,
     /// The files in the servers' containers.
-    Files,
+    ContainerFiles,
     Logs,
     Events,
     Services,
@@ -62,17 +62,17 @@ pub(super) enum Need {
     /// The environment variables that `envFrom` sets.
     Variables,
     /// PodDisruptionBudgets.
-    Budgets,
+    DisruptionBudgets,
     Roles,
     /// PVCs.
     Claims,
     /// The node affinity of the volumes of unscheduled Pods.
-    Volumes,
+    VolumeNodeAffinity,
     Nodes,
     /// The Pods in all namespaces.
     AllPods,
     /// CronJobs, which may take backups.
-    Backups,
+    CronJobs,
 }
 
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub struct Check {
     /// The name of the check, which is stable across versions.
     pub reason: &'static str,
     pub severity: Severity,
-    pub kind: Kind,
+    pub kind: OutageRelevance,
     /// The problem and its consequence, as shown in every finding and in the docs.
     pub description: &'static str,
     pub(super) needs: &'static [Need],
@@ -122,7 +122,7 @@ impl Need {
                     running.find(|server| server.agent.get().is_none() && !server.is_down())?;
                 return Some(format!("{} {}", server.name, view.role_text(server)));
             }
-            Self::Files => {
+            Self::ContainerFiles => {
                 let why = running.find_map(|server| server.disk.why_unknown())?;
                 return Some(format!("the files in the servers' containers: {why}"));
             }
@@ -136,15 +136,15 @@ impl Need {
             Self::Ingresses => objects.ingresses.why_unknown(),
             Self::Variables => {
                 objects.container.env_from.as_ref()?;
-                return Self::Files.missing(view);
+                return Self::ContainerFiles.missing(view);
             }
-            Self::Budgets => objects.budgets.why_unknown(),
+            Self::DisruptionBudgets => objects.budgets.why_unknown(),
             Self::Roles => objects.roles.why_unknown(),
             Self::Claims => objects.claims.why_unknown(),
-            Self::Volumes => view.servers.iter().find_map(why_affinity_unknown),
+            Self::VolumeNodeAffinity => view.servers.iter().find_map(why_affinity_unknown),
             Self::Nodes => objects.nodes.why_unknown(),
             Self::AllPods => objects.all_pods.why_unknown(),
-            Self::Backups => objects.backups.why_unknown(),
+            Self::CronJobs => objects.backups.why_unknown(),
         };
         why.map(str::to_owned)
     }

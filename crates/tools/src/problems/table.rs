@@ -1,6 +1,6 @@
 //! The table of all checks, and the functions that run them.
 
-use super::check::{Check, CheckOutcome, Finding, Kind, Need, Severity};
+use super::check::{Check, CheckOutcome, Finding, Need, OutageRelevance, Severity};
 use super::logged::SETTLE_TIME;
 use super::{
     Problem, agents, applications, auto_repair, backups, clients, coverage, crashes, diagnosis,
@@ -15,7 +15,7 @@ macro_rules! checks {
             problem: Problem::$reason,
             reason: stringify!($reason),
             severity: Severity::$severity,
-            kind: Kind::$kind,
+            kind: OutageRelevance::$kind,
             description: $description,
             needs: &[$(Need::$need),*],
             find: $find,
@@ -29,7 +29,7 @@ checks! {
     ForeignServers Error Related [Agents, AllPods] foreign::foreign_servers,
         "Servers of another cluster are Raft peers of this one, so either cluster can overwrite \
          the other's data.";
-    DiskFull Error Cause [Files, Logs] diagnosis::disk_full,
+    DiskFull Error Cause [ContainerFiles, Logs] diagnosis::disk_full,
         "A server's disk is full, so it can neither vote nor persist writes.";
     LogSealed Error Cause [Logs] diagnosis::log_sealed,
         "A server's disk was full, and its Raft log rejects all writes until the agent restarts.";
@@ -46,7 +46,7 @@ checks! {
         "The agent cannot start, because it lacks permission to open its data directory.";
     ProbeKillsServers Error Cause [Events] diagnosis::probe_kills_servers,
         "Kubernetes restarts healthy servers, because their liveness probe fails.";
-    VolumesOnOneNode Error Cause [Volumes] diagnosis::volumes_on_one_node,
+    VolumesOnOneNode Error Cause [VolumeNodeAffinity] diagnosis::volumes_on_one_node,
         "The volumes of several servers are bound to the same node, but Pod anti-affinity \
          forbids the servers from sharing it.";
     DataDiverged Error Cause [Agents] diagnosis::data_diverged,
@@ -61,7 +61,7 @@ checks! {
     ClusterMarkerRefused Error Cause [Events] pods::marker_refused,
         "Servers are waiting to start, because the Kubernetes API rejects writes to the cluster \
          marker.";
-    NotAServer Error Related [Files] wiring::not_a_server,
+    NotAServer Error Related [ContainerFiles] wiring::not_a_server,
         "The agents run as clients, because their command lacks `-server`.";
     ConfigNotLoaded Error Related [] wiring::config_not_loaded,
         "The agents do not load the config file that `convene init` writes.";
@@ -93,7 +93,7 @@ checks! {
         "The servers are running, but have never bootstrapped a cluster.";
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
         "The servers are configured for different datacenters, so they cannot join each other.";
-    GossipKeyDiffers Error Cause [Files] secrets::stale_key_blocks_join,
+    GossipKeyDiffers Error Cause [ContainerFiles] secrets::stale_key_blocks_join,
         "The servers use a stale gossip key from their volumes. A server with a new volume uses \
          the configured key, so it cannot join.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
@@ -101,13 +101,13 @@ checks! {
          other.";
     SameNodeId Error Cause [Logs] identity::same_node_id,
         "Two servers have the same node ID, so they cannot join each other.";
-    SameNodeName Error Cause [Files] identity::same_node_name,
+    SameNodeName Error Cause [ContainerFiles] identity::same_node_name,
         "Two servers have the same node name, so they cannot join each other.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
         "The servers use an ACL token that does not exist in Consul.";
     SecretUnusable Error Related [] secrets::secure_warns,
         "`consul-secure` cannot use a Secret or a certificate.";
-    SecretUnusable Error Later [Files] secrets::gossip_not_encrypted,
+    SecretUnusable Error NotUrgent [ContainerFiles] secrets::gossip_not_encrypted,
         "Gossip is not encrypted, because the servers' Secret contains no usable key.";
     VolumesEmpty Error Outage [Events] pods::volumes_empty,
         "All volumes are empty, although a cluster existed before. The servers are waiting \
@@ -129,19 +129,19 @@ checks! {
     DataNotPersistent Error Related [] manifests::data_outside_volume,
         "The servers have persistent volumes, but store their data elsewhere. The data is lost \
          when their Pods are deleted.";
-    OpenApi Error Later [Token, Services, Ingresses] exposure::open_api,
+    OpenApi Error NotUrgent [Token, Services, Ingresses] exposure::open_api,
         "Consul's API is reachable from outside the Kubernetes cluster without an ACL token.";
-    DiskNearlyFull Warning Related [Files] diagnosis::disk_nearly_full,
+    DiskNearlyFull Warning Related [ContainerFiles] diagnosis::disk_nearly_full,
         "A server's disk is nearly full. The server stops working when it fills up.";
-    AuthorityEnds Warning Later [Files] diagnosis::ca_expiring,
+    AuthorityEnds Warning NotUrgent [ContainerFiles] diagnosis::ca_expiring,
         "The CA certificate expires within 90 days. After that, the servers reject each other's \
          connections.";
-    CertificateEnds Warning Later [Files] diagnosis::certificate_expiring,
+    CertificateEnds Warning NotUrgent [ContainerFiles] diagnosis::certificate_expiring,
         "A server's certificate expires soon and has not been renewed.";
     NodeIdChanged Warning Related [Logs] identity::started_with_new_id,
         "`-node-id` has changed. If all node IDs change at the same time, the cluster may be \
          unable to elect a leader.";
-    UpdatesPaused Warning Later [] manifests::updates_paused,
+    UpdatesPaused Warning NotUrgent [] manifests::updates_paused,
         "`convene rescue` left the update strategy set to `OnDelete`, so rollouts do not replace \
          any Pods.";
     AutoRepairDisabled Warning Related [] auto_repair::disabled,
@@ -153,19 +153,19 @@ checks! {
     VariableIgnored Warning Related [Variables] setup::variable_ignored,
         "Some environment variables have no effect, because only the Consul image's entrypoint \
          reads them, and the container's command bypasses it.";
-    GracePeriod Warning Later [] setup::grace_period,
+    GracePeriod Warning NotUrgent [] setup::grace_period,
         "The Pods' termination grace period is shorter than convene assumes when it cannot read \
          the Pod. A server can be killed while leaving, so a scale-down can leave the cluster \
          without a leader.";
-    TokenMissing Warning Later [Token, Variables] setup::token_missing,
+    TokenMissing Warning NotUrgent [Token, Variables] setup::token_missing,
         "ACLs are enabled, but convene has no token. Servers still start and leave, but with \
          less protection.";
-    KubernetesUnavailable Warning Related [Files] wiring::api_unavailable_while_healthy,
+    KubernetesUnavailable Warning Related [ContainerFiles] wiring::api_unavailable_while_healthy,
         "The servers cannot reach the Kubernetes API, so they restart slowly, and without the \
          restart lock.";
     HeadlessService Warning Related [Services] services::headless_service,
         "The servers cannot discover each other through their Service until they are ready.";
-    ReadinessProbe Warning Later [] manifests::readiness_probe,
+    ReadinessProbe Warning NotUrgent [] manifests::readiness_probe,
         "During a rollout, Kubernetes can restart a server before the previous one is a voter \
          again.";
     HostNetworkDns Warning Related [] manifests::host_network_dns,
@@ -179,70 +179,70 @@ checks! {
     Sidecar Warning Related [] pods::sidecar,
         "A service mesh sidecar accepts connections for a server even while that server is down, \
          so its peers wait for a response that never comes.";
-    DeadVoter Warning Later [Token] agents::dead_voter,
+    DeadVoter Warning NotUrgent [Token] agents::dead_voter,
         "A server is permanently lost, but still counts as a voter.";
-    DeadNonVoter Warning Later [Token] agents::dead_non_voter,
+    DeadNonVoter Warning NotUrgent [Token] agents::dead_non_voter,
         "Raft still lists a non-voter that no longer exists, so autopilot reports the cluster as \
          unhealthy.";
-    VoterMissing Warning Later [Token] agents::voter_missing,
+    VoterMissing Warning NotUrgent [Token] agents::voter_missing,
         "Some servers of the StatefulSet are not voters.";
-    EvenServers Warning Later [] manifests::even_servers,
+    EvenServers Warning NotUrgent [] manifests::even_servers,
         "An even number of servers adds no fault tolerance: four servers tolerate one failure, \
          just like three.";
     DataNotPersistent Warning Related [] manifests::data_not_persistent,
         "The servers lose their data when their Pods are deleted.";
-    ClaimsDeleted Warning Later [] manifests::claims_deleted,
+    ClaimsDeleted Warning NotUrgent [] manifests::claims_deleted,
         "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted.";
-    ClaimsDeleted Warning Later [Claims] backups::backups_prunable,
+    ClaimsDeleted Warning NotUrgent [Claims] backups::backups_prunable,
         "`kubectl apply --prune` will delete the backups if their PVC is removed from the \
          manifests.";
     ClaimTerminating Warning Related [Claims] pods::claim_terminating,
         "The PVC of a running server has been deleted. The server loses its data when its Pod \
          stops.";
-    SameNode Warning Later [] pods::same_node,
+    SameNode Warning NotUrgent [] pods::same_node,
         "Too many servers run on one node. If that node fails, the cluster loses quorum.";
     SameZone Warning Related [Nodes] zones::same_zone,
         "Most servers run in one zone, although other zones are available. If that zone fails, \
          the cluster loses quorum.";
-    ServerNotInRole Warning Later [Roles] coverage::server_not_in_role,
+    ServerNotInRole Warning NotUrgent [Roles] coverage::server_not_in_role,
         "The StatefulSet has more replicas than convene's Role covers. The additional servers \
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";
-    ServerAddress Warning Later [Services] services::server_address,
+    ServerAddress Warning NotUrgent [Services] services::server_address,
         "A server gets a new IP address on every restart, which changes the Raft configuration.";
-    ServiceNotAdvertised Warning Later [Services] services::service_not_advertised,
+    ServiceNotAdvertised Warning NotUrgent [Services] services::service_not_advertised,
         "A server has a per-Pod Service but advertises its Pod IP, so it leaves the cluster on \
          every restart.";
     ServerService Warning Related [Services] services::moved_port,
         "A Service targets one of Consul's default ports, but the servers listen on a different \
          port.";
-    AutopilotCleanup Warning Later [Token] agents::autopilot_cleanup,
+    AutopilotCleanup Warning NotUrgent [Token] agents::autopilot_cleanup,
         "Consul's autopilot can remove a server from the cluster while that server only restarts.";
-    GossipKeyDiffers Warning Later [Logs] logs::clients_gossip_key,
+    GossipKeyDiffers Warning NotUrgent [Logs] logs::clients_gossip_key,
         "Clients cannot join, because their gossip key differs from the servers' key.";
-    GossipKeyDiffers Warning Later [Files] secrets::key_not_used,
+    GossipKeyDiffers Warning NotUrgent [ContainerFiles] secrets::key_not_used,
         "The servers use a stale gossip key from their volumes and ignore the configured key, so \
          clients and servers with a new volume cannot join.";
-    ClientsCrash Warning Later [AllPods] clients::clients_crash,
+    ClientsCrash Warning NotUrgent [AllPods] clients::clients_crash,
         "Client agents of this cluster are crash-looping, so their applications cannot reach \
          Consul.";
-    WritesFail Warning Later [Token] agents::writes_fail,
+    WritesFail Warning NotUrgent [Token] agents::writes_fail,
         "With this Consul version, some application writes fail with HTTP 500.";
-    LocksWithClients Warning Later [Token] agents::locks_with_clients,
+    LocksWithClients Warning NotUrgent [Token] agents::locks_with_clients,
         "Applications still lose their locks when a server is slow to restart, because the \
          servers' `suspicion_mult` has no effect while clients are in the gossip pool.";
-    PreStopLeave Warning Later [] services::pre_stop_leave,
+    PreStopLeave Warning NotUrgent [] services::pre_stop_leave,
         "A server leaves the cluster on every restart, although its address is stable.";
-    DisruptionBudget Warning Later [Budgets] manifests::disruption_budget,
+    DisruptionBudget Warning NotUrgent [DisruptionBudgets] manifests::disruption_budget,
         "During a node drain, either too many servers can be evicted at the same time, or none \
          can be evicted at all.";
-    BackupOverdue Warning Later [Backups] backups::backup_overdue,
+    BackupOverdue Warning NotUrgent [CronJobs] backups::backup_overdue,
         "Backups have stopped, so a restore would lose everything since the last backup.";
-    OpenApi Warning Later [Token, Services] exposure::open_to_some_networks,
+    OpenApi Warning NotUrgent [Token, Services] exposure::open_to_some_networks,
         "A load balancer exposes Consul's API, without an ACL token, to some networks outside \
          the Kubernetes cluster.";
-    NotSynced Warning Later [AllPods] applications::not_synced,
+    NotSynced Warning NotUrgent [AllPods] applications::not_synced,
         "Pods with Consul service annotations run on nodes without `convene sync`.";
-    CpuLimit Warning Later [] manifests::cpu_limit,
+    CpuLimit Warning NotUrgent [] manifests::cpu_limit,
         "A low CPU limit can throttle the leader until it loses leadership.";
 }
 
@@ -280,8 +280,11 @@ pub fn examine(view: &ClusterState) -> DoctorReport {
     report.not_checked.dedup();
     let findings = &mut report.findings;
     // During an outage, non-urgent findings are a distraction.
-    if findings.iter().any(|(check, _)| check.kind == Kind::Outage) {
-        findings.retain(|(check, _)| check.kind != Kind::Later);
+    if findings
+        .iter()
+        .any(|(check, _)| check.kind == OutageRelevance::Outage)
+    {
+        findings.retain(|(check, _)| check.kind != OutageRelevance::NotUrgent);
     }
     // If no cluster has formed yet, any other finding is more likely to be the cause.
     if wiring::has_not_formed(view) {
@@ -308,7 +311,8 @@ pub fn is_found(view: &ClusterState, problem: Problem) -> bool {
 pub fn causes(view: &ClusterState) -> Vec<(&'static Check, Finding)> {
     let mut findings = examine(view).findings;
     // Empty volumes are both an outage and its cause.
-    findings
-        .retain(|(check, _)| check.kind == Kind::Cause || check.problem == Problem::VolumesEmpty);
+    findings.retain(|(check, _)| {
+        check.kind == OutageRelevance::Cause || check.problem == Problem::VolumesEmpty
+    });
     findings
 }

@@ -10,7 +10,7 @@ use crate::collect::convene_program;
 use crate::kubectl::quoted;
 use crate::problems::SIDECARS;
 use convene_consul::percent_encoded;
-use convene_consul::survivors::SNAPSHOT_MARK;
+use convene_consul::survivors::RECOVERY_SNAPSHOT_FLAG_FILE;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::core::v1::PodSpec;
 use reqwest::Method;
@@ -40,7 +40,7 @@ const TAR: &str = "{ tar c -h raft || { [ $? = 1 ] && tar --version | grep -q GN
 const STAGE_PEERS: &str =
     r#"rm -f raft/peers.info raft/peers.new && touch raft/peers.info && echo "$0" >raft/peers.new"#;
 /// A script that writes a snapshot of the whole log to `raft.snapshot`, tagged with
-/// [`SNAPSHOT_MARK`].
+/// [`RECOVERY_SNAPSHOT_FLAG_FILE`].
 const SNAPSHOT_LOG: &str = include_str!("snapshot-log.sh");
 
 /// One operation within a step. The `String` vectors are `kubectl` arguments.
@@ -235,7 +235,7 @@ impl CommandBuilder<'_> {
             Action::ResumeRollouts => vec![self.strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
                 let snapshots = format!(
-                    r#"for f in raft/snapshots/*/{SNAPSHOT_MARK}; do [ ! -e "$f" ] || rm -r "${{f%/*}}"; done"#
+                    r#"for f in raft/snapshots/*/{RECOVERY_SNAPSHOT_FLAG_FILE}; do [ ! -e "$f" ] || rm -r "${{f%/*}}"; done"#
                 );
                 vec![run(
                     self.script(server, &[&snapshots, "rm -f raft/peers.json"])

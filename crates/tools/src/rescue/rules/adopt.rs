@@ -58,7 +58,7 @@ pub fn adopt(situation: &Situation) -> RuleResult {
         return Err(operator_choice(situation, &problem, &clusters));
     };
     let main = clusters.remove(kept);
-    let stopped = to_stop(situation, &problem, &clusters)?;
+    let stopped = servers_to_suspend(situation, &problem, &clusters)?;
     let foreign = clusters.concat();
     foreign
         .iter()
@@ -169,7 +169,7 @@ fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server
 
 /// Returns the servers that must be suspended before any of them receives new data. Otherwise the
 /// leader of their old cluster would append its own entries to the new data.
-fn to_stop(
+fn servers_to_suspend(
     situation: &Situation,
     problem: &str,
     foreign: &[Vec<&Server>],

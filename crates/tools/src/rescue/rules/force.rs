@@ -184,7 +184,7 @@ fn require_all_accounted_for(
 /// Returns the steps that leave `chosen` as the only server able to start with data.
 fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     let view = situation.view;
-    let has_marker = has_marker(situation, chosen);
+    let has_marker = is_fenced_by_marker(situation, chosen);
     let mut others: Vec<_> = view
         .servers
         .iter()
@@ -227,7 +227,7 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
 
 /// Whether the cluster marker fences the other servers' data. That requires a marker, and that
 /// `chosen` uses convene, which never starts an agent on data that predates a recovery.
-fn has_marker(situation: &Situation, chosen: &Server) -> bool {
+fn is_fenced_by_marker(situation: &Situation, chosen: &Server) -> bool {
     chosen.uses_convene() && situation.view.has_marker == Some(true)
 }
 
@@ -246,7 +246,7 @@ fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
 /// and a warning about any servers whose PVC cannot be replaced.
 fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, String) {
     let (view, mut steps, mut unfenced) = (situation.view, Vec::new(), Vec::new());
-    if has_marker(situation, chosen) {
+    if is_fenced_by_marker(situation, chosen) {
         return (steps, String::new());
     }
     let unmounted = view
@@ -288,7 +288,7 @@ fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, 
 }
 
 /// Fails if the server would bootstrap its own cluster once its data is removed.
-fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Blocker> {
+fn require_no_solo_bootstrap(situation: &Situation, server: &Server) -> Result<(), Blocker> {
     let view = situation.view;
     let has_setting = if server.disk.get().is_some() {
         server.settings.bootstraps_alone
@@ -334,7 +334,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, B
             server.state.text()
         )));
     }
-    require_joins_empty(situation, server)?;
+    require_no_solo_bootstrap(situation, server)?;
     let aside = Action::MoveDataAside(name.clone());
     if !situation.is_declared_lost(server) {
         require_restartable(server)?;

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 
 /// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after
 /// the `encrypt` setting is removed.
-pub fn leftover_key(situation: &Situation) -> RuleResult {
+pub fn move_leftover_key_aside(situation: &Situation) -> RuleResult {
     let Some(split) = rejected_key_split(situation) else {
         return Ok(Vec::new());
     };
@@ -32,7 +32,7 @@ pub fn leftover_key(situation: &Situation) -> RuleResult {
 /// Blocks the rescue if connections are rejected because only some servers have a gossip key, and
 /// moving a leftover key aside does not fix that. Only the operator knows whether the cluster
 /// should use encryption.
-pub fn missing_key(situation: &Situation) -> RuleResult {
+pub fn block_on_missing_key(situation: &Situation) -> RuleResult {
     match rejected_key_split(situation) {
         Some(split) => Err(Blocker::needs_operator(
             split.text(),

@@ -116,7 +116,7 @@ fn why_no_extra_agents(
     if last_failure(situation, &Action::SnapshotLog(server.name.clone())).is_some() {
         return Some("cannot start the additional agents needed to preserve its recent intentions");
     }
-    (!server.disk.get()?.memory?.fits_copy(log.size)).then_some(
+    (!server.disk.get()?.memory?.has_memory_for_copy(log.size)).then_some(
         "has too little memory for the additional agents needed to preserve its recent intentions",
     )
 }
@@ -163,7 +163,7 @@ fn has_room_for_copy(server: &Server) -> Option<bool> {
 
 /// Reports a server that crashes on the `peers.json` of an earlier recovery. Removing the file is
 /// left to the operator, because the other servers' data may be considered stale by now.
-pub fn crashed(situation: &Situation) -> RuleResult {
+pub fn report_crashed_recovery(situation: &Situation) -> RuleResult {
     let found = situation.view.servers.iter().find(|server| {
         let mut of_init = server.init.iter().flat_map(|init| &init.log);
         server.is_down()
