@@ -33,7 +33,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new() -> Self {
-        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 80));
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         let (mut secrets, server) = (LocalServer::new("secrets"), LocalServer::new("server"));
         for name in ["config", "tmp"] {
             fs::create_dir(secrets.file(name)).unwrap();
