@@ -1,23 +1,19 @@
 //! Applies the manifests of `docs/statefulset.md` as they are printed, with ACLs enabled.
 
 use support::command::variable;
+use support::markdown::Markdown;
 use support::namespace::{TOKEN, TestNamespace};
 
 const PAGE: &str = "statefulset.md";
 
 /// Returns the YAML blocks under a heading of the page, with the test cluster's images.
 fn manifests(heading: &str) -> Vec<String> {
-    let section = include_str!("../../docs/statefulset.md")
-        .split("\n## ")
-        .find(|section| section.lines().next() == Some(heading))
-        .unwrap();
-    section
-        .split("```yaml\n")
-        .skip(1)
-        .map(|rest| {
-            rest.split("```")
-                .next()
-                .unwrap()
+    Markdown::parse(include_str!("../../docs/statefulset.md"))
+        .blocks_in("yaml")
+        .filter(|block| block.section == heading)
+        .map(|block| {
+            block
+                .code
                 .replace("convene:0.1.0", &variable("CONVENE_IMAGE"))
                 .replace("hashicorp/consul:1.22.6", &variable("CONSUL_IMAGE"))
         })
