@@ -98,7 +98,7 @@ async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure
         observer.state().voter.restore_success(line);
     }
     let line = observer.evaluate(what)?;
-    let leader = observer.state().agent.answer().leader();
+    let leader = observer.state().agent.leader_status().leader();
     if let Some(leader) = leader
         && is_left_behind(&local, leader, &data).await
     {

@@ -1,8 +1,8 @@
 //! Tracks which servers belong to the cluster, and which volume holds each server's latest data.
 //!
 //! Raft is only safe if every server retains its log and its votes. A server that returns with an
-//! empty or stale volume violates that assumption. The cluster marker ([`marker`]) detects such
-//! servers.
+//! empty or stale volume violates that assumption. The cluster marker ([`marker`]), a ConfigMap
+//! that all servers share, lets convene detect such servers.
 //!
 //! [`ledger`] defines the state transitions of the marker and the volume, and [`record`] persists
 //! them. The other modules detect the events that trigger a transition: a server became ready

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::sync::{OnceCell, watch};
 use tracing::info;
 
+/// Everything that convene needs to manage one agent. It lives as long as the process.
 pub struct Context {
     pub config: Config,
     pub data: DataDir,
@@ -74,8 +75,8 @@ impl Context {
             None => None,
         };
         // Clients have no RBAC permissions, so they publish no Events.
-        let server = kube.as_ref().filter(|_| config.role == Role::Server);
-        let events = server
+        let server_kube = kube.as_ref().filter(|_| config.role == Role::Server);
+        let events = server_kube
             .map(|kube| Events::new(kube, &config.pod_name))
             .unwrap_or_default();
         let mut this = Self {
@@ -149,6 +150,8 @@ impl Context {
             .map(Option::as_ref)
     }
 
+    /// Looks up the PVC that is mounted at the data directory. Warns if the StatefulSet has a
+    /// volume claim template but mounts it elsewhere.
     async fn find_claim(&self) -> Result<Option<OwnerReference>, Error> {
         if self.stateful_set_api().is_err() {
             return Ok(None);

@@ -19,7 +19,8 @@ const PANIC_RESTART_DELAY: Duration = Duration::from_secs(5);
 #[derive(Clone, Default)]
 pub struct SerialExecutor(Arc<Mutex<()>>);
 
-/// Runs a component that Consul does not depend on, and restarts it if it panics.
+/// Runs a component that Consul does not depend on, and restarts it if it panics. `part` is the
+/// component's name in the log.
 pub async fn restart_on_panic<Component: Future>(
     part: &str,
     start: impl Fn() -> Component,
@@ -43,19 +44,19 @@ impl SerialExecutor {
         &self,
         work: impl AsyncFnOnce() -> T + Send + 'static,
     ) -> T {
-        let (mut result, received) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         let slot = Arc::clone(&self.0).lock_owned().await;
         spawn_blocking(move || {
             Handle::current().block_on(async {
                 tokio::select! {
                     biased;
-                    () = result.closed() => {}
-                    done = work() => drop(result.send(done)),
+                    () = sender.closed() => {}
+                    done = work() => drop(sender.send(done)),
                 }
             });
             drop(slot);
         });
-        received
+        receiver
             .await
             .unwrap_or_else(|panicked| resume_unwind(Box::new(panicked)))
     }

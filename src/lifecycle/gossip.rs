@@ -48,18 +48,18 @@ pub async fn exchange(
 /// Returns the gossip encryption settings of this server's agent. `None` if the keys are
 /// unreadable.
 pub fn encryption(context: &Context) -> Option<Encryption> {
-    let agent = &context.config.agent;
-    let keyring = match agent.boolean("disable_keyring_file") {
+    let agent_config = &context.config.agent;
+    let keyring = match agent_config.boolean("disable_keyring_file") {
         Some(true) => None,
         _ => context.data.read(KEYRING).ok()?,
     };
     let keys: Vec<ByteString> = match keyring {
         Some(keyring) => serde_json::from_str(&keyring).ok()?,
-        None => serde_json::from_value(json!(agent.text("encrypt").as_slice())).ok()?,
+        None => serde_json::from_value(json!(agent_config.text("encrypt").as_slice())).ok()?,
     };
     Some(Encryption {
         keys: keys.into_iter().map(|key| key.0).collect(),
-        sends_plain: agent.boolean("encrypt_verify_outgoing") == Some(false),
-        accepts_plain: agent.boolean("encrypt_verify_incoming") == Some(false),
+        sends_plain: agent_config.boolean("encrypt_verify_outgoing") == Some(false),
+        accepts_plain: agent_config.boolean("encrypt_verify_incoming") == Some(false),
     })
 }

@@ -4,6 +4,7 @@
 
 use convene_kubernetes::{Error, Kube, Object};
 
+/// The Kubernetes client, or `None` if there are no credentials.
 pub struct KubeApi(pub Option<Kube>);
 
 impl KubeApi {

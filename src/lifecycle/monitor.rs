@@ -55,13 +55,14 @@ impl Monitor {
     /// Runs until the agent must be restarted, and returns the cause.
     pub async fn run(&self) -> RestartCause {
         self.state().agent.record_process_start();
-        let mut running = FuturesUnordered::new();
-        let mut reported = Vec::new();
+        let mut running_tasks = FuturesUnordered::new();
+        let mut reported_warnings = Vec::new();
         loop {
             let due = {
                 let mut state = self.state();
                 let due = rules::decide(&state);
-                // A request that is skipped now must not fire when auto-repair is enabled again.
+                // A restart request that is ignored while auto-repair is disabled must not take
+                // effect once it is enabled again.
                 state.restart.clear_request();
                 due
             };
@@ -69,21 +70,24 @@ impl Monitor {
                 return restart;
             }
             for task in due.tasks {
-                running.push(self.observer.track(task, self.perform(task)));
+                running_tasks.push(self.observer.track(task, self.perform(task)));
             }
-            let http_answer = self.state().agent.http_answer();
+            let http_leader_status = self.state().agent.http_leader_status();
             for warning in &due.warnings {
                 // The HTTP API can fail in several ways, each with its own fix, so report each one.
-                let variant = (warning.reason == Reason::AgentUnavailable).then_some(http_answer);
-                let key = (warning.reason, variant);
-                if !reported.contains(&key) {
+                let http_status =
+                    (warning.reason == Reason::AgentUnavailable).then_some(http_leader_status);
+                let key = (warning.reason, http_status);
+                if !reported_warnings.contains(&key) {
                     self.warn(warning.clone());
-                    reported.push(key);
+                    reported_warnings.push(key);
                 }
             }
-            reported.retain(|(reason, _)| due.warnings.iter().any(|it| it.reason == *reason));
+            // Forget the warnings that have cleared, so that a recurrence is reported again.
+            reported_warnings
+                .retain(|(reason, _)| due.warnings.iter().any(|it| it.reason == *reason));
             tokio::select! {
-                Some(()) = running.next() => {}
+                Some(()) = running_tasks.next() => {}
                 () = sleep(TICK) => {}
             }
         }

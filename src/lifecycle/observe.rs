@@ -86,11 +86,14 @@ pub async fn check_members(agent: &AgentClient) -> Result<(), Failure> {
 
 /// Reads `/v1/agent/self`, retrying timeouts until the deadline. With ACLs, the agent first
 /// resolves the token on a server, which may have just restarted.
-pub async fn describe(agent: &AgentClient, until: Instant) -> Result<AgentSelf, Error> {
+pub async fn agent_self_with_retries(
+    agent: &AgentClient,
+    until: Instant,
+) -> Result<AgentSelf, Error> {
     loop {
         match agent.agent_self().await {
             Err(Error::Timeout { .. }) if Instant::now() < until => {}
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -147,36 +150,40 @@ impl LocalAgent {
         }
     }
 
-    /// Queries this server, its current Raft peers, and the `earlier` ones.
+    /// Queries this server, its current Raft peers, and `previous_peers`.
     ///
     /// Followers that are behind are polled until they reach the leader's last log index, for at
-    /// most [`REPLICATION_TIMEOUT`], or for `patience` if there is no majority without them.
-    pub async fn cluster(&self, earlier: &ServerAddrs, patience: Duration) -> ClusterView {
+    /// most [`REPLICATION_TIMEOUT`], or for `quorum_timeout` if there is no majority without them.
+    pub async fn cluster(
+        &self,
+        previous_peers: &ServerAddrs,
+        quorum_timeout: Duration,
+    ) -> ClusterView {
         let mut view = self.own_view().await;
         let peers = view.peers.clone().unwrap_or_default();
-        let (leader, mut followers): (ServerAddrs, ServerAddrs) = (&peers | earlier)
+        let (leader, mut followers): (ServerAddrs, ServerAddrs) = (&peers | previous_peers)
             .difference(&self.own)
             .partition(|server| view.leader_status == LeaderStatus::Leader(**server));
         // Use a shorter timeout without a leader. If this server is partitioned, it stays in its
         // Services and fails requests for as long as this query takes.
-        let wait = port::RESPONSE_TIMEOUT
+        let response_timeout = port::RESPONSE_TIMEOUT
             / if view.leader_status == LeaderStatus::NoLeader {
                 2
             } else {
                 1
             };
-        view.others = port::reports(&self.agent, &leader, wait).await;
-        let begun = Instant::now();
+        view.others = port::reports(&self.agent, &leader, response_timeout).await;
+        let started = Instant::now();
         loop {
             view.others
-                .extend(port::reports(&self.agent, &followers, wait).await);
+                .extend(port::reports(&self.agent, &followers, response_timeout).await);
             followers = view.lagging_voters();
-            let limit = if view.is_majority_caught_up() {
+            let catch_up_timeout = if view.is_majority_caught_up() {
                 REPLICATION_TIMEOUT
             } else {
-                patience
+                quorum_timeout
             };
-            if followers.is_empty() || begun.elapsed() >= limit {
+            if followers.is_empty() || started.elapsed() >= catch_up_timeout {
                 return view;
             }
             sleep(POLL_INTERVAL).await;
@@ -191,14 +198,14 @@ impl LocalAgent {
             self.agent.stale_raft_configuration(),
             self.report(),
         );
-        let answer = match &report {
+        let leader_status = match &report {
             Some(report) if leader.is_err() => report.leader.into(),
             _ => classify_leader_result(&leader),
         };
         let report = report.unwrap_or_default();
         ClusterView {
             own: self.own.clone(),
-            leader_status: answer,
+            leader_status,
             last_log: report.last_log,
             peers: peers.ok().map(ServerAddrs::from_iter).or(report.peers),
             non_voters: configuration

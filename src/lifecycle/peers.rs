@@ -19,6 +19,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::timeout;
 
+/// Another server, as found by discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The name of the server's Pod, or the server's address.
@@ -37,6 +38,7 @@ pub struct Peer {
     pub status: PeerStatus,
 }
 
+/// The result of one round of discovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Discovery {
     pub peers: Vec<Peer>,
@@ -58,11 +60,11 @@ pub struct Discovery {
 pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
     let mut found = discover_with_timeout(config, kube, own, Duration::MAX).await;
     let views = found.peers.iter().filter_map(Peer::view);
-    let listed: BTreeSet<IpAddr> = views
+    let raft_peer_ips: BTreeSet<IpAddr> = views
         .flat_map(|view| &view.raft_peers)
         .map(SocketAddr::ip)
         .collect();
-    let mut only_listed: Vec<Peer> = listed
+    let mut undiscovered: Vec<Peer> = raft_peer_ips
         .difference(own)
         .filter(|ip| !found.peers.iter().any(|peer| peer.is_at(**ip)))
         .map(|ip| Peer {
@@ -71,17 +73,17 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
         })
         .collect();
     join_all(
-        only_listed
+        undiscovered
             .iter_mut()
             .map(|peer| peer.query_each_address(config)),
     )
     .await;
-    for peer in &mut only_listed {
+    for peer in &mut undiscovered {
         if peer.view().is_some_and(|view| found.is_foreign(view)) {
             peer.status = PeerStatus::Foreign("is in another cluster".to_owned());
         }
     }
-    found.peers.extend(only_listed);
+    found.peers.extend(undiscovered);
     found
 }
 
@@ -131,8 +133,8 @@ pub async fn merge_by_pod(config: &Config, kube: &KubeApi, found: &mut Discovery
         let Some(first) = found.peers.iter().position(|peer| pod.is_same(peer)) else {
             continue;
         };
-        let same = found.peers.extract_if(.., |peer| pod.is_same(peer));
-        if let Some(best) = same.min_by_key(|peer| !peer.is_running()) {
+        let duplicates = found.peers.extract_if(.., |peer| pod.is_same(peer));
+        if let Some(best) = duplicates.min_by_key(|peer| !peer.is_running()) {
             pod.status = best.status;
         }
         found.peers.insert(first, pod);
@@ -218,37 +220,38 @@ impl Discovery {
             .map(|server| &server.id)
     }
 
-    /// Merges each unresponsive peer that is known only by its address into the server that
-    /// `addresses` lists there. Consul's addresses differ from the current ones if the Services
-    /// were recreated. Returns the address if one of those peers was the server named `this`.
-    pub fn add_listed(
+    /// Attributes unresponsive Raft peers that are known only by their address to the servers they
+    /// belong to. `addresses` maps each Pod name to the address in the cluster marker, which is
+    /// outdated if the per-Pod Services were recreated. Returns the address that belongs to this
+    /// server, `own_name`, if there is one.
+    pub fn merge_recorded_addresses(
         &mut self,
         addresses: &BTreeMap<String, IpAddr>,
-        this: &str,
+        own_name: &str,
     ) -> Option<IpAddr> {
-        let mut own = None;
+        let mut own_address = None;
         for (server, ip) in addresses {
             // Only use an address that is unresponsive and that no other server has taken over.
-            let unknown = self.peers.iter().position(|peer| {
+            let index = self.peers.iter().position(|peer| {
                 let is_unresponsive = matches!(
                     peer.status,
                     PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
                 );
                 is_unresponsive && peer.name == ip.to_string()
             });
-            let Some(unknown) = unknown else {
+            let Some(index) = index else {
                 continue;
             };
-            if server == this {
-                own = Some(*ip);
+            if server == own_name {
+                own_address = Some(*ip);
             } else if let Some(peer) = self.peers.iter_mut().find(|peer| peer.name == *server) {
                 peer.service.push(*ip);
             } else {
                 continue;
             }
-            self.peers.remove(unknown);
+            self.peers.remove(index);
         }
-        own
+        own_address
     }
 
     /// Returns the addresses that the agent can join, running servers first. See
@@ -269,12 +272,16 @@ impl Discovery {
 }
 
 impl Peer {
-    /// Creates a peer that has not been queried yet. `missing` is the status message that remains
-    /// if it has no address.
-    fn new(name: String, addresses: impl IntoIterator<Item = IpAddr>, missing: &str) -> Self {
+    /// Creates a peer that has not been queried yet. `no_address_message` remains its status if it
+    /// has no address to query.
+    fn new(
+        name: String,
+        addresses: impl IntoIterator<Item = IpAddr>,
+        no_address_message: &str,
+    ) -> Self {
         let (addresses, status) = (
             addresses.into_iter().collect(),
-            PeerStatus::NotRunning(missing.to_owned()),
+            PeerStatus::NotRunning(no_address_message.to_owned()),
         );
         Self {
             name,
@@ -297,7 +304,7 @@ impl Peer {
             .await
             .is_err()
         {
-            self.status = PeerStatus::Unknown("did not answer in time".to_owned());
+            self.status = PeerStatus::Unknown("did not respond in time".to_owned());
         }
     }
 

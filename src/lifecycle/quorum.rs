@@ -89,11 +89,12 @@ impl ClusterView {
 
     /// Whether the cluster commits entries. `down` lists the voters that are known not to run.
     pub fn commits(&self, down: &ServerAddrs) -> Commits {
-        let at_least = self.majority_log_end(down, None);
-        let at_most = self
+        // Some logs may be unknown, so compute bounds for the last entry that a majority has.
+        let lower_bound = self.majority_log_end(down, None);
+        let upper_bound = self
             .majority_log_end(down, Some(UNBOUNDED))
             .filter(|end| *end != UNBOUNDED);
-        let stalled = at_most.map_or(Commits::Unknown, Commits::StalledAt);
+        let stalled = upper_bound.map_or(Commits::Unknown, Commits::StalledAt);
         if self.replication_status() == ReplicationStatus::NoLeader {
             return stalled;
         }
@@ -101,8 +102,8 @@ impl ClusterView {
             Some(_) if self.is_leader_blocked && self.is_leader() => stalled,
             // Only the leader itself can see whether it is restoring a snapshot.
             Some(_) if self.is_leader_blocked => Commits::Unknown,
-            Some(end) if at_least >= Some(end) => Commits::Working,
-            Some(end) if at_most < Some(end) => stalled,
+            Some(end) if lower_bound >= Some(end) => Commits::Working,
+            Some(end) if upper_bound < Some(end) => stalled,
             _ => Commits::Unknown,
         }
     }
@@ -191,8 +192,8 @@ impl Discovery {
         })
     }
 
-    /// Whether this server and the peers that satisfy `counts` are a majority in a cluster of size
-    /// `servers`.
+    /// Whether this server and the peers for which `counts` returns true are a majority of a
+    /// cluster with `servers` members.
     pub fn completes_majority(&self, servers: usize, counts: impl Fn(&Peer) -> bool) -> bool {
         is_majority(
             1 + self.peers.iter().filter(|it| counts(it)).count(),
@@ -207,8 +208,8 @@ impl Discovery {
             .clone()
             .filter(|voter| self.views_at(&voter.address).next().is_some());
         // A server that has left the cluster has no vote.
-        let votes = node_id.is_none_or(|id| voters.clone().any(|voter| voter.id == id));
-        is_majority(usize::from(votes) + running.count(), voters.count())
+        let is_voter = node_id.is_none_or(|id| voters.clone().any(|voter| voter.id == id));
+        is_majority(usize::from(is_voter) + running.count(), voters.count())
     }
 }
 

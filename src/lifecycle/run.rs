@@ -229,10 +229,11 @@ async fn run_once(
         Preparation::Recovered(prepared) => (prepared, None),
         Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
     };
-    let words = command.words_with_final_argument(&prepared.config_argument);
+    let argv = command.words_with_final_argument(&prepared.config_argument);
     let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
+    // `stand_in` serves requests until it is dropped, so it too must live as long as the agent.
     let mut agent = Supervisor {
-        process: Process::start(&words, launch)?,
+        process: Process::start(&argv, launch)?,
         launch,
         signals,
         monitor,
@@ -253,7 +254,7 @@ async fn run_once(
             }
         }
         SuperviseOutcome::Exited(code) => return Ok(AfterRun::Exit(code)),
-        SuperviseOutcome::Signaled(signal) => agent.shut_down_on_signal(signal, &words).await?,
+        SuperviseOutcome::Signaled(signal) => agent.shut_down_on_signal(signal, &argv).await?,
     }
     Ok(AfterRun::Exit(ExitCode::SUCCESS))
 }
@@ -275,9 +276,9 @@ async fn until_responding(agent: &AgentClient) {
 /// Runs a command without preparing it. Forwards all signals, and returns its exit code.
 pub async fn run_unprepared(
     mut signals: SignalReceiver,
-    words: &[OsString],
+    argv: &[OsString],
 ) -> Result<ExitCode, Failure> {
-    let mut process = Process::start(words, Launch::Unchanged)?;
+    let mut process = Process::start(argv, Launch::Unchanged)?;
     loop {
         match signals.next().await {
             Signal::SIGCHLD => {
@@ -313,13 +314,13 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Shuts the agent down in response to a signal. If its leave is interrupted, starts the
-    /// command `words` again to complete it, because the peers may have no quorum without this
+    /// Shuts the agent down in response to a signal. If its leave is interrupted, starts the agent
+    /// again with `argv` to complete the leave, because the peers may have no quorum without this
     /// server.
     async fn shut_down_on_signal(
         &mut self,
         signal: Signal,
-        words: &[OsString],
+        argv: &[OsString],
     ) -> Result<(), Failure> {
         let (started, trigger) = (Instant::now(), Trigger::Signal(signal));
         while let Some(outcome) = self.shut_down(started, trigger).await
@@ -328,7 +329,7 @@ impl Supervisor<'_> {
             && !self.must_exit
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
-            self.process = Process::start(words, self.launch)?;
+            self.process = Process::start(argv, self.launch)?;
             let responding = timeout_at(
                 until,
                 until_responding(&self.monitor.context.config.agent_client),
@@ -367,14 +368,14 @@ impl Supervisor<'_> {
         let Context {
             config,
             events,
-            start_blocker: blocker,
+            start_blocker,
             ..
         } = &*self.monitor.context;
         if let RestartCause::DiskHung(_) = restart {
             // SIGKILL stops the heartbeats. A thread that is blocked on the disk survives it,
             // though, and keeps the ports open.
             self.process.kill();
-            blocker.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
+            start_blocker.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
         }
         events.warn(restart.reason(), &restart.to_string()).await;
         match restart {

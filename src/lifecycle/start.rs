@@ -38,7 +38,7 @@ use advertise::Advertised;
 use commit::{record_start, state_to_persist};
 use convene_report::{Failure, Reason};
 use decide::{
-    Decision, Rule, Start, StartFacts, decide, servers_with_data, should_suggest_start_now,
+    Decision, Rule, StartFacts, StartPlan, decide, servers_with_data, should_suggest_start_now,
     start_now,
 };
 use observation::observe;
@@ -54,6 +54,7 @@ use tracing::warn;
 /// The file in which Consul records when the server last ran.
 const SERVER_METADATA_FILE: &str = "server_metadata.json";
 
+/// What the caller needs to launch the agent.
 #[derive(Debug)]
 pub struct Prepared {
     /// The `-hcl=…` flag to append to the agent's command. It overrides all other flags and files.
@@ -100,13 +101,14 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
     }
 }
 
+/// Runs the steps listed in the module docs, and returns the flag to append to the agent's command.
 async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     context.add_to_service().await;
     warn_if_token_missing(&context.config);
     let address = wait_for_address(context).await?;
-    let mut own = context.config.own_addresses();
-    own.extend(address.ip.iter().chain(&address.service));
-    let (start, facts) = wait_for_start(context, &address, &own).await?;
+    let mut own_ips = context.config.own_addresses();
+    own_ips.extend(address.ip.iter().chain(&address.service));
+    let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
     identity::warn_if_node_id_changed(&facts);
     if start.rule == Rule::Vote {
         report_loss(context, &facts).await;
@@ -116,19 +118,18 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     {
         let keeps_data = facts.volume.has_data && !start.archive;
         let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
-        old_address::announce(context, &facts, node_id, advertise, &own).await;
+        old_address::announce(context, &facts, node_id, advertise, &own_ips).await;
     }
     delete_one_shot_files(context)?;
     write_config(context, start, &address, &facts.discovery)
 }
 
-/// Observes and decides in a loop until a start is allowed and recorded. `own` holds this server's
-/// addresses.
+/// Observes and decides in a loop until a start is allowed and recorded.
 async fn wait_for_start<'a>(
     context: &'a Context,
     address: &Advertised,
-    own: &BTreeSet<IpAddr>,
-) -> Result<(Start, StartFacts<'a>), Failure> {
+    own_ips: &BTreeSet<IpAddr>,
+) -> Result<(StartPlan, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
     let predicted_crash = pending_recovery::predicted_crash(context);
     let mut has_announced = false;
@@ -137,7 +138,7 @@ async fn wait_for_start<'a>(
         if !context.data.has_raft_data()? {
             marker = record_own_loss(context, &marker).await.unwrap_or(marker);
         }
-        let mut facts = observe(context, marker, own, start_time).await?;
+        let mut facts = observe(context, marker, own_ips, start_time).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
         cancel_obsolete_recovery(context, &mut facts)?;
         if let Some(blocker) = &predicted_crash
@@ -146,10 +147,12 @@ async fn wait_for_start<'a>(
             progress.wait(blocker.clone()).await;
             continue;
         }
+        // The announcement can put the predecessor back into the Raft configuration, so observe
+        // again before acting on a decision.
         if !has_announced
             && replaces_predecessor(&decide(&facts))
             && let Some(advertise) = address.ip
-            && old_address::announce_dead_predecessor(context, &facts, advertise, own).await
+            && old_address::announce_dead_predecessor(context, &facts, advertise, own_ips).await
         {
             has_announced = true;
             continue;
@@ -211,8 +214,10 @@ fn warn_if_token_missing(config: &Config) {
         reason = %Reason::TokenMissing,
         "ACLs are enabled, but convene has no token, so it cannot choose the next leader, rejoin \
          servers, or remove the Raft peer of a lost disk. This server becomes ready before it is \
-         a voter, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. A leave can \
-         be interrupted, and only `convene run` without --exec completes it. {fix}"
+         a voter, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. This server \
+         also has to leave the cluster through SIGINT, and Consul aborts that leave if it \
+         receives another signal. Only `convene run` without --exec then restarts the agent to \
+         finish the leave. {fix}"
     );
 }
 
@@ -237,12 +242,12 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
 /// Records whether this empty server's data is permanently lost, and returns the updated marker. A
 /// failure is safe, because the marker then still treats the data as recoverable.
 async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
-    let formed = marker.marker().filter(|marker| marker.formed)?;
-    let deleted = deleted_claim(context, formed, &context.config.pod_name)
+    let formed_marker = marker.marker().filter(|marker| marker.formed)?;
+    let deleted_pvc_uid = deleted_claim(context, formed_marker, &context.config.pod_name)
         .await
         .ok()?;
     record_on(context, marker.clone(), |ledger| {
-        ledger.found_empty(deleted.as_deref())
+        ledger.found_empty(deleted_pvc_uid.as_deref())
     })
     .await
     .ok()

@@ -105,6 +105,7 @@ impl Default for ShutdownOutcome {
     }
 }
 
+/// One server shutdown in progress. Its methods are spread over `observer`, `steps` and `leave`.
 struct Shutdown<'a> {
     context: &'a Context,
     cause: Cause,
@@ -112,9 +113,11 @@ struct Shutdown<'a> {
     state: PersistedState,
     started: Instant,
     progress: ShutdownProgress,
-    /// The Raft peer with the first ordinal. Looked up only if the StatefulSet is not readable.
+    /// The Raft peer with the StatefulSet's lowest ordinal. Looked up only if the StatefulSet is
+    /// not readable: see "The first ordinal" in [`rules`].
     first_ordinal: OnceCell<Option<SocketAddr>>,
-    costs_quorum: bool,
+    /// Whether the server stops without a confirmed quorum, which makes the final Event a warning.
+    may_break_quorum: bool,
     leave_status: LeaveStatus,
     /// A summary of each step, for the final Event.
     steps: Vec<String>,
@@ -207,7 +210,7 @@ pub async fn shut_down(
         started,
         progress: ShutdownProgress::new(params, started.elapsed()),
         first_ordinal: OnceCell::new(),
-        costs_quorum: false,
+        may_break_quorum: false,
         leave_status: LeaveStatus::StillVoter,
         steps: Vec::new(),
         durations: BTreeMap::new(),
@@ -268,6 +271,7 @@ fn not_left(why: &str) -> Failure {
 }
 
 impl Shutdown<'_> {
+    /// Runs the steps of `mode`, and returns the reason for the final Event.
     async fn execute(&mut self, mode: ShutdownMode) -> Result<Reason, Failure> {
         match mode {
             ShutdownMode::Stop => {
@@ -296,7 +300,7 @@ impl Shutdown<'_> {
             Verdict::Leave => self.leave().await,
             Verdict::Restart => self.restart().await,
             Verdict::RestartWithoutQuorum => {
-                self.costs_quorum = true;
+                self.may_break_quorum = true;
                 self.steps
                     .push("could not confirm a quorum without this server".to_owned());
                 self.restart().await
@@ -310,6 +314,7 @@ impl Shutdown<'_> {
         }
     }
 
+    /// Finishes a shutdown in which the server keeps its vote and is expected to return.
     async fn restart(&mut self) -> Result<Reason, Failure> {
         let waiting_since = self.started + self.progress.lock.finished_at().unwrap_or_default();
         if waiting_since.elapsed() >= POLL_INTERVAL * 2 {
@@ -330,6 +335,7 @@ impl Shutdown<'_> {
         Ok(Reason::Restarting)
     }
 
+    /// Finishes a shutdown in which the server keeps its vote and stops without waiting.
     async fn stay(&mut self, why: StayReason) -> Reason {
         // Only this server and the first ordinal are known to be stopping. In a cluster of five,
         // the other three may keep running and need a leader.
@@ -384,7 +390,7 @@ impl Shutdown<'_> {
         };
         let message = format!("{}: {steps}", self.cause);
         let took_ms = self.started.elapsed().as_millis() as u64;
-        let type_ = if result.is_err() || self.costs_quorum {
+        let type_ = if result.is_err() || self.may_break_quorum {
             warn!(%reason, took_ms, "{message}");
             EventType::Warning
         } else {

@@ -91,7 +91,7 @@ pub enum Commits {
 /// The health of this server's disk, as measured by convene's periodic write and fsync.
 #[derive(Debug, Clone, Default)]
 pub struct DiskView {
-    /// How long the pending write has been blocked.
+    /// How long the pending fsync has been blocked. Zero if none is pending.
     pub waited: Duration,
     /// The total time that writes were blocked within the last [`Self::WINDOW`].
     pub busy: Duration,
@@ -112,6 +112,7 @@ impl LeaderStatus {
         }
     }
 
+    /// Whether the query failed in a way that reveals nothing about the agent's health.
     pub fn is_unknown(self) -> bool {
         matches!(self, Self::RateLimited | Self::Unknown)
     }
@@ -167,6 +168,7 @@ impl ClusterView {
 }
 
 impl DiskView {
+    /// The period over which [`Self::busy`] is summed.
     pub const WINDOW: Duration = Duration::from_secs(10);
 
     pub fn is_hung(&self) -> bool {

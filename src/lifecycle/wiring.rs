@@ -104,6 +104,7 @@ fn responds(peer: &Peer) -> bool {
     )
 }
 
+/// Reports a join address whose port is one of Consul's other ports instead of the gossip port.
 fn wrong_gossip_port(config: &Config, discovery: &Discovery) -> Option<Failure> {
     // Outside Kubernetes, agents may share a host, so any port can be a peer's gossip port.
     config.namespace.as_ref()?;

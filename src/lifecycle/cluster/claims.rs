@@ -46,26 +46,27 @@ pub async fn peer_on_old_claim(
     }
     let found = if_allowed(context.stateful_set().await)?.flatten();
     let spec = found.and_then(|found| found.spec).unwrap_or_default();
-    for (name, uid) in &state.claims {
+    for (pvc_name, uid) in &state.claims {
         // A PVC's name ends with its Pod's name.
-        let pod = name.rfind(stateful_set).and_then(|at| name.get(at..));
+        let pod = pvc_name
+            .rfind(stateful_set)
+            .and_then(|at| pvc_name.get(at..));
         let Some(pod) = pod.filter(|pod| *pod != context.config.pod_name) else {
             continue;
         };
-        let other = if_allowed(kube.get::<PersistentVolumeClaim>(name).await)?.flatten();
-        if other.is_none_or(|other| other.metadata.uid.as_ref() != Some(uid)) {
+        let peer_pvc = if_allowed(kube.get::<PersistentVolumeClaim>(pvc_name).await)?.flatten();
+        if peer_pvc.is_none_or(|peer_pvc| peer_pvc.metadata.uid.as_ref() != Some(uid)) {
             continue;
         }
         // After the volume claim template is renamed, the old PVCs still exist but are unused.
-        let running = if_allowed(kube.get::<Pod>(pod).await)?.flatten();
-        let is_used = match running
+        let peer_pod = if_allowed(kube.get::<Pod>(pod).await)?.flatten();
+        let is_used = match peer_pod
             .and_then(|pod| pod.spec)
             .filter(|pod| pod.volumes.is_some())
         {
-            Some(spec) => mounts_pvc(&spec, name),
-            None => {
-                pvc_for_directory(&spec, pod, &context.data.path).is_none_or(|used| used == *name)
-            }
+            Some(spec) => mounts_pvc(&spec, pvc_name),
+            None => pvc_for_directory(&spec, pod, &context.data.path)
+                .is_none_or(|used| used == *pvc_name),
         };
         if is_used {
             return Ok(Some(pod.to_owned()));

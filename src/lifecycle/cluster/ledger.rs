@@ -3,8 +3,8 @@
 //! Every transition is a method of [`Ledger`]. These methods perform no I/O, which is left to
 //! [`super::record`], so the voting model in `tests/votes` runs the same code as a real server.
 //!
-//! Nothing is recorded as complete until it is known to be. A server can be killed between writing
-//! the marker and writing the volume, so each transition specifies the order ([`WriteFirst`]):
+//! A server can be killed between writing the marker and writing the volume, so each transition
+//! specifies which to write first ([`WriteFirst`]):
 //!
 //! | event | written first | effect of a crash between the writes |
 //! |---|---|---|
@@ -98,21 +98,22 @@ pub struct ReadyView {
 }
 
 impl Ledger<'_> {
-    /// Handles finding the volume empty at startup. `deleted` is the UID of the PVC that held the
-    /// server's data, if that PVC has been deleted.
+    /// Handles finding the volume empty at startup. `deleted_pvc_uid` is the UID of the PVC that
+    /// held the server's data, if that PVC has been deleted.
     ///
     /// The data is recorded as permanently lost if its PVC was deleted. The same applies if the
     /// volume has the node ID that is in the marker, which means that the server was interrupted
     /// before its agent wrote any data.
-    pub fn found_empty(&mut self, deleted: Option<&str>) -> WriteFirst {
+    pub fn found_empty(&mut self, deleted_pvc_uid: Option<&str>) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && marker.formed
             && !self.volume.has_data
             && let Some(claim) = marker.claim_of(self.server)
         {
-            let latest = marker.node_ids.get(self.server);
-            let was_interrupted = latest.is_some() && latest == self.volume.node_id.as_ref();
-            if was_interrupted || deleted == Some(&claim.uid) {
+            let recorded_node_id = marker.node_ids.get(self.server);
+            let was_interrupted =
+                recorded_node_id.is_some() && recorded_node_id == self.volume.node_id.as_ref();
+            if was_interrupted || deleted_pvc_uid == Some(&claim.uid) {
                 marker.record_loss(self.server);
             }
         }
@@ -121,7 +122,7 @@ impl Ledger<'_> {
 
     /// Records that this server is about to start its agent.
     pub fn start(&mut self, starting: &AgentStart) -> WriteFirst {
-        let first = if self.volume.has_data {
+        let write_first = if self.volume.has_data {
             WriteFirst::Marker
         } else {
             WriteFirst::Volume
@@ -144,10 +145,11 @@ impl Ledger<'_> {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && let Some(recovery) = state.recovery.take()
         {
+            // Recording the recovery's cluster ID makes the data of all other servers stale.
             marker.record_recovery(&recovery.id, self.claim);
         }
         self.record_data(&starting.cluster_id);
-        first
+        write_first
     }
 
     /// Abandons the server's previous data. A new node ID makes all of its earlier volumes stale.
@@ -160,8 +162,8 @@ impl Ledger<'_> {
         let node_id = match (&starting.node_id, &self.marker) {
             (NodeIdSource::Configured(id), _) => Some(id.clone()),
             (NodeIdSource::Chosen { new, .. }, MarkerStatus::Present(marker)) => {
-                let kept = marker.reusable_node_id(self.server).filter(|_| votes);
-                Some(kept.unwrap_or(new).to_owned())
+                let reused_id = marker.reusable_node_id(self.server).filter(|_| votes);
+                Some(reused_id.unwrap_or(new).to_owned())
             }
             (NodeIdSource::Chosen { inherited, .. }, MarkerStatus::Unused) => inherited.clone(),
             (NodeIdSource::Chosen { .. }, MarkerStatus::Unreadable(_))
@@ -241,7 +243,7 @@ impl Ledger<'_> {
     }
 
     /// Records that this server is about to leave, after which its membership is uncertain. First
-    /// confirms the pending removals of other servers, because no peer may remain to do so.
+    /// confirms the pending removals of other servers, in case no peer remains to confirm them.
     pub fn leave(&mut self, raft_peers: &[RaftPeer]) -> WriteFirst {
         self.confirm_removals(raft_peers);
         if let Some(id) = self.volume.node_id.clone() {
@@ -250,18 +252,18 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// Records that this server has left the cluster, and that its own log reflects this. Unless it
-    /// `returns`, its PVC stops owning the marker.
+    /// Records that this server has left the cluster, and that its own log reflects this. Unless
+    /// `will_return` is set, its PVC stops owning the marker.
     ///
     /// Not called if the leave failed: the server may then hold the latest data, so its PVC must
     /// remain an owner.
-    pub fn left(&mut self, returns: bool) -> WriteFirst {
+    pub fn left(&mut self, will_return: bool) -> WriteFirst {
         if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
         {
             // The data is not stale, even if a peer has recorded this server as removed.
             marker.leaving.remove(self.server);
             marker.node_ids.insert(self.server.to_owned(), id.clone());
-            if !returns {
+            if !will_return {
                 marker.release_claim(self.server);
             }
         }
@@ -292,8 +294,8 @@ impl Ledger<'_> {
         }
     }
 
-    /// Records that the leader is about to remove `server`, which may never find out. `id` is the
-    /// node ID of its Raft peer.
+    /// Records that the leader is about to remove `server`, which may never learn of its removal.
+    /// `id` is the node ID of its Raft peer.
     pub fn remove(&mut self, server: &str, id: &str) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.leaving.insert(server.to_owned(), id.to_owned());
@@ -301,8 +303,8 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// Records that `convene recover` restarts the cluster from this volume. If the agent is
-    /// running, the recovery only takes effect on its next start.
+    /// Records that `convene recover` restarts the cluster from this volume, under the new cluster
+    /// ID `id`. If the agent is running, the recovery only takes effect on its next start.
     pub fn recover(
         &mut self,
         id: &str,
@@ -327,8 +329,8 @@ impl Ledger<'_> {
         WriteFirst::Volume
     }
 
-    /// Records that `convene recover --adopt` starts a new cluster from this copy of another
-    /// server's volume.
+    /// Records that `convene recover --adopt` starts a new cluster with the cluster ID `id` from
+    /// this copy of another server's volume.
     pub fn adopt(&mut self, id: &str) -> WriteFirst {
         self.volume.has_peers_json = true;
         // Drop the state that is specific to the original cluster.

@@ -65,7 +65,7 @@ pub struct Marker {
     /// Each server's advertised address as of when it was last ready. Only recorded for servers
     /// whose address survives Pod replacement.
     pub addresses: BTreeMap<String, IpAddr>,
-    /// Additional node IDs whose data is stale.
+    /// Node IDs whose data is explicitly flagged as stale, whatever `node_ids` contains.
     pub outdated_ids: BTreeSet<String>,
     /// The servers that may have been removed from the cluster without knowing it, each with its
     /// node ID. Their data remains valid until a peer confirms that they are no longer in the Raft
@@ -103,13 +103,13 @@ impl Marker {
             Some(id) => self.node_ids.insert(server.to_owned(), id.to_owned()),
             None => self.node_ids.remove(server),
         };
-        let latest = if self.started_to_vote(server) {
+        let location = if self.started_to_vote(server) {
             LatestData::Votes
         } else {
             LatestData::On
         };
         match claim.map(ClaimId::from) {
-            Some(claim) => self.latest_data.insert(server.to_owned(), latest(claim)),
+            Some(claim) => self.latest_data.insert(server.to_owned(), location(claim)),
             None => self.latest_data.remove(server),
         };
         self.add_owner(claim);
@@ -250,8 +250,9 @@ impl Marker {
         let Some(state) = state.filter(|_| self.formed) else {
             return false;
         };
-        let latest = self.node_ids.get(server).map(String::as_str);
-        let has_new_node_id = node_id.is_some() && latest.is_some() && node_id != latest;
+        let recorded_node_id = self.node_ids.get(server).map(String::as_str);
+        let has_new_node_id =
+            node_id.is_some() && recorded_node_id.is_some() && node_id != recorded_node_id;
         let is_outdated =
             state.is_outdated || node_id.is_some_and(|id| self.outdated_ids.contains(id));
         self.is_of_another_cluster(state) || has_new_node_id || is_outdated

@@ -32,6 +32,7 @@ pub fn write(data: &DataDir, node_id: &str, config: &Config) -> Result<(), Error
 
 /// Writes a `peers.json` that lists these servers.
 pub fn write_peers(data: &DataDir, peers: &[RaftPeer]) -> Result<(), Error> {
+    // Consul deletes `peers.json` without applying it unless `peers.info` exists.
     if data.read(PEERS_INFO)?.is_none() {
         data.write(PEERS_INFO, "See convene recover.\n")?;
     }
@@ -49,11 +50,11 @@ pub fn exists(data: &DataDir) -> Result<bool, Error> {
 
 /// Returns the directory of the most recently written snapshot.
 pub fn last_snapshot(data: &DataDir) -> Result<Option<String>, Error> {
-    let time = |name: &str| name.rsplit('-').next()?.parse::<u64>().ok();
+    let timestamp_of = |name: &str| name.rsplit('-').next()?.parse::<u64>().ok();
     Ok(data
         .entries(SNAPSHOTS)?
         .into_iter()
-        .filter_map(|name| Some((time(&name)?, name)))
+        .filter_map(|name| Some((timestamp_of(&name)?, name)))
         .max()
         .map(|(_, name)| format!("{SNAPSHOTS}/{name}")))
 }

@@ -94,7 +94,7 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     {
         return Ok(());
     }
-    let copy = if RecoverySpace::of(data).is_some_and(|space| !space.has_room_for_copy()) {
+    let copy_status = if RecoverySpace::of(data).is_some_and(|space| !space.has_room_for_copy()) {
         "The volume has no space for a copy of the log".to_owned()
     } else {
         match data.archive_copy() {
@@ -104,8 +104,8 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     };
     let message = format!(
         "the agent is about to apply peers.json. Consul 1.22 and later then drops the intentions, \
-         proxies and config entries written since its last snapshot. {copy}. To restore them, see \
-         docs/runbook.md#intentions-are-missing-after-a-recovery"
+         proxies and config entries written since its last snapshot. {copy_status}. To restore \
+         them, see docs/runbook.md#intentions-are-missing-after-a-recovery"
     );
     let reason = Reason::RecoveryDropsEntries;
     context.events.warn(reason, &message).await;

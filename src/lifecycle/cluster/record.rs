@@ -85,8 +85,8 @@ pub async fn try_record(
             marker: marker.clone(),
             volume: volume.clone(),
         };
-        let first = change(&mut ledger);
-        if first == WriteFirst::Volume {
+        let write_first = change(&mut ledger);
+        if write_first == WriteFirst::Volume {
             write_volume(context, &volume, &ledger.volume)?;
         }
         if ledger.marker != marker
@@ -99,7 +99,7 @@ pub async fn try_record(
             }
         }
         marker = ledger.marker;
-        if first == WriteFirst::Marker {
+        if write_first == WriteFirst::Marker {
             // Another process, such as `convene recover`, may have modified the volume meanwhile.
             if read_volume(&context.data)? != volume {
                 continue;
@@ -113,6 +113,7 @@ pub async fn try_record(
     }
 }
 
+/// Maps a failed write of the marker to an outcome. Only a missing RBAC permission is final.
 fn handle_write_error(
     context: &Context,
     volume: &VolumeRecord,
@@ -140,6 +141,7 @@ pub fn update_volume(
     write_volume(context, &old, &new)
 }
 
+/// Reads the cluster marker. A server without convene's RBAC Role gets [`MarkerStatus::Unused`].
 pub async fn read_marker(context: &Context) -> MarkerStatus {
     match Marker::read(context).await {
         Ok(marker) => marker.map_or(MarkerStatus::Unused, MarkerStatus::Present),

@@ -34,10 +34,11 @@ pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -
     sends_token || agent.is_some_and(|agent| agent.debug_config.acls_enabled == Some(false))
 }
 
-/// Has the leader remove this server's old Raft peer, so that the server can join with an empty
-/// volume. The peer is removed by node ID, because its address may have been reassigned.
-pub async fn remove_predecessor(context: &Context, own: &BTreeSet<IpAddr>, leader: IpAddr) {
-    match try_remove_predecessor(context, own, leader).await {
+/// Has the leader remove this server's *predecessor*: the Raft peer that it was before it lost its
+/// data. The server can then join with an empty volume. The peer is removed by node ID, because its
+/// address may have been reassigned.
+pub async fn remove_predecessor(context: &Context, own_ips: &BTreeSet<IpAddr>, leader: IpAddr) {
+    match try_remove_predecessor(context, own_ips, leader).await {
         Ok(true) => {
             let message = "the leader removed this server's old Raft peer";
             context
@@ -52,9 +53,10 @@ pub async fn remove_predecessor(context: &Context, own: &BTreeSet<IpAddr>, leade
     }
 }
 
+/// Returns whether the predecessor was removed.
 async fn try_remove_predecessor(
     context: &Context,
-    own: &BTreeSet<IpAddr>,
+    own_ips: &BTreeSet<IpAddr>,
     leader: IpAddr,
 ) -> Result<bool, Failure> {
     let name = &context.config.node_name;
@@ -66,7 +68,7 @@ async fn try_remove_predecessor(
     let Some(servers) = port::raft_peers_unless_alive(agent, leader, name).await? else {
         return Ok(false);
     };
-    let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
+    let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own_ips.contains(&ip));
     // If all peers have restarted since, they cannot resolve the old peer's name, so match it by
     // address instead.
     let by_name = servers.iter().find(|server| server.node == *name);
@@ -116,7 +118,8 @@ impl PartitionedPeers {
         for peer in peers {
             match pod(&peer) {
                 Some(pod) => siblings.push(Sibling { pod, peer }),
-                // A nameless peer has been down since before the other servers restarted.
+                // Consul reports no name for a peer that has been down since before the other
+                // servers restarted. Such a peer does not count as an external voter.
                 None if peer.is_nameless() || !peer.voter => {}
                 None => external_voters.push(peer),
             }
@@ -131,13 +134,13 @@ impl PartitionedPeers {
     /// external voters. That is not the case with one single-server StatefulSet per zone, where all
     /// servers may stop at once and return together.
     fn leaving_lowers_quorum(&self) -> bool {
-        let own = self.siblings.iter().filter(|server| server.peer.voter);
-        leave_lowers_quorum(own.count(), self.external_voters.len())
+        let own_voters = self.siblings.iter().filter(|server| server.peer.voter);
+        leave_lowers_quorum(own_voters.count(), self.external_voters.len())
     }
 
     /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas, all
     /// servers remain voters so that they can return, unless external voters need them to leave.
-    fn scaled_away(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
+    fn scaled_down(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
         let all_return = replicas == 0 && !self.leaving_lowers_quorum();
         let remaining = start..start + replicas;
         self.siblings
@@ -149,7 +152,7 @@ impl PartitionedPeers {
 /// Returns the Raft peers that were scaled out of the StatefulSet. Returns an empty list if convene
 /// lacks the permissions to check, and `None` if Kubernetes or the leader is unavailable.
 pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
-    let Some(found) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
+    let Some(stateful_set) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
         return Some(Vec::new());
     };
     let (marker, servers) = tokio::join!(Marker::read(context), agent.raft_configuration());
@@ -158,11 +161,11 @@ pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option
     }
     let marker = if_allowed(marker).ok()?.flatten();
     let peers = PartitionedPeers::new(
-        found.metadata.name.as_ref()?,
+        stateful_set.metadata.name.as_ref()?,
         marker.as_ref(),
         servers.ok()?,
     );
-    Some(peers.scaled_away(start_and_replicas(&found)))
+    Some(peers.scaled_down(start_and_replicas(&stateful_set)))
 }
 
 /// Returns the voters outside this StatefulSet, if their quorum shrinks when this StatefulSet's
@@ -255,9 +258,9 @@ mod tests {
         }
     }
 
-    fn scaled_away(marker: Option<&Marker>, peers: &[RaftServer], replicas: u32) -> Vec<String> {
+    fn scaled_down(marker: Option<&Marker>, peers: &[RaftServer], replicas: u32) -> Vec<String> {
         let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
-        let gone = peers.scaled_away((0, replicas)).into_iter();
+        let gone = peers.scaled_down((0, replicas)).into_iter();
         gone.map(|server| server.peer.node).collect()
     }
 
@@ -270,33 +273,33 @@ mod tests {
         }
         let own = [0, 1, 2, 3]
             .map(|number| peer(&format!("consul-server-{number}"), &number.to_string()));
-        assert_eq!(scaled_away(Some(&marker), &own, 3), ["consul-server-3"]);
-        assert_eq!(scaled_away(None, &own, 3), ["consul-server-3"]);
+        assert_eq!(scaled_down(Some(&marker), &own, 3), ["consul-server-3"]);
+        assert_eq!(scaled_down(None, &own, 3), ["consul-server-3"]);
         // At 0 replicas, all servers are expected to return.
-        assert!(scaled_away(Some(&marker), &own, 0).is_empty());
+        assert!(scaled_down(Some(&marker), &own, 0).is_empty());
 
         // A VM, or a server in another namespace.
         let other = peer("consul-server-3", "other");
         let peers = [&own[..3], &[other]].concat();
-        assert!(scaled_away(Some(&marker), &peers, 3).is_empty());
-        assert_eq!(scaled_away(Some(&marker), &peers, 0).len(), 3);
+        assert!(scaled_down(Some(&marker), &peers, 3).is_empty());
+        assert_eq!(scaled_down(Some(&marker), &peers, 0).len(), 3);
         // Quorum is two for both three and two voters, so this server remains a voter.
         let zones = [&own[..1], &[peer("a", "a"), peer("b", "b")]].concat();
-        assert!(scaled_away(Some(&marker), &zones, 0).is_empty());
+        assert!(scaled_down(Some(&marker), &zones, 0).is_empty());
         // Quorum drops from three to two when one of four voters leaves, so this server leaves.
         let moved = [&zones[..], &[peer("c", "c")]].concat();
-        assert_eq!(scaled_away(Some(&marker), &moved, 0).len(), 1);
+        assert_eq!(scaled_down(Some(&marker), &moved, 0).len(), 1);
 
         // A removal that was recorded but did not take place is retried.
         marker.record_removal("consul-server-3");
-        assert_eq!(scaled_away(Some(&marker), &own, 3), ["consul-server-3"]);
+        assert_eq!(scaled_down(Some(&marker), &own, 3), ["consul-server-3"]);
 
         // Gossip has no name for a server that has been down since the others restarted.
         let nameless = [peer("(unknown)", "2"), peer("(unknown)", "other")];
-        assert_eq!(scaled_away(Some(&marker), &nameless, 1), ["(unknown)"]);
+        assert_eq!(scaled_down(Some(&marker), &nameless, 1), ["(unknown)"]);
 
         // Node names may differ from Pod names.
         let renamed = [peer("a", "0"), peer("b", "2")];
-        assert_eq!(scaled_away(Some(&marker), &renamed, 1), ["b"]);
+        assert_eq!(scaled_down(Some(&marker), &renamed, 1), ["b"]);
     }
 }

@@ -1,4 +1,5 @@
-//! The auto-repair switch, and the actions that it disables.
+//! The auto-repair switch, and the actions that it disables. Auto-repair covers the disruptive
+//! actions that convene takes on its own, such as restarting an agent or transferring leadership.
 
 use convene_kubernetes::auto_repair::parse;
 use std::fmt;
@@ -8,9 +9,11 @@ use std::fmt;
 pub enum Repair {
     KillHungLeader,
     RestartAfterFullVolume,
+    /// Restart a server whose Consul has dropped a live leader from its server lookup.
     RestartForUntrackedLeader,
     RestartClient,
     ReplaceSlowLeader,
+    /// Force an election, because the leader has stopped replicating to a follower.
     ReplaceStuckLeader,
     MarkUnreachablePod,
 }

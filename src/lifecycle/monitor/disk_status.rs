@@ -1,4 +1,5 @@
-//! Produces this server's response for `/disk`, and collects those of its peers.
+//! Produces this server's response for the `/disk` endpoint, and collects those of its peers. A
+//! leader uses them to check that another server could take over: see [`peer_disk`].
 
 use super::observer::AgentObserver;
 use super::{Monitor, rules};
@@ -42,7 +43,7 @@ impl Monitor {
     pub(super) async fn query_peer_disks(&self) {
         let Some(port) = self.probe_port else { return };
         let Context { config, kube, .. } = &*self.context;
-        let own = self
+        let own_ips = self
             .observer
             .local()
             .own
@@ -57,7 +58,7 @@ impl Monitor {
             .map(SocketAddr::ip)
             .collect();
         // A per-Pod Service does not expose the probe port, so use the Pod's address instead.
-        for peer in discover_with_timeout(config, kube, &own, Duration::ZERO)
+        for peer in discover_with_timeout(config, kube, &own_ips, Duration::ZERO)
             .await
             .peers
         {
@@ -65,7 +66,7 @@ impl Monitor {
             ips.extend(peer.addresses);
         }
         let requests = ips
-            .difference(&own)
+            .difference(&own_ips)
             .map(|ip| peer_disk::fetch(SocketAddr::new(*ip, port)));
         let responses = join_all(requests).await.into_iter().flatten().collect();
         self.state().disk.record_peers(responses);

@@ -24,9 +24,10 @@ pub const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of failed rounds after which a Pod is marked, three seconds in total.
 const FAILURE_THRESHOLD: u32 = 6;
 
+/// The StatefulSet's Pods, and which of them this server cannot reach.
 #[derive(Clone, Default)]
 pub struct Failover {
-    /// Empty while convene lacks the permission.
+    /// Empty while convene lacks the permission to patch `pods/status`.
     replicas: Replicas,
     /// The addresses that were unreachable in the last round.
     unreachable: BTreeMap<IpAddr, UnreachablePod>,
@@ -112,11 +113,11 @@ impl Failover {
             .rolling_update
             .and_then(|update| u32::try_from(update.partition?).ok())
             .unwrap_or_default();
-        let (first, _) = start_and_replicas(&self.replicas.stateful_set);
-        let first_replaced = first.saturating_add(partition);
+        let (first_ordinal, _) = start_and_replicas(&self.replicas.stateful_set);
+        let first_updated_ordinal = first_ordinal.saturating_add(partition);
         let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
             || Ordinal::of_pod(&pod.name_any())
-                .is_some_and(|ordinal| ordinal.number < first_replaced);
+                .is_some_and(|ordinal| ordinal.number < first_updated_ordinal);
         // A generation that the StatefulSet controller has not observed yet may be a rollout.
         let is_outdated = status.observed_generation != metadata.generation
             || pod::revision(pod) != status.update_revision.as_deref();

@@ -153,6 +153,7 @@ impl AgentObserver {
         }
     }
 
+    /// Fails liveness only on a timeout, because no other error would be fixed by a restart.
     async fn query_liveness(&self) {
         let result = match self.config.agent_client.ping().await {
             Ok(()) => Ok("live: the agent responds".to_owned()),
@@ -169,25 +170,28 @@ impl AgentObserver {
 
     async fn query_leader(&self) {
         let result = self.config.agent_client.leader().await;
-        let mut answer = classify_leader_result(&result);
+        let mut leader_status = classify_leader_result(&result);
         // Fall back to the server RPC port only if the HTTP API may still work for other clients,
         // as after a rate limit or a TLS error. If the API times out or refuses connections, it is
         // down for all clients, and a leader reported by the RPC port must not hide that.
-        if answer.is_unknown()
+        if leader_status.is_unknown()
             && self.config.role == Role::Server
             && let Some(report) = self.local().report().await
         {
-            answer = report.leader.into();
+            leader_status = report.leader.into();
         }
         let mut state = self.state();
         state
             .agent
-            .record_http_answer(classify_leader_result(&result));
-        state.record_leader(answer, result.as_ref().err().map(unavailable_failure));
+            .record_http_leader_status(classify_leader_result(&result));
+        state.record_leader(
+            leader_status,
+            result.as_ref().err().map(unavailable_failure),
+        );
     }
 
     async fn query_voter(self: &Arc<Self>) {
-        let Some(leader) = self.state().agent.answer().leader() else {
+        let Some(leader) = self.state().agent.leader_status().leader() else {
             return;
         };
         // The check reads and writes the volume, so it needs its own thread.
@@ -229,7 +233,12 @@ impl AgentObserver {
     /// restart would do harm: the agent would still not find the leader, and could no longer serve
     /// stale reads.
     async fn is_leader_alive(&self) -> bool {
-        let leader = self.state().agent.answer().leader().map(|it| it.ip());
+        let leader = self
+            .state()
+            .agent
+            .leader_status()
+            .leader()
+            .map(|it| it.ip());
         let servers = self.config.agent_client.servers().await;
         servers
             .into_iter()

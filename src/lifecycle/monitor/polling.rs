@@ -34,7 +34,7 @@ pub fn observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
 }
 
 fn client_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
-    let catalog = if state.agent.not_in_catalog().is_some() {
+    let catalog_interval = if state.agent.not_in_catalog().is_some() {
         STEADY_POLL_INTERVAL
     } else {
         CLIENT_MEMBERSHIP_POLL_INTERVAL
@@ -55,19 +55,22 @@ fn client_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
                 .is_disconnected()
                 .then(|| annotation_interval(state)),
         ),
-        (Task::QueryCatalog, should_be_listed.then_some(catalog)),
+        (
+            Task::QueryCatalog,
+            should_be_listed.then_some(catalog_interval),
+        ),
     ]
 }
 
 fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     let cluster = state.replication.view();
-    let peer_disks = if state.disk.is_slow() || state.disk.view().is_hung() {
+    let peer_disks_interval = if state.disk.is_slow() || state.disk.view().is_hung() {
         Some(FAST_POLL_INTERVAL)
     } else {
         (!cluster.lagging_voters().is_empty()).then_some(STEADY_POLL_INTERVAL)
     };
     let has_failover = state.failover.is_enabled();
-    let pods = if has_failover {
+    let pods_interval = if has_failover {
         KUBERNETES_POLL_INTERVAL
     } else {
         FAILOVER_PERMISSION_POLL_INTERVAL
@@ -80,14 +83,14 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         query(state, Query::Cluster),
         (
             Task::QueryPeerDisks,
-            peer_disks.filter(|_| cluster.is_leader()),
+            peer_disks_interval.filter(|_| cluster.is_leader()),
         ),
         (Task::ReadService, Some(KUBERNETES_POLL_INTERVAL)),
         (
             Task::ReadAutoRepairAnnotation,
             Some(annotation_interval(state)),
         ),
-        (Task::ReadPods, Some(pods)),
+        (Task::ReadPods, Some(pods_interval)),
         (
             Task::ConnectToPods,
             has_failover.then_some(CONNECT_INTERVAL),
@@ -119,7 +122,7 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
             Some(URGENT_POLL_INTERVAL)
         }
         Leader => Some(FAST_POLL_INTERVAL),
-        Members if !has_leader && agent.answer() != LeaderStatus::RateLimited => None,
+        Members if !has_leader && agent.leader_status() != LeaderStatus::RateLimited => None,
         Members if agent.no_server_alive().is_some() => Some(CLIENT_POLL_INTERVAL),
         Members => Some(CLIENT_MEMBERSHIP_POLL_INTERVAL),
         Voter if !voter.is_voter() || !voter.is_readiness_recorded() && !voter.is_verified() => {
@@ -127,7 +130,7 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
         }
         Voter => has_leader.then_some(STEADY_POLL_INTERVAL),
         Forwarding => (has_leader && !voter.is_verified()).then_some(FORWARDING_POLL_INTERVAL),
-        Cluster if agent.answer() == LeaderStatus::Refused => None,
+        Cluster if agent.leader_status() == LeaderStatus::Refused => None,
         Cluster if state.is_serving() && state.replication.is_isolated() => {
             Some(URGENT_POLL_INTERVAL)
         }
@@ -146,7 +149,7 @@ fn needs_fresh_view(state: &MonitorState) -> bool {
         ..
     } = state;
     let has_leader_changed =
-        !agent.has_leader() || agent.answer() != replication.view().leader_status;
+        !agent.has_leader() || agent.leader_status() != replication.view().leader_status;
     state.is_serving() && has_leader_changed
         || replication.peers().is_empty()
         || replication.is_stalled()

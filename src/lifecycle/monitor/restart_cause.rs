@@ -16,11 +16,14 @@ pub enum RestartCause {
         "restarting the agent: it has been unable to forward requests to the leader for a minute, \
          although the other servers have a leader and a quorum"
     )]
+    /// Consul has dropped a live leader from its server lookup (hashicorp/consul#23533).
     LeaderUntracked,
     #[error(
         "restarting the agent: its Raft log has been stalled since the volume was full, although \
          there is space again"
     )]
+    /// The write-ahead log (WAL) could not create its next segment on a full volume. The last
+    /// segment is already sealed, so all writes fail until the agent restarts.
     LogSealed,
     #[error(
         "restarting the agent: replication to a follower is stuck, and only an election resumes it"
@@ -40,7 +43,8 @@ pub enum RestartCause {
 }
 
 impl RestartCause {
-    /// `None` for a restart that applies new config, which happens even without auto-repair.
+    /// The auto-repair action that this restart is. `None` for a restart that applies new config,
+    /// which happens even without auto-repair.
     pub fn repair(self) -> Option<Repair> {
         match self {
             Self::AddressChanged(_) | Self::ExpectChanged { .. } => None,

@@ -39,7 +39,7 @@ use std::time::Duration;
 
 /// How long the agent may be leaderless or unresponsive before convene reacts. An election takes
 /// about 2 s.
-const REACT_AFTER: Duration = Duration::from_secs(5);
+const OUTAGE_TOLERANCE: Duration = Duration::from_secs(5);
 /// How long a single server may take to elect itself. With Consul's defaults it needs about 7 s.
 const SINGLE_SERVER_ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a log may stay stalled after space was freed, before its WAL segment is assumed to be
@@ -49,10 +49,12 @@ const SEALED_AFTER: Duration = Duration::from_secs(15);
 /// How long an agent may fail to reach a healthy cluster before it is restarted. Gossip can take
 /// almost this long to accept a server at a new address.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
-/// An fsync that has been pending for this long is explanation enough for a stalled log.
+/// If an fsync has been pending for this long, a stalled log is attributed to the slow disk, which
+/// a restart would not fix.
 const SLOW_FSYNC: Duration = Duration::from_secs(2);
 /// The slowest snapshot write that is worth waiting for, in bytes per second.
 const MIN_SNAPSHOT_RATE: u64 = 1_000_000;
+/// The upper bound of [`snapshot_delay`].
 const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(900);
 /// The maximum age of the peers' responses when an action depends on them.
 const MAX_RESPONSE_AGE: Duration = Duration::from_secs(3);
@@ -89,23 +91,25 @@ pub enum AfterSearch {
 
 /// Evaluates all rules. While auto-repair is disabled, each repair is replaced by a report.
 pub fn decide(state: &MonitorState) -> DueWork {
-    let skipped = |repair: Option<Repair>| repair.filter(|_| !state.auto_repair.is_enabled());
-    let report = |repair| (Task::ReportSkipped(repair), SKIPPED_REPORT_INTERVAL);
+    let if_skipped = |repair: Option<Repair>| repair.filter(|_| !state.auto_repair.is_enabled());
+    let report_skipped = |repair| (Task::ReportSkipped(repair), SKIPPED_REPORT_INTERVAL);
     let restarts = restarts(state);
-    let skipped_restarts = restarts.iter().filter_map(|cause| skipped(cause.repair()));
+    let skipped_restarts = restarts
+        .iter()
+        .filter_map(|cause| if_skipped(cause.repair()));
     let tasks = observations(state)
         .into_iter()
         .chain(actions(state))
         .filter_map(|(task, interval)| Some((task, interval?)))
-        .map(|(task, interval)| skipped(task.repair()).map_or((task, interval), report))
-        .chain(skipped_restarts.map(report))
+        .map(|(task, interval)| if_skipped(task.repair()).map_or((task, interval), report_skipped))
+        .chain(skipped_restarts.map(report_skipped))
         .filter_map(|(task, interval)| state.is_due(task, interval).then_some(task))
         .collect();
     DueWork {
         tasks,
         restart: restarts
             .into_iter()
-            .find(|cause| skipped(cause.repair()).is_none()),
+            .find(|cause| if_skipped(cause.repair()).is_none()),
         warnings: warnings(state),
     }
 }
@@ -123,12 +127,13 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     } else {
         RETRY_INTERVAL
     };
-    // In a new cluster, the token is created only once there is a leader. The retries back off,
-    // because a wrong token stays unknown forever.
+    // In a new cluster, convene's ACL token is created only once there is a leader. The retry
+    // interval grows to a twentieth of the agent's uptime, because a wrong token stays unknown
+    // forever.
     let awaits_token = voter.is_readiness_recorded() && !voter.is_autopilot_attempted();
     let token_backoff = RETRY_INTERVAL.max(state.now() / 20);
     let is_leader = agent
-        .answer()
+        .leader_status()
         .leader()
         .is_some_and(|leader| state.replication.view().own.contains(&leader));
     let must_mark = is_leader && state.failover.pod_to_mark().is_some();
@@ -285,8 +290,8 @@ pub fn starved_at(state: &MonitorState) -> Option<LogPosition> {
     replication.previous_stall().filter(|_| is_starved)
 }
 
-/// If this server is the leader, returns a voter that it [starves](starved_at). Only reports from
-/// the current term count, so one full volume causes at most one election.
+/// If this server is the leader, returns a voter that reports being [starved](starved_at). Only
+/// reports from the current term count, so one full volume causes at most one election.
 pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
     let (cluster, disk) = (state.replication.view(), &state.disk);
     let term = cluster.term()?;
@@ -300,7 +305,9 @@ pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
     }
     let starved = voters_with_working_disk(state, |peer| {
         peer.leader == cluster.leader_status.leader()
-            && peer.starved_at.is_some_and(|(at, _)| at == term)
+            && peer
+                .starved_at
+                .is_some_and(|(starved_term, _)| starved_term == term)
     });
     starved
         .intersection(&cluster.lagging_voters())
@@ -310,13 +317,14 @@ pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
 
 /// Whether this server has started at an address that the leader does not list yet.
 ///
-/// Unless the old address has left, peers accept a new one only 30 s after the failure. From then
-/// on a join updates them immediately, whereas gossip can take another minute.
+/// Unless the member at the old address has left gracefully, gossip accepts the new address only 30
+/// s after that member failed. From then on a join updates the peers immediately, whereas waiting
+/// for gossip to spread the change can take another minute.
 fn must_announce_address(state: &MonitorState) -> bool {
     state.voter.may_be_unlisted()
         && state.agent.has_leader()
         && !state.voter.is_readiness_recorded()
-        && state.now() >= REACT_AFTER
+        && state.now() >= OUTAGE_TOLERANCE
 }
 
 /// The interval between searches for servers, with exponential backoff. `None` until the agent has
@@ -330,7 +338,7 @@ fn search_interval(state: &MonitorState) -> Option<Duration> {
     let initial_delay = if is_only_peer {
         SINGLE_SERVER_ELECTION_TIMEOUT
     } else {
-        REACT_AFTER
+        OUTAGE_TOLERANCE
     };
     let max_interval = if agent.is_client() {
         MAX_CLIENT_SEARCH_INTERVAL
@@ -340,14 +348,15 @@ fn search_interval(state: &MonitorState) -> Option<Duration> {
     let elapsed = agent
         .disconnected_for()
         .saturating_sub(agent.search_jitter());
+    // With half of the elapsed time as the interval, the gap between searches doubles each time.
     (elapsed >= initial_delay).then(|| (elapsed / 2).clamp(MIN_JOIN_INTERVAL, max_interval))
 }
 
-/// Decides what follows a search. `answer` is the result of a leader query made after the search.
-/// `servers_have_leader` is `None` if none of the discovered servers responded.
+/// Decides what follows a search for servers. `leader_status` is the result of a leader query made
+/// after the search. `servers_have_leader` is `None` if none of the discovered servers responded.
 pub fn after_search(
     state: &MonitorState,
-    answer: LeaderStatus,
+    leader_status: LeaderStatus,
     servers_have_leader: Option<bool>,
 ) -> AfterSearch {
     let agent = &state.agent;
@@ -359,7 +368,7 @@ pub fn after_search(
     let is_stuck = agent
         .joined_at()
         .is_some_and(|at| at + STUCK_AFTER <= state.now());
-    match (answer, servers_have_leader) {
+    match (leader_status, servers_have_leader) {
         (LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown, _) => {
             AfterSearch::Wait
         }
@@ -373,13 +382,14 @@ pub fn after_search(
     }
 }
 
+/// Returns the current problems that the operator should know about.
 fn warnings(state: &MonitorState) -> Vec<Failure> {
     let MonitorState {
         replication, disk, ..
     } = state;
     let mut warnings = Vec::new();
-    if state.agent.http_unavailable_for() >= REACT_AFTER
-        || state.voter.inconclusive_for() >= REACT_AFTER
+    if state.agent.http_unavailable_for() >= OUTAGE_TOLERANCE
+        || state.voter.inconclusive_for() >= OUTAGE_TOLERANCE
     {
         warnings.push(state.unavailable());
     }

@@ -21,6 +21,7 @@ pub enum Query {
     Cluster,
 }
 
+/// A unit of work that the monitor schedules: first the observations, then the actions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {
     Query(Query),
@@ -28,8 +29,11 @@ pub enum Task {
     QueryCatalog,
     /// Fetch `/disk` from the other servers.
     QueryPeerDisks,
+    /// Read the volume's free space, its snapshots and the state file.
     ReadVolume,
+    /// Check whether the per-Pod Service has a new address.
     ReadService,
+    /// Read the StatefulSet's Pods, for fast failover.
     ReadPods,
     ReadAutoRepairAnnotation,
     /// Check which of the StatefulSet's Pods are reachable.
@@ -53,7 +57,8 @@ pub enum Task {
 }
 
 impl Task {
-    /// `None` for a task that runs even without auto-repair.
+    /// The auto-repair action that this task performs. `None` for a task that runs even without
+    /// auto-repair.
     pub fn repair(self) -> Option<Repair> {
         match self {
             Self::MarkUnreachablePod => Some(Repair::MarkUnreachablePod),

@@ -24,6 +24,7 @@ use futures_util::future::join_all;
 use tracing::warn;
 
 impl Monitor {
+    /// Runs one search: discovers the servers, and then joins them, waits, or requests a restart.
     pub(super) async fn search(&self) {
         let Context { config, kube, .. } = &*self.context;
         if let Some(restart) = bootstrap_expect_changed(&self.context).await {
@@ -39,13 +40,15 @@ impl Monitor {
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
         let leader = config.agent_client.leader_with_long_timeout().await;
-        let discovered = discovery
+        let peers_report_leader = discovery
             .in_cluster()
             .map(|(_, view)| view.leader.is_some())
             .max();
-        let have_leader = servers_have_leader(&config.agent, leader.as_ref().err(), discovered);
-        let next = rules::after_search(&self.state(), classify_leader_result(&leader), have_leader);
-        if next == AfterSearch::Restart {
+        let have_leader =
+            servers_have_leader(&config.agent, leader.as_ref().err(), peers_report_leader);
+        let next_step =
+            rules::after_search(&self.state(), classify_leader_result(&leader), have_leader);
+        if next_step == AfterSearch::Restart {
             self.state()
                 .request_restart(RestartCause::ClientDisconnected);
             // Without auto-repair, the agent keeps running and another join is its only chance.
@@ -53,7 +56,7 @@ impl Monitor {
                 return;
             }
         }
-        if next == AfterSearch::Wait || is_leaving(&config.agent_client).await {
+        if next_step == AfterSearch::Wait || is_leaving(&config.agent_client).await {
             return self.state().record_search(have_leader, false);
         }
         let addresses = discovery.join_addresses(config);

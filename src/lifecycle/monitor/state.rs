@@ -50,7 +50,7 @@ pub struct MonitorState {
 }
 
 impl MonitorState {
-    /// The initial state for a client. [`Default`] gives that for a server.
+    /// The initial state for a client. [`Default`] returns the initial state for a server.
     pub fn for_client(search_jitter: Duration) -> Self {
         Self {
             agent: AgentHealth::for_client(search_jitter),
@@ -89,13 +89,14 @@ impl MonitorState {
     }
 
     /// Records the result of a leader query. `http_failure` is set if the HTTP API failed, in which
-    /// case `answer` may have come from the server port.
-    pub fn record_leader(&mut self, answer: LeaderStatus, http_failure: Option<Failure>) {
-        if answer != self.agent.answer() {
+    /// case `leader_status` may have come from the server RPC port.
+    pub fn record_leader(&mut self, leader_status: LeaderStatus, http_failure: Option<Failure>) {
+        if leader_status != self.agent.leader_status() {
             self.expedite(Task::Query(Query::Voter));
             self.voter.record_leader_change();
         }
-        self.agent.record_leader(self.now, answer, http_failure);
+        self.agent
+            .record_leader(self.now, leader_status, http_failure);
         if self.agent.has_leader() {
             self.replication.record_leader_contact();
         }

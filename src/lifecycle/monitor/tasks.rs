@@ -29,6 +29,7 @@ use tracing::{debug, info, warn};
 
 impl Monitor {
     /// Runs a task. Tasks that touch the volume get their own thread, because the disk may hang.
+    /// The others run inline, on the main thread.
     pub(super) async fn perform(&self, task: Task) {
         let executor = match task {
             // Shutdown uses the same executor, so a late task cannot release the restart lock that
@@ -89,14 +90,14 @@ impl Monitor {
     /// Reads the annotation from this Pod. If that fails, the last value stays in effect.
     async fn read_auto_repair_annotation(&self) {
         let Context { config, kube, .. } = &*self.context;
-        let own = match kube.get::<Pod>(&config.pod_name).await {
-            Ok(Some(own)) => own,
+        let own_pod = match kube.get::<Pod>(&config.pod_name).await {
+            Ok(Some(own_pod)) => own_pod,
             Err(error) if error.is_forbidden() => {
                 return self.state().auto_repair.record_forbidden();
             }
             Ok(None) | Err(_) => return,
         };
-        let value = pod::annotation(&own, ANNOTATION);
+        let value = pod::annotation(&own_pod, ANNOTATION);
         if !self.state().auto_repair.record_annotation(value) {
             return;
         }
@@ -246,9 +247,9 @@ impl Monitor {
         let message = "transferring leadership: fsync on this server's volume was pending for most \
                        of the last 10 s, and a majority has fast disks";
         self.warn(Failure::new(Reason::DiskSlow, message));
-        let fast = rules::fast_voters(&self.state());
-        let slow = self.state().replication.peers() - &fast;
-        self.transfer_leadership(&slow).await;
+        let fast_voters = rules::fast_voters(&self.state());
+        let slow_voters = self.state().replication.peers() - &fast_voters;
+        self.transfer_leadership(&slow_voters).await;
     }
 
     /// Forces an election if this leader has stopped replicating to a follower whose volume was

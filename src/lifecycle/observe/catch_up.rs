@@ -16,8 +16,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The maximum number of entries that Raft hands to the FSM in one batch (`MaxAppendEntries` in
-/// hashicorp/raft).
+/// The maximum number of entries that Raft hands in one batch to the FSM, the state machine that
+/// applies the log (`MaxAppendEntries` in hashicorp/raft).
 const MAX_BATCH_SIZE: u64 = 64;
 /// The delay between two samples, long enough for the agent to apply one batch.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -71,9 +71,9 @@ impl FsmSample {
 
 /// Whether an earlier check found the running agent ready, and no later one contradicted it.
 pub fn has_passed_before(local: &LocalAgent, data: &DataDir) -> bool {
-    let sockets = sockets(local);
+    let current = listening_sockets(local);
     CatchUp::read(data)
-        .is_some_and(|known| known.is_applied && known.agent.iter().any(|it| sockets.contains(it)))
+        .is_some_and(|saved| saved.is_applied && saved.agent.iter().any(|it| current.contains(it)))
 }
 
 /// Discards the progress, so that a server that lost its vote has to pass the check again.
@@ -81,33 +81,33 @@ pub(super) fn forget(data: &DataDir) {
     let _ = data.delete_file(LOG_APPLIED);
 }
 
-fn sockets(local: &LocalAgent) -> Vec<String> {
+fn listening_sockets(local: &LocalAgent) -> Vec<String> {
     local.own.iter().copied().flat_map(socket_ids).collect()
 }
 
 /// Fails until this server has applied the target index. Passes if the progress cannot be stored,
 /// for example because the volume is full.
 ///
-/// Without `agent:read`, `described` is `None`, and it is sufficient that the entries have been
-/// received. If the server ports do not report that either, the check passes, because they might
-/// never do so.
+/// If the ACL token lacks `agent:read`, `agent_self` is `None`, and it is sufficient that the
+/// entries have been received. If the server RPC ports do not report that either, the check passes,
+/// because they might never do so.
 pub(super) async fn check(
     local: &LocalAgent,
-    described: Option<&AgentSelf>,
+    agent_self: Option<&AgentSelf>,
     leader: SocketAddr,
     data: &DataDir,
 ) -> Result<(), VoterCheckError> {
-    let agent = described
+    let agent = agent_self
         .and_then(AgentSelf::rpc_bind_address)
-        .map_or_else(|| sockets(local), socket_ids);
-    let log_end = match CatchUp::read(data).filter(|known| known.agent == agent) {
-        Some(known) if known.is_applied => return Ok(()),
-        Some(known) if known.leader == Some(leader) => known.log_end,
-        _ => leader_last_index(local, described, leader)
+        .map_or_else(|| listening_sockets(local), socket_ids);
+    let log_end = match CatchUp::read(data).filter(|saved| saved.agent == agent) {
+        Some(saved) if saved.is_applied => return Ok(()),
+        Some(saved) if saved.leader == Some(leader) => saved.log_end,
+        _ => leader_last_index(local, agent_self, leader)
             .await
             .unwrap_or_default(),
     };
-    let (index, is_applied) = match described.and_then(FsmSample::of) {
+    let (index, is_applied) = match agent_self.and_then(FsmSample::of) {
         Some(applied) if applied.index < log_end => (applied.index, false),
         Some(applied) => {
             sleep(SAMPLE_INTERVAL).await;
@@ -131,8 +131,8 @@ pub(super) async fn check(
         log_end,
         is_applied,
     };
-    let saved = data.write_without_fsync(LOG_APPLIED, &serde_json::json!(progress).to_string());
-    if is_applied || saved.is_err() {
+    let written = data.write_without_fsync(LOG_APPLIED, &serde_json::json!(progress).to_string());
+    if is_applied || written.is_err() {
         return Ok(());
     }
     let message = format!(
@@ -146,15 +146,15 @@ pub(super) async fn check(
 /// respond.
 async fn leader_last_index(
     local: &LocalAgent,
-    described: Option<&AgentSelf>,
+    agent_self: Option<&AgentSelf>,
     leader: SocketAddr,
 ) -> Option<u64> {
-    if described.is_some_and(AgentSelf::is_leader) {
-        return described?.raft("last_log_index");
+    if agent_self.is_some_and(AgentSelf::is_leader) {
+        return agent_self?.raft("last_log_index");
     }
     port::last_index(&local.agent, leader)
         .await
-        .or_else(|| described?.raft("commit_index"))
+        .or_else(|| agent_self?.raft("commit_index"))
 }
 
 #[cfg(test)]

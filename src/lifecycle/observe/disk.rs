@@ -34,7 +34,7 @@ struct FsyncHistory {
 }
 
 impl DiskWatcher {
-    /// Starts measuring the volume at `data`. A `timeout` of zero means that it never counts as
+    /// Starts measuring the volume at `data`. With a `timeout` of zero, the disk never counts as
     /// hung.
     pub fn start(data: DataDir, timeout: Duration) -> Self {
         let this = Self {

@@ -1,4 +1,5 @@
-//! RPCs to the server port of any server. They need no ACL token unless noted otherwise.
+//! Queries any server on its RPC port (`ports.server`, 8300 by default), which this crate also
+//! calls the *server port*. These RPCs need no ACL token unless noted otherwise.
 
 use crate::lifecycle::view::{ServerAddrs, ServerStatus};
 use convene_consul::rpc::{Connection, DataIndexes, connect, connect_with_timeout};
@@ -72,6 +73,7 @@ pub async fn reports(
         .collect()
 }
 
+/// Connects to a server and queries its leader. Also returns the connection, for further requests.
 async fn leader(
     agent: &AgentClient,
     server: SocketAddr,
@@ -110,7 +112,7 @@ pub async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> 
 }
 
 /// Returns the latest indexes in a server's state store, which show how far it has applied its log.
-pub async fn data_end(agent: &AgentClient, server: SocketAddr) -> Option<DataIndexes> {
+pub async fn data_indexes(agent: &AgentClient, server: SocketAddr) -> Option<DataIndexes> {
     let request = async {
         Connection::connect(agent, server)
             .await?

@@ -1,4 +1,5 @@
-//! Queries a discovered server for its cluster membership. Its agent may not have started yet.
+//! Queries a discovered server for its cluster membership. If its agent has not started yet,
+//! convene responds in the agent's place with a [greeting](GREETING).
 
 use crate::settings::Config;
 use convene_consul::rpc::{Connection, LogPosition, connect};
@@ -155,8 +156,8 @@ async fn diagnose_failure(
     error: &Error,
 ) -> (PeerStatus, Option<String>) {
     let serf = SocketAddr::new(server.ip(), serf_port);
-    let (greeted, serf) = tokio::join!(greeting(server), connect(serf));
-    let Ok(text) = greeted else {
+    let (greeting_result, serf) = tokio::join!(greeting(server), connect(serf));
+    let Ok(text) = greeting_result else {
         let status = match serf {
             Ok(_) => PeerStatus::NotRunning("is a Service without the server port".to_owned()),
             Err(ErrorKind::ConnectionRefused) => {
@@ -210,6 +211,7 @@ pub async fn greeting(server: SocketAddr) -> Result<Option<String>, ErrorKind> {
 }
 
 impl PeerStatus {
+    /// The status as a single word, for output. All states without a running agent share one name.
     pub fn name(&self) -> &'static str {
         match self {
             Self::InCluster(_) => "InCluster",

@@ -36,8 +36,8 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
         .as_ref()
         .and_then(|data| data.state().ok()?)
         .unwrap_or_default();
-    let (described, configuration) = tokio::join!(agent.agent_self(), agent.raft_configuration());
-    let described = match described {
+    let (agent_self, configuration) = tokio::join!(agent.agent_self(), agent.raft_configuration());
+    let agent_self = match agent_self {
         // Tokens are replicated through the log. After a restart, a server has only those in its
         // last snapshot, while heartbeats already give it a leader. The exception is a leader
         // without ACLs, which accepts any token but has none in its log.
@@ -53,19 +53,19 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
             );
         }
         Err(error) if error.is_denied() => None,
-        described => Some(described?),
+        agent_self => Some(agent_self?),
     };
-    if let Some(described) = &described {
-        check_name(described, Some(&state)).map_err(VoterCheckError::Failed)?;
+    if let Some(agent_self) = &agent_self {
+        check_name(agent_self, Some(&state)).map_err(VoterCheckError::Failed)?;
         // Without a state file, convene assumes a server, so this may turn out to be a client.
-        if !described.config.server {
+        if !agent_self.config.server {
             check_members(agent)
                 .await
                 .map_err(VoterCheckError::Failed)?;
             return Ok("joined: a client".to_owned());
         }
         // The commit index stays 0 until log entries arrive. Heartbeats alone do not advance it.
-        if described
+        if agent_self
             .raft("commit_index")
             .is_none_or(|index| index == 0)
         {
@@ -75,11 +75,11 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
             );
         }
     }
-    let summary = check_membership(agent, &state, described.as_ref(), configuration).await;
+    let summary = check_membership(agent, &state, agent_self.as_ref(), configuration).await;
     match (&summary, &data) {
         (Ok(_), Some(data)) => {
             let local = LocalAgent::new(config, state.advertise);
-            catch_up::check(&local, described.as_ref(), leader, data).await?;
+            catch_up::check(&local, agent_self.as_ref(), leader, data).await?;
         }
         (Err(VoterCheckError::Failed(_)), Some(data)) => catch_up::forget(data),
         _ => {}
@@ -99,15 +99,15 @@ fn is_token_known<T>(response: &Result<T, Error>) -> bool {
 async fn check_membership(
     agent: &AgentClient,
     state: &PersistedState,
-    described: Option<&AgentSelf>,
+    agent_self: Option<&AgentSelf>,
     configuration: Result<Vec<RaftServer>, Error>,
 ) -> Result<String, VoterCheckError> {
-    let own = described.and_then(|described| described.member.as_ref()?.ip());
+    let own = agent_self.and_then(|agent_self| agent_self.member.as_ref()?.ip());
     let own: Option<IpAddr> = own.or(state.advertise);
     let error = match configuration {
         Ok(servers) => {
-            let this = servers.iter().find(|server| match described {
-                Some(described) => server.id == described.config.node_id,
+            let this = servers.iter().find(|server| match agent_self {
+                Some(agent_self) => server.id == agent_self.config.node_id,
                 None => state.node_name.as_ref() == Some(&server.node),
             });
             return check_entry(this, own);

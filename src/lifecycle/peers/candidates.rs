@@ -24,7 +24,7 @@ const JOIN_PORT_ANNOTATION: &str = "consul.hashicorp.com/auto-join-port";
 /// ClusterIP instead of the load balancer's address.
 const ADVERTISE_ANNOTATION: &str = "convene.dev/advertise";
 
-/// The RBAC rule that a selector requires.
+/// The RBAC rule that discovery by Pod selector requires.
 const LIST_RULE: &str = r#"{apiGroups: [""], resources: [pods], verbs: [list]}"#;
 
 type AnyError = Box<dyn Error>;
@@ -38,28 +38,28 @@ pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>
         Source::Srv(name) => resolve_srv(config, name, own).await,
         Source::Hosts(hosts) => Ok(resolve_hosts(config, hosts, own).await),
     });
-    let mut all = Discovery::default();
-    let mut inside = own.clone();
+    let mut merged = Discovery::default();
+    let mut stateful_set_ips = own.clone();
     for (source, found) in config.sources.iter().zip(join_all(found).await) {
         let found = found.unwrap_or_else(|cause| Discovery {
             failures: vec![cause.to_string()],
             ..Discovery::default()
         });
         if *source == Source::StatefulSet {
-            inside.extend(found.peers.iter().flat_map(Peer::all_addresses));
-            all.replicas = found.replicas;
-        } else if is_outside(&found.peers, &inside) {
-            all.has_external_server = true;
+            stateful_set_ips.extend(found.peers.iter().flat_map(Peer::all_addresses));
+            merged.replicas = found.replicas;
+        } else if is_outside(&found.peers, &stateful_set_ips) {
+            merged.has_external_server = true;
         }
-        all.includes_self |= found.includes_self;
-        all.peers.extend(found.peers);
-        all.names.extend(found.names);
+        merged.includes_self |= found.includes_self;
+        merged.peers.extend(found.peers);
+        merged.names.extend(found.names);
         for failure in found.failures {
-            all.failures.push(format!("{source}: {failure}"));
+            merged.failures.push(format!("{source}: {failure}"));
         }
     }
-    all.failures.dedup();
-    all
+    merged.failures.dedup();
+    merged
 }
 
 /// Returns the Pods that may appear more than once in `found`, with their per-Pod Service
@@ -106,30 +106,32 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         .as_ref()
         .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
     // Without the StatefulSet, its Pods are looked up in DNS.
-    let (mut first, mut api, mut reason) = (0, &KubeApi(None), String::new());
+    let (mut first_ordinal, mut api, mut error_suffix) = (0, &KubeApi(None), String::new());
     let mut found = Discovery::default();
     match kube.get(&ordinal.stateful_set).await {
         Ok(Some(stateful_set)) => {
             let (start, count) = start_and_replicas(&stateful_set);
-            (first, api) = (start, kube);
+            (first_ordinal, api) = (start, kube);
             found.replicas = Some(count);
             found.includes_self = true;
         }
         Ok(None) => {}
-        Err(error) => reason = format!(" ({error})"),
+        Err(error) => error_suffix = format!(" ({error})"),
     }
     // A StatefulSet scaled to 0 gives no indication of the cluster's size.
     let count = found.replicas.filter(|count| *count > 0).or(config.expect);
-    let count =
-        count.ok_or_else(|| format!("the number of servers is unknown{reason}: set --expect"))?;
+    let count = count
+        .ok_or_else(|| format!("the number of servers is unknown{error_suffix}: set --expect"))?;
     // After a scale-down, this Pod's ordinal may be outside the range.
-    let others = (first..first.saturating_add(count)).filter(|number| *number != ordinal.number);
+    let others = (first_ordinal..first_ordinal.saturating_add(count))
+        .filter(|number| *number != ordinal.number);
     let pods: Vec<String> = others
         .map(|number| format!("{}-{number}", ordinal.stateful_set))
         .collect();
     let peers = join_all(pods.iter().map(|pod| sibling(config, api, ordinal, pod))).await;
     for (pod, peer) in pods.iter().zip(peers) {
-        // A per-Pod Service has a stable address, so no hostname is needed.
+        // Give the agent the peer's hostname, unless the peer has a per-Pod Service and so a stable
+        // address.
         if !peer.as_ref().is_ok_and(|peer| !peer.service.is_empty()) {
             found.names.extend(pod_host(config, pod));
         }
@@ -153,7 +155,7 @@ async fn sibling(
     let (pod, service) = tokio::join!(kube.get(&name), service_addresses(config, kube, &name));
     let mut peer = match pod {
         Ok(None) => Peer::new(name, [], "has no Pod"),
-        Ok(Some(pod)) if has_terminated(&pod) => Peer::new(name, [], "has ended"),
+        Ok(Some(pod)) if has_terminated(&pod) => Peer::new(name, [], "has terminated"),
         Ok(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
         Err(_) => {
             // The headless Service usually has the name of the StatefulSet.
@@ -164,7 +166,7 @@ async fn sibling(
             Peer::new(name, addresses, "has no address in DNS")
         }
     };
-    // A headless Service resolves to the Pod IP.
+    // A headless per-Pod Service resolves to the Pod IP, which is not a separate Service address.
     peer.service = service.unwrap_or_default().addresses;
     peer.service.retain(|ip| !peer.addresses.contains(ip));
     Ok(peer)
@@ -365,14 +367,14 @@ fn peer_from_pod(pod: &Pod, host_network: bool) -> Peer {
 /// Resolves the Serf port as go-discover does: the annotation holds a number or a container port
 /// name.
 fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
-    let named = annotation(pod, JOIN_PORT_ANNOTATION)?;
-    if let Ok(port) = named.parse() {
+    let number_or_name = annotation(pod, JOIN_PORT_ANNOTATION)?;
+    if let Ok(port) = number_or_name.parse() {
         return Some(port);
     }
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let port = containers
         .flat_map(|container| container.ports.iter().flatten())
-        .find(|port| port.name.as_deref() == Some(named))?;
+        .find(|port| port.name.as_deref() == Some(number_or_name))?;
     port.host_port
         .filter(|_| host_network)
         .unwrap_or(port.container_port)

@@ -1,3 +1,5 @@
+//! Tests for the majority calculations, and cluster fixtures that other tests share.
+
 use crate::lifecycle::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
 use std::net::SocketAddr;
 
@@ -35,7 +37,7 @@ pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
 fn restart_and_leave_require_a_remaining_majority() {
     let faults: [fn(&mut ServerStatus); 2] =
         [|it| it.leader = None, |it| it.last_log = Some((1, 8))];
-    for (voters, working, restart, leave) in [
+    for (voters, healthy_peers, restart, leave) in [
         (0, 0, false, false),
         (1, 0, true, false),
         (2, 1, true, true),
@@ -47,7 +49,7 @@ fn restart_and_leave_require_a_remaining_majority() {
     ] {
         for fault in faults {
             let mut view = healthy(voters, 0, 0);
-            view.others.values_mut().skip(working).for_each(fault);
+            view.others.values_mut().skip(healthy_peers).for_each(fault);
             let found = (view.allows_restart(), view.keeps_quorum_after_leave());
             assert_eq!(found, (restart, leave), "{view:?}");
         }
@@ -76,9 +78,12 @@ fn shutdown_counts_an_unknown_log_but_not_a_blocked_leader() {
 #[test]
 fn external_voters_must_all_remain_and_mostly_report_a_leader() {
     // In the last case an external voter has left, so all of them may be shutting down.
-    for (size, led, expected) in [(4, 3, true), (4, 2, true), (4, 1, false), (3, 2, false)] {
+    for (size, last_responding, expected) in
+        [(4, 3, true), (4, 2, true), (4, 1, false), (3, 2, false)]
+    {
         let mut view = healthy(size, 0, 1);
-        view.others.retain(|server, _| *server <= at(led));
+        view.others
+            .retain(|server, _| *server <= at(last_responding));
         assert_eq!(
             view.external_voters_have_quorum(&servers(&[1, 2, 3])),
             expected,

@@ -32,8 +32,8 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Two of Consul's endpoints that need no token. They are proxied for `convene doctor`, in case
 /// Consul's API listens only on loopback.
-const LEADER: &str = "v1/status/leader";
-const RAFT_PEERS: &str = "v1/status/peers";
+const LEADER_PATH: &str = "v1/status/leader";
+const RAFT_PEERS_PATH: &str = "v1/status/peers";
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
@@ -48,16 +48,17 @@ impl FromStr for ProbePort {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const ALLOWED: &str = "expected a port, or an address and a port such as 127.0.0.1:8510";
+        const INVALID_FORMAT: &str =
+            "expected a port, or an address and a port such as 127.0.0.1:8510";
         let (ip, port) = match text.rsplit_once(':') {
             // Brackets are optional for IPv6, because `$(POD_IP):8510` expands without them.
             Some((ip, port)) => (Some(ip.trim_matches(['[', ']'])), port),
             None => (None, text),
         };
-        let ip = ip.map(str::parse).transpose().map_err(|_| ALLOWED)?;
+        let ip = ip.map(str::parse).transpose().map_err(|_| INVALID_FORMAT)?;
         match port.parse() {
             Ok(port @ 1..) => Ok(Self { ip, port }),
-            _ => Err(ALLOWED),
+            _ => Err(INVALID_FORMAT),
         }
     }
 }
@@ -65,6 +66,7 @@ impl FromStr for ProbePort {
 /// The state that the probe server reads.
 #[derive(Clone)]
 pub struct Probes {
+    /// Why the agent cannot start yet, if it is waiting.
     blocker: watch::Receiver<Option<Failure>>,
     /// Replaced for each run of the agent, so that no result outlives the agent it came from.
     pub observer: watch::Sender<Arc<AgentObserver>>,
@@ -74,11 +76,11 @@ pub struct Probes {
 /// still hold it.
 async fn listen(ProbePort { ip, port }: ProbePort) -> TcpListener {
     // The IPv6 wildcard accepts IPv4 too, but binding it fails on a node without IPv6.
-    let all = [
+    let wildcards = [
         IpAddr::from(Ipv6Addr::UNSPECIFIED),
         Ipv4Addr::UNSPECIFIED.into(),
     ];
-    let addresses = ip.map_or(all, |ip| [ip, ip]);
+    let addresses = ip.map_or(wildcards, |ip| [ip, ip]);
     let addresses = addresses.map(|ip| SocketAddr::new(ip, port));
     let mut has_warned = false;
     loop {
@@ -121,10 +123,12 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
                 .await
                 .map(|status| json!(status).to_string()),
         ),
-        LEADER | RAFT_PEERS => match observer.config.agent_client.json(&format!("/{path}")).await {
-            Ok(body) => (JSON, Ok(body.to_string())),
-            Err(error) => (JSON, Err(error.into())),
-        },
+        LEADER_PATH | RAFT_PEERS_PATH => {
+            match observer.config.agent_client.json(&format!("/{path}")).await {
+                Ok(body) => (JSON, Ok(body.to_string())),
+                Err(error) => (JSON, Err(error.into())),
+            }
+        }
         _ => {
             let text = "not found: use /serving, /ready, /live, /joined or /metrics\n".to_owned();
             return response(StatusCode::NOT_FOUND, TEXT, text);

@@ -28,8 +28,9 @@ const SIGNALS: [Signal; 9] = {
     ]
 };
 
-/// The environment variable that marks an agent as prepared, so that convene does not prepare it a
-/// second time if it is also the image's entrypoint.
+/// The environment variable that marks an agent as prepared, meaning that convene has already made
+/// the start decision and rendered the config. It stops convene from doing so a second time if
+/// convene is also the image's entrypoint.
 pub const PREPARED: &str = "PREPARED_BY_CONVENE";
 
 /// The environment variable that marks an agent as using the [stand-in API](super::stand_in), and
@@ -40,7 +41,7 @@ pub const HAS_STAND_IN: &str = "STAND_IN_BY_CONVENE";
 pub const AGENT_ARGV0: &str = "convene-agent";
 /// Keeps the agent in its process group, so that [`Process::kill`] reaches it. The entrypoint of
 /// Consul's image runs under `dumb-init`, which would otherwise start a new session.
-const SAME_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
+const KEEP_PROCESS_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
 /// The environment variable in which systemd passes the socket for a `Type=notify` service.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// The environment variables that point Consul's API client to files.
@@ -59,6 +60,7 @@ pub enum Launch {
     Prepared,
     /// Like `Prepared`, and also points `CONSUL_HTTP_ADDR` to this address.
     WithStandIn(SocketAddr),
+    /// Sets none of convene's variables.
     Unchanged,
 }
 
@@ -71,8 +73,8 @@ pub struct SignalReceiver(mpsc::UnboundedReceiver<Signal>);
 pub struct Process {
     pid: Pid,
     exit_code: Option<u8>,
-    /// See [`guard`].
-    guard: Option<ChildStdin>,
+    /// The stdin of the shell that [`spawn_watchdog`] started.
+    watchdog: Option<ChildStdin>,
 }
 
 /// The exit code of a process that was killed by `signal`: 128 plus the signal number, as in
@@ -114,9 +116,9 @@ impl Process {
     /// because only a process itself can set that signal, and `pre_exec` requires `unsafe`.
     ///
     /// The command gets its own process group, so that Ctrl-C in a terminal reaches only convene.
-    pub fn start(words: &[OsString], launch: Launch) -> Result<Self, Failure> {
+    pub fn start(argv: &[OsString], launch: Launch) -> Result<Self, Failure> {
         let prepared = launch != Launch::Unchanged;
-        let (program, _) = split(words)?;
+        let (program, _) = split(argv)?;
         let socket =
             env_var(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
         let mut command = Command::new("/proc/self/exe");
@@ -125,9 +127,9 @@ impl Process {
         }
         let child = command
             .arg0(AGENT_ARGV0)
-            .args(words)
+            .args(argv)
             .envs(prepared.then_some((PREPARED, "true")))
-            .envs(prepared.then_some(SAME_GROUP))
+            .envs(prepared.then_some(KEEP_PROCESS_GROUP))
             .envs(socket.map(|socket| (NOTIFY_SOCKET, socket)))
             .process_group(0)
             .spawn()
@@ -135,7 +137,7 @@ impl Process {
         Ok(Self {
             pid: Pid::from_raw(child.id().cast_signed()),
             exit_code: None,
-            guard: guard(child.id()),
+            watchdog: spawn_watchdog(child.id()),
         })
     }
 
@@ -178,9 +180,9 @@ impl Process {
             };
             if pid == self.pid {
                 self.exit_code = Some(code);
-                // Dismiss the guard, because the agent's PID may now be reused.
-                if let Some(mut guard) = self.guard.take() {
-                    let _ = guard.write_all(b"\n");
+                // Dismiss the watchdog, because the agent's PID may now be reused.
+                if let Some(mut watchdog) = self.watchdog.take() {
+                    let _ = watchdog.write_all(b"\n");
                 }
             }
         }
@@ -206,8 +208,8 @@ fn redirect_api_client(command: &mut Command, address: SocketAddr) {
 /// This backs up the parent-death signal from [`become_agent`], which the kernel clears if the
 /// agent's binary has file capabilities or the agent changes its user. The shell exits quietly when
 /// convene writes a line, and kills the agent when the pipe closes without one. PID 1 needs no
-/// guard, because its exit terminates the whole container.
-fn guard(agent: u32) -> Option<ChildStdin> {
+/// watchdog, because its exit terminates the whole container.
+fn spawn_watchdog(agent: u32) -> Option<ChildStdin> {
     if std::process::id() == 1 {
         return None;
     }
@@ -221,10 +223,10 @@ fn guard(agent: u32) -> Option<ChildStdin> {
 }
 
 /// Replaces this process with the command. Returns only on failure.
-pub fn exec(words: &[OsString], launch: Launch) -> Failure {
+pub fn exec(argv: &[OsString], launch: Launch) -> Failure {
     let variable = (launch == Launch::Prepared).then_some((PREPARED, "true"));
     convene_report::log::flush();
-    match split(words) {
+    match split(argv) {
         Ok((program, arguments)) => not_started(
             program,
             &Command::new(program).args(arguments).envs(variable).exec(),
@@ -236,15 +238,15 @@ pub fn exec(words: &[OsString], launch: Launch) -> Failure {
 /// Replaces this process with the agent, and has the kernel kill it if convene dies. An orphaned
 /// agent would keep its ports, and the next start would fail. `commands::entrypoint` calls this in
 /// the process that [`Process::start`] spawns.
-pub fn become_agent(words: &[OsString]) -> Failure {
+pub fn become_agent(argv: &[OsString]) -> Failure {
     linux::kill_on_parent_death();
-    exec(words, Launch::Unchanged)
+    exec(argv, Launch::Unchanged)
 }
 
 /// Fails if the command cannot be executed. Called before convene writes any files, so that a
 /// mistyped command leaves none.
-pub fn find(words: &[OsString]) -> Result<(), Failure> {
-    let (program, _) = split(words)?;
+pub fn find(argv: &[OsString]) -> Result<(), Failure> {
+    let (program, _) = split(argv)?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let candidates: Vec<PathBuf> = if program.as_encoded_bytes().contains(&b'/') {
         vec![program.into()]
@@ -268,8 +270,8 @@ pub fn find(words: &[OsString]) -> Result<(), Failure> {
     Err(not_started(program, &error.into()))
 }
 
-fn split(words: &[OsString]) -> Result<(&OsStr, &[OsString]), Failure> {
-    let (program, arguments) = words
+fn split(argv: &[OsString]) -> Result<(&OsStr, &[OsString]), Failure> {
+    let (program, arguments) = argv
         .split_first()
         .ok_or_else(|| Failure::new(Reason::InvalidConfiguration, "no command was given"))?;
     Ok((program, arguments))

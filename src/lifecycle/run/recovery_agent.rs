@@ -39,8 +39,8 @@ pub async fn complete_recovery(
     last_flag: &OsStr,
 ) -> Result<RecoveryOutcome, Failure> {
     let Context { config, data, .. } = context;
-    let words = command.words_with_final_argument(last_flag);
-    let (wrapper, agent) = words.split_at(command.wrapper_word_count());
+    let argv = command.words_with_final_argument(last_flag);
+    let (wrapper, agent) = argv.split_at(command.wrapper_word_count());
     let recovery = apply_peers_json(wrapper, agent, data, config).await?;
     // Retry only if a wrapper may be at fault. Codes from 128 up mean death by a signal.
     if wrapper.is_empty() || !matches!(recovery, RecoveryOutcome::Failed(..128)) {
@@ -53,14 +53,14 @@ pub async fn complete_recovery(
         .events
         .warn(Reason::RecoveryDropsEntries, message)
         .await;
-    apply_peers_json(&[], &words, data, config).await
+    apply_peers_json(&[], &argv, data, config).await
 }
 
-/// Runs the agent command `words`, prefixed by `wrapper`, until it has applied the `peers.json` in
-/// `data`.
+/// Runs the agent command `argv` until it has applied the `peers.json` in `data`. `wrapper` is the
+/// part of the user's command that precedes `consul`, such as an entrypoint script.
 pub async fn apply_peers_json(
     wrapper: &[OsString],
-    words: &[OsString],
+    argv: &[OsString],
     data: &DataDir,
     config: &Config,
 ) -> Result<RecoveryOutcome, Failure> {
@@ -68,7 +68,7 @@ pub async fn apply_peers_json(
     let address = stand_in.address;
     // Consul binds its gossip port after the recovery. Giving it a port that is already taken makes
     // it exit before it can join, become the leader, or serve a request.
-    let isolated = json!({
+    let conflicting_gossip_port = json!({
         "serf_lan": address.ip(),
         "ports": {"serf_lan": address.port(), "serf_wan": -1},
     });
@@ -78,11 +78,12 @@ pub async fn apply_peers_json(
         let api = format!("CONSUL_HTTP_ADDR=http://{address}");
         command.extend(["env", &api, "CONSUL_HTTP_SSL=false"].map(OsString::from));
     }
-    command.extend_from_slice(words);
-    command.push(format!("-hcl={isolated}").into());
+    command.extend_from_slice(argv);
+    command.push(format!("-hcl={conflicting_gossip_port}").into());
     let mut agent = Process::start(&command, stand_in.launch())?;
     let recovery = until_applied(&mut agent, data).await;
-    // Otherwise the agent would first load the new snapshot, which is slow and pointless.
+    // Kill the agent instead of waiting for it to exit. It would first load the new snapshot, which
+    // is slow and pointless.
     if !agent.is_gone() {
         agent.kill();
     }

@@ -31,15 +31,15 @@ pub struct StandIn {
 
 impl StandIn {
     pub async fn open(config: &Config) -> Result<Self, Failure> {
-        let no_port = |error: io::Error| Failure::from_error(Reason::CommandNotStarted, &error);
+        let to_failure = |error: io::Error| Failure::from_error(Reason::CommandNotStarted, &error);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-        let listener = listener.map_err(no_port)?;
-        let bound = if config.binds_ipv6() { "::" } else { "0.0.0.0" };
+        let listener = listener.map_err(to_failure)?;
+        let bind_addr = if config.binds_ipv6() { "::" } else { "0.0.0.0" };
         Ok(Self {
-            address: listener.local_addr().map_err(no_port)?,
+            address: listener.local_addr().map_err(to_failure)?,
             // `Duration::MAX` disables the connection timeout.
             task: tokio::spawn(serve(listener, Duration::MAX, move |path| {
-                respond(path, bound)
+                respond(path, bind_addr)
             })),
         })
     }
@@ -87,9 +87,9 @@ pub fn log_start_without_stand_in(config: &Config) {
 
 /// Serves the one field that Consul reads: the bind address, whose IP family determines that of the
 /// proxies' virtual IPs.
-async fn respond(path: String, bound: &str) -> http::Result<Response<String>> {
+async fn respond(path: String, bind_addr: &str) -> http::Result<Response<String>> {
     if path == "/v1/agent/self" {
-        return Response::builder().body(json!({"Config": {"BindAddr": bound}}).to_string());
+        return Response::builder().body(json!({"Config": {"BindAddr": bind_addr}}).to_string());
     }
     let advice = "this is convene, not Consul's API. If you added a watch or a script check after \
                   the agent started, restart the server\n";

@@ -100,8 +100,8 @@ pub async fn find(
     }
     // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
     // as soon as the Service routes to the new Pod.
-    let worked = state.is_none_or(|state| state.outlives_pod);
-    let limit = if worked {
+    let service_worked_before = state.is_none_or(|state| state.outlives_pod);
+    let limit = if service_worked_before {
         SERVICE_READY_TIMEOUT
     } else {
         UNLIKELY_SERVICE_TIMEOUT
@@ -160,9 +160,9 @@ async fn is_self_reachable(config: &Config, ip: IpAddr, limit: Duration) -> bool
     false
 }
 
-/// Serves the greeting, which signals to peers that this server is starting and whether it has
-/// data. Binds only this server's addresses, because other processes on the host may use the same
-/// port.
+/// Serves the greeting on the server RPC port until the agent starts. It signals to peers that this
+/// server is starting and whether it has data. Binds only this server's addresses, because other
+/// processes on the host may use the same port.
 pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     let text = if has_data {
         GREETING.to_owned()

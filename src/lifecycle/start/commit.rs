@@ -2,7 +2,7 @@
 
 use super::advertise::Advertised;
 use super::decide::{
-    Decision, Rule, Start, StartFacts, decide, inherited_node_id, inherits_vote, wait,
+    Decision, Rule, StartFacts, StartPlan, decide, inherited_node_id, inherits_vote, wait,
 };
 use super::handle_unwritable_volume;
 use crate::lifecycle::cluster::ledger::{AgentStart, NodeIdSource};
@@ -19,7 +19,7 @@ use tracing::warn;
 /// requires a marker update and a concurrent change to the marker has invalidated it.
 pub(super) async fn record_start(
     context: &Context,
-    start: Start,
+    start: StartPlan,
     facts: &StartFacts<'_>,
     address: &Advertised,
 ) -> Result<Decision, Failure> {
@@ -38,13 +38,15 @@ pub(super) async fn record_start(
         cluster_id: new_id(),
         settings: state_to_persist(context, address, start.bootstrap_expect),
     };
-    let was_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
+    let was_marker_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
     match try_record_start(context, start, &starting, facts).await {
         Ok(decision) => return Ok(decision),
         Err(record::Error::Volume(error)) if !start.archive => {
             handle_unwritable_volume(context, error)?
         }
-        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, facts) && was_read) => {
+        Err(record::Error::Kubernetes(failure))
+            if !(needs_marker(start, facts) && was_marker_read) =>
+        {
             warn!(
                 reason = %Reason::ClusterMarkerUnreadable,
                 %failure,
@@ -59,7 +61,7 @@ pub(super) async fn record_start(
 /// Retries on write conflicts, for as long as the start remains valid.
 async fn try_record_start(
     context: &Context,
-    start: Start,
+    start: StartPlan,
     starting: &AgentStart,
     facts: &StartFacts<'_>,
 ) -> Result<Decision, record::Error> {
@@ -85,13 +87,13 @@ async fn try_record_start(
 
 /// Whether the start is blocked until the marker is written. It is not if the server keeps its
 /// data, or if the operator forced the start.
-fn needs_marker(start: Start, facts: &StartFacts<'_>) -> bool {
+fn needs_marker(start: StartPlan, facts: &StartFacts<'_>) -> bool {
     (start.archive || !facts.volume.has_data) && start.rule != Rule::StartNow
 }
 
 /// Revalidates a start against a marker that changed after the decision. A different kind of start
 /// would need fresh responses from the peers, so it becomes a wait.
-fn recheck(start: Start, facts: &StartFacts<'_>) -> Decision {
+fn recheck(start: StartPlan, facts: &StartFacts<'_>) -> Decision {
     match &facts.marker {
         MarkerStatus::Present(_) => match decide(facts) {
             Decision::Start(other) if other != start => wait(
@@ -109,7 +111,7 @@ fn recheck(start: Start, facts: &StartFacts<'_>) -> Decision {
 }
 
 /// Returns the source of this server's node ID if it starts empty.
-fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeIdSource {
+fn node_id(context: &Context, start: StartPlan, discovery: &Discovery) -> NodeIdSource {
     let agent = &context.config.agent;
     if let Some(id) = agent.node_id() {
         NodeIdSource::Configured(id)

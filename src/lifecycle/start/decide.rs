@@ -1,4 +1,7 @@
-//! The start decision, as pure functions without I/O.
+//! Decides whether a server starts, waits or refuses to start. These functions do no I/O.
+//!
+//! An *empty* server has no Raft data. Its *predecessor* is the Raft peer that it was before it
+//! lost its data. The *marker* is the [cluster marker](crate::lifecycle::cluster::marker).
 //!
 //! Raft is safe for any server that still has its log and its votes. Only a server that has lost
 //! them is held back, and only while another server still has its own. [`decide`] evaluates these
@@ -46,7 +49,7 @@ pub use vote::servers_with_data;
 /// How long an empty server waits for unresponsive peers if there is no evidence of a cluster.
 /// NetworkPolicies and DNS can delay a new Pod's first connections for this long.
 const UNRESPONSIVE_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same timeout outside Kubernetes.
+/// Like [`UNRESPONSIVE_PEER_TIMEOUT`], but outside Kubernetes.
 const UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
 /// How long an empty server without a marker waits for a server that is starting with data.
 const STARTING_PEER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -122,9 +125,10 @@ pub enum Rule {
     StartNow,
 }
 
+/// What a starting server does next. Each `Failure` explains why it cannot start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    Start(Start),
+    Start(StartPlan),
     /// Wait briefly, then decide again.
     Wait(Failure),
     /// Like `Wait`, but `leader` can now safely remove this server's previous Raft peer.
@@ -136,8 +140,9 @@ pub enum Decision {
     Refuse(Failure),
 }
 
+/// How the agent is to be started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Start {
+pub struct StartPlan {
     pub rule: Rule,
     /// How many servers are needed to bootstrap a cluster. `None` if this server only joins one.
     pub bootstrap_expect: Option<u32>,
@@ -175,8 +180,8 @@ impl Expect {
 }
 
 impl Rule {
-    pub(super) const fn start(self) -> Start {
-        Start {
+    pub(super) const fn start(self) -> StartPlan {
+        StartPlan {
             rule: self,
             bootstrap_expect: None,
             archive: false,
@@ -215,14 +220,14 @@ pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
 }
 
 /// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
-fn would_lead_second_cluster(facts: &StartFacts<'_>, start: Start) -> bool {
+fn would_lead_second_cluster(facts: &StartFacts<'_>, start: StartPlan) -> bool {
     let is_empty = !facts.volume.has_data || start.archive;
     facts.forces_bootstrap && is_empty && start.bootstrap_expect != Some(1)
 }
 
 fn apply_rules(facts: &StartFacts<'_>) -> Decision {
     if let Some(damage) = &facts.state_file_error {
-        return unknown_volume(facts, damage);
+        return with_damaged_state_file(facts, damage);
     }
     // Outside Kubernetes, a server's name can change, as in a container without a fixed hostname.
     let is_in_kubernetes = facts.identity.namespace.is_some();
@@ -234,7 +239,7 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
     if let MarkerStatus::Unreadable(reason) = &facts.marker
         && !has_marker_wait_timed_out(facts)
     {
-        return without_marker(facts, reason);
+        return with_unreadable_marker(facts, reason);
     }
     let peer_has_cluster = facts.discovery.in_cluster().next().is_some();
     match (facts.volume.has_data, peer_has_cluster) {
@@ -255,16 +260,16 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
 }
 
 /// Waits for an unreadable marker, unless it is certain that no cluster exists.
-fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
+fn with_unreadable_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     if !facts.volume.has_data && all_are_empty(facts) {
-        return Decision::Start(Start {
+        return Decision::Start(StartPlan {
             bootstrap_expect: facts
                 .user_expect
                 .filter(|_| !must_defer_to_first_pod(facts)),
             ..Rule::Bootstrap.start()
         });
     }
-    let then = match (facts.volume.has_data, facts.user_expect) {
+    let advice = match (facts.volume.has_data, facts.user_expect) {
         (true, _) => &format!(
             "The server has data, so it waits up to {} s, or only {} s if no other server reports \
              a leader",
@@ -295,7 +300,7 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     };
     wait(
         Reason::ClusterMarkerUnreadable,
-        format!("waiting for the cluster marker, which cannot be read: {reason}. {then}"),
+        format!("waiting for the cluster marker, which cannot be read: {reason}. {advice}"),
     )
 }
 
@@ -316,7 +321,7 @@ fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
 /// Returns the start to use if the operator overrides this wait, or `None` if it cannot be
 /// overridden. An empty server never bootstraps this way, but may take over its predecessor's vote.
 /// Stale data and another server's volume are never started.
-pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<Start> {
+pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan> {
     let may_start = if facts.volume.has_data {
         blocker.reason == Reason::ClusterMarkerUnreadable
     } else {
@@ -358,7 +363,11 @@ pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
 
 /// Returns the node ID that an empty server inherits from its predecessor when there is no marker
 /// to record it. With that ID, the server is a voter immediately.
-pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -> Option<String> {
+pub fn inherited_node_id(
+    start: StartPlan,
+    discovery: &Discovery,
+    node_name: &str,
+) -> Option<String> {
     let inherits = matches!(start.rule, Rule::Vote | Rule::StartNow);
     discovery.listed_id(node_name).filter(|_| inherits).cloned()
 }
@@ -404,7 +413,7 @@ fn other_volume(facts: &StartFacts<'_>, previous: &PersistedState) -> Decision {
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
     }
-    let of = |node: &str, namespace: Option<&str>| {
+    let qualified_name = |node: &str, namespace: Option<&str>| {
         namespace.map_or_else(
             || node.to_owned(),
             |namespace| format!("{namespace}/{node}"),
@@ -413,20 +422,20 @@ fn other_volume(facts: &StartFacts<'_>, previous: &PersistedState) -> Decision {
     Decision::Refuse(Failure::new(
         Reason::VolumeOfAnotherServer,
         format!(
-            "this volume is that of server {}, or a copy of it, but this server is {}. Mount the \
-             right volume. After a restore, run `convene recover --adopt --yes` on the volume \
+            "this volume belongs to server {}, or is a copy of it, but this server is {}. Mount \
+             the right volume. After a restore, run `convene recover --adopt --yes` on the volume \
              whose data you want to keep, and set --adopt-volume=fresh on the other servers",
             match &previous.node_name {
-                Some(name) => of(name, previous.namespace.as_deref()),
+                Some(name) => qualified_name(name, previous.namespace.as_deref()),
                 None => previous.stateful_set.clone().unwrap_or_default(),
             },
-            of(facts.pod_name, facts.identity.namespace)
+            qualified_name(facts.pod_name, facts.identity.namespace)
         ),
     ))
 }
 
 /// Decides for a volume with a damaged state file and no other evidence of ownership.
-fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
+fn with_damaged_state_file(facts: &StartFacts<'_>, damage: &str) -> Decision {
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
     }
@@ -459,7 +468,7 @@ fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
         );
     }
     match join(facts) {
-        Decision::Start(start) => Decision::Start(Start {
+        Decision::Start(start) => Decision::Start(StartPlan {
             archive: true,
             ..start
         }),
@@ -481,16 +490,16 @@ fn is_stale(facts: &StartFacts<'_>) -> bool {
 /// `OldData`: archives stale data and joins as an empty server. This requires a leader, because the
 /// volume could otherwise hold the only copy.
 fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
-    if let (None, Some(other)) = (facts.discovery.leader(), &facts.peer_on_old_claim) {
-        let this = facts.pod_name;
+    if let (None, Some(peer_pod)) = (facts.discovery.leader(), &facts.peer_on_old_claim) {
+        let own_pod = facts.pod_name;
         return wait(
             Reason::VolumeOutdated,
             format!(
                 "waiting until the cluster has a leader. This volume is on a new \
-                 PersistentVolumeClaim, but {other} still has its old one. If the volume moved \
-                 there with its latest data, run `convene recover --moved` on {this}. If it is an \
-                 older copy, run `convene recover --stopped={this}` on {other}, and add all other \
-                 servers that wait to --stopped"
+                 PersistentVolumeClaim, but {peer_pod} still has its old one. If the volume moved \
+                 there with its latest data, run `convene recover --moved` on {own_pod}. If it is \
+                 an older copy, run `convene recover --stopped={own_pod}` on {peer_pod}, and add \
+                 all other servers that wait to --stopped"
             ),
         );
     }
@@ -504,7 +513,7 @@ fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
         );
     }
     match join(facts) {
-        Decision::Start(start) => Decision::Start(Start {
+        Decision::Start(start) => Decision::Start(StartPlan {
             rule: Rule::OldData,
             archive: true,
             ..start
@@ -516,7 +525,7 @@ fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
 /// `Data`: starts with the existing data. Consul creates a Raft log at its first start even if no
 /// cluster forms, so a server with a log may still need to bootstrap. Setting `bootstrap_expect` is
 /// harmless, because Consul ignores it once the log has entries.
-fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> Start {
+fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> StartPlan {
     let state = facts.volume.state.as_ref();
     let was_in_cluster = state.is_some_and(|state| state.in_cluster);
     let bootstrap_expect = if was_in_cluster || peer_has_cluster || facts.marker.has_cluster() {
@@ -530,7 +539,7 @@ fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> Start {
             .and_then(|state| state.bootstrap_expect)
             .filter(|expect| *expect > 1)
     };
-    Start {
+    StartPlan {
         bootstrap_expect,
         ..Rule::Data.start()
     }
@@ -603,14 +612,15 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
             let problem = format!("{} {}", peer.name, peer.status);
             (Reason::PeerUnknown, problem)
         });
-    let failed = failures.first().cloned();
-    let unknown = unresponsive.or(failed.map(|failure| (Reason::DiscoveryFailed, failure)));
-    match unknown.filter(|_| must_wait) {
+    let discovery_failure = failures.first().cloned();
+    let uncertainty =
+        unresponsive.or(discovery_failure.map(|failure| (Reason::DiscoveryFailed, failure)));
+    match uncertainty.filter(|_| must_wait) {
         Some((reason, problem)) => wait(
             reason,
             format!("waiting to find out whether a cluster exists: {problem}"),
         ),
-        None => Decision::Start(Start {
+        None => Decision::Start(StartPlan {
             bootstrap_expect: facts.expect.servers(),
             ..Rule::Bootstrap.start()
         }),

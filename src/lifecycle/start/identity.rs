@@ -6,7 +6,7 @@ use crate::settings::Config;
 use convene_report::{Failure, Reason};
 use tracing::warn;
 
-/// Replaces `blocker` with a more specific failure if one of these flags caused it.
+/// Replaces `blocker` with a more specific failure if `-node` or `-node-id` caused it.
 pub(super) fn explain(blocker: Failure, config: &Config, facts: &StartFacts<'_>) -> Failure {
     let cause = match blocker.reason {
         Reason::VolumeOutdated => diagnose_changed_id(facts),

@@ -24,11 +24,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// negative response for 30 s, which would also delay the agent's own lookups.
 const DNS_DELAY: Duration = Duration::from_secs(1);
 /// The discovery timeout for a server with data whose decision does not depend on its peers.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+const QUICK_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the first server waits for the other Pod IPs to appear in the Kubernetes API. The
 /// kubelet reports a Pod IP a second or two after the Pod's first container starts.
-const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
-const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
+const POD_IP_TIMEOUT: Duration = Duration::from_secs(5);
+const POD_IP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reads the volume, queries the peers, and returns the input for [`super::decide`]. `own` holds
 /// this server's addresses, and `start_time` is when discovery started.
@@ -77,7 +77,7 @@ pub(super) async fn observe<'a>(
     if let Some(marker) = facts.marker.marker() {
         facts
             .own_addresses
-            .extend(discovery.add_listed(&marker.addresses, facts.pod_name));
+            .extend(discovery.merge_recorded_addresses(&marker.addresses, facts.pod_name));
         if marker.has_lost(facts.pod_name) {
             facts.deleted_claims = find_other_losses(context, marker, &mut discovery).await;
         }
@@ -93,6 +93,7 @@ pub(super) async fn observe<'a>(
     })
 }
 
+/// Runs discovery, and repeats it briefly while the other Pods have no IP addresses yet.
 async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Instant) -> Discovery {
     let config = &context.config;
     let is_new_pod =
@@ -102,14 +103,20 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
     }
     loop {
         let discovery = if starts_regardless_of_peers(facts) {
-            discover_with_timeout(config, &context.kube, &facts.own_addresses, MEMBER_TIMEOUT).await
+            discover_with_timeout(
+                config,
+                &context.kube,
+                &facts.own_addresses,
+                QUICK_DISCOVERY_TIMEOUT,
+            )
+            .await
         } else {
             discover(config, &context.kube, &facts.own_addresses).await
         };
-        if !awaits_pod_ips(config, &discovery) || start_time.elapsed() >= ADDRESSES_TIMEOUT {
+        if !awaits_pod_ips(config, &discovery) || start_time.elapsed() >= POD_IP_TIMEOUT {
             return discovery;
         }
-        sleep(ADDRESSES_INTERVAL).await;
+        sleep(POD_IP_POLL_INTERVAL).await;
     }
 }
 
@@ -162,15 +169,15 @@ fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
 /// Finds the other empty servers whose data is permanently lost, and returns the UIDs of their
 /// deleted PVCs.
 ///
-/// Each records its own loss, but if this server waited for that, it could miss the election and
-/// join 20 s later. Scaled-down voters have no Pod to record the loss, so they are treated as
-/// empty.
+/// Each server records its own loss in the marker, but if this server waited for that, it could
+/// miss the election and join 20 s later. Scaled-down voters have no Pod to record the loss, so
+/// they are treated as empty.
 async fn find_other_losses(
     context: &Context,
     marker: &Marker,
     discovery: &mut Discovery,
 ) -> BTreeSet<String> {
-    let mut lost = BTreeSet::new();
+    let mut deleted_pvc_uids = BTreeSet::new();
     for server in marker
         .latest_data
         .keys()
@@ -190,10 +197,10 @@ async fn find_other_losses(
             continue;
         }
         if has_pod || mark_as_empty(context, server, discovery).await {
-            lost.extend(deleted);
+            deleted_pvc_uids.extend(deleted);
         }
     }
-    lost
+    deleted_pvc_uids
 }
 
 /// Marks a server without a Pod as empty, locating its Raft peer through its per-Pod Service.

@@ -1,10 +1,10 @@
 //! Makes the peers accept this server at a new address, when the previous agent with its name, or
 //! the previous agent at that address, did not leave gracefully.
 //!
-//! Gossip rejects a known name at a new address unless the member has left or has been dead for 30
-//! s (hashicorp/consul#1580). Until then, the leader replicates to the old address. So convene
-//! announces that the member at the old address has left. Consul treats that as a failure: the
-//! server keeps its vote, and the old agent's sessions are invalidated.
+//! Gossip rejects a known name at a new address unless the member has left or has been dead for at
+//! least 30 s (hashicorp/consul#1580). Until then, the leader replicates to the old address. So
+//! convene announces that the member at the old address has left. Consul treats that as a failure:
+//! the server keeps its vote, and the old agent's sessions are invalidated.
 //!
 //! Pod IPs are reused, so an address does not identify a member. This has two consequences:
 //!
@@ -49,6 +49,7 @@ struct MovedServer<'a> {
     gossip: SocketAddr,
 }
 
+/// What to do next, given the peers' member lists.
 #[derive(Debug)]
 enum GossipStep {
     /// No peer would reject the new address.
@@ -82,13 +83,13 @@ enum GossipBlocker {
 
 /// The state of an announcement in progress.
 struct Announcement<'a> {
-    this: MovedServer<'a>,
+    moved_server: MovedServer<'a>,
     /// The latest member list of each peer that may respond, by gossip address.
     member_lists: BTreeMap<SocketAddr, Vec<GossipMember>>,
     /// The addresses that have been announced as left.
     announced: BTreeSet<SocketAddr>,
     /// The blocker to report on a timeout.
-    pending: GossipBlocker,
+    timeout_blocker: GossipBlocker,
 }
 
 /// Makes the peers accept the address `advertise` immediately. `node_id` belongs to the data that
@@ -165,36 +166,44 @@ impl MovedServer<'_> {
 }
 
 /// Chooses the next step from the combined member lists of all peers.
-fn decide(this: &MovedServer, members: &[&GossipMember]) -> GossipStep {
+fn decide(moved_server: &MovedServer, members: &[&GossipMember]) -> GossipStep {
     // A gossip leave message identifies a member by name only, so it would also evict another node
     // with this name.
-    if members.iter().any(|member| this.is_name_conflict(member)) {
+    if members
+        .iter()
+        .any(|member| moved_server.is_name_conflict(member))
+    {
         return GossipStep::GiveUp(GossipBlocker::OtherNodeId);
     }
-    let (old, occupants): (Vec<&GossipMember>, Vec<&GossipMember>) = members
+    let (old_entries, occupants): (Vec<&GossipMember>, Vec<&GossipMember>) = members
         .iter()
-        .filter(|member| this.must_leave(member))
-        .partition(|member| member.name == this.name);
+        .filter(|member| moved_server.must_leave(member))
+        .partition(|member| member.name == moved_server.name);
     let is_alive = |member: &&GossipMember| member.state == MemberState::Alive;
     if occupants.iter().any(is_alive) {
         return GossipStep::Wait(GossipBlocker::NewAddressTaken);
     }
     if !occupants.is_empty() {
-        return GossipStep::Announce([this.gossip].into());
+        return GossipStep::Announce([moved_server.gossip].into());
     }
-    if old.is_empty() {
+    if old_entries.is_empty() {
         return GossipStep::Done;
     }
-    if old.iter().any(is_alive) {
+    if old_entries.iter().any(is_alive) {
         return GossipStep::Wait(GossipBlocker::MayStillRun);
     }
-    let mut dead = old
+    let mut dead = old_entries
         .iter()
         .filter(|member| member.state == MemberState::Dead);
     if dead.any(|dead| shares_address(dead, members)) {
         return GossipStep::GiveUp(GossipBlocker::OldAddressTaken);
     }
-    GossipStep::Announce(old.iter().filter_map(|member| member.address()).collect())
+    GossipStep::Announce(
+        old_entries
+            .iter()
+            .filter_map(|member| member.address())
+            .collect(),
+    )
 }
 
 /// Whether another member is listed at this one's address. Even a failed member may still be a Raft
@@ -222,7 +231,7 @@ impl<'a> Announcement<'a> {
         }
         let serf_port = context.config.serf_port;
         Some(Self {
-            this: MovedServer {
+            moved_server: MovedServer {
                 name: &context.config.node_name,
                 node_id,
                 addresses: own,
@@ -241,7 +250,7 @@ impl<'a> Announcement<'a> {
                 .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
                 .collect(),
             announced: BTreeSet::new(),
-            pending: GossipBlocker::NotConfirmed,
+            timeout_blocker: GossipBlocker::NotConfirmed,
         })
     }
 
@@ -251,23 +260,24 @@ impl<'a> Announcement<'a> {
             return false;
         };
         self.exchange(&encryption, &BTreeSet::new()).await.is_ok()
-            && self
-                .member_lists
-                .values()
-                .flatten()
-                .any(|member| self.this.is_old_entry(member) && member.state == MemberState::Dead)
+            && self.member_lists.values().flatten().any(|member| {
+                self.moved_server.is_old_entry(member) && member.state == MemberState::Dead
+            })
     }
 
     /// Calls [`Self::run`] with a timeout, and logs the announced addresses if it succeeds.
     async fn run_with_timeout(&mut self, context: &Context) -> Result<(), GossipBlocker> {
         let Ok(result) = timeout(TIMEOUT, self.run(context)).await else {
-            return Err(mem::replace(&mut self.pending, GossipBlocker::NotConfirmed));
+            return Err(mem::replace(
+                &mut self.timeout_blocker,
+                GossipBlocker::NotConfirmed,
+            ));
         };
         result?;
         for old in self
             .announced
             .iter()
-            .filter(|old| **old != self.this.gossip)
+            .filter(|old| **old != self.moved_server.gossip)
         {
             info!(
                 reason = %Reason::OldAddressLeft, old = %old.ip(),
@@ -287,15 +297,15 @@ impl<'a> Announcement<'a> {
         loop {
             self.exchange(&encryption, &BTreeSet::new()).await?;
             let members: Vec<&GossipMember> = self.member_lists.values().flatten().collect();
-            match decide(&self.this, &members) {
+            match decide(&self.moved_server, &members) {
                 GossipStep::Done => return Ok(()),
                 GossipStep::GiveUp(blocker) => return Err(blocker),
-                GossipStep::Wait(blocker) => self.pending = blocker,
+                GossipStep::Wait(blocker) => self.timeout_blocker = blocker,
                 GossipStep::Announce(addresses) if any_accepts(&addresses).await => {
                     return Err(GossipBlocker::MayStillRun);
                 }
                 GossipStep::Announce(addresses) => {
-                    self.pending = GossipBlocker::NotConfirmed;
+                    self.timeout_blocker = GossipBlocker::NotConfirmed;
                     self.exchange(&encryption, &addresses).await?;
                     self.announced.extend(addresses);
                 }
@@ -314,7 +324,7 @@ impl<'a> Announcement<'a> {
         let exchanges = self.member_lists.iter().map(async |(peer, members)| {
             let updates: Vec<GossipMember> = members
                 .iter()
-                .filter(|member| self.this.must_leave(member))
+                .filter(|member| self.moved_server.must_leave(member))
                 .filter(|member| member.address().is_some_and(|at| addresses.contains(&at)))
                 .flat_map(GossipMember::leave_updates)
                 .collect();

@@ -18,13 +18,14 @@ const EVENT_DELAY: Duration = Duration::from_secs(5);
 /// How often the Event is republished. Kubernetes deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
-/// Reports one wait during startup. Dropping it clears the reported blocker.
+/// Reports one wait during startup. The *blocker* is the failure that explains the wait. Dropping
+/// the reporter clears it.
 pub(super) struct WaitReporter<'a> {
     context: &'a Context,
     /// The current reason for waiting, first observed at `since`.
     reason: Option<Reason>,
     since: Instant,
-    /// The wiring mistake behind the blocker, if there is one.
+    /// The manifest mistake that explains the wait, if [`crate::lifecycle::wiring`] found one.
     cause: Option<Failure>,
     log: LogRateLimiter,
     next_event: Instant,

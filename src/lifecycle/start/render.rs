@@ -5,7 +5,7 @@
 //! files. `docs/reference/agent.md` lists the settings.
 
 use super::advertise::Advertised;
-use super::decide::{Rule, Start};
+use super::decide::{Rule, StartPlan};
 use super::handle_unwritable_volume;
 use super::overrides::warn_about_overrides;
 use crate::lifecycle::context::Context;
@@ -27,7 +27,7 @@ const RECONNECT_TIMEOUT: &str = "1h";
 /// Writes the rendered config, and returns the flag to append to the agent's command.
 pub(super) fn write_config(
     context: &Context,
-    start: Start,
+    start: StartPlan,
     address: &Advertised,
     discovery: &Discovery,
 ) -> Result<OsString, Failure> {
@@ -77,19 +77,19 @@ fn render(
     address: &Advertised,
     join: &[String],
 ) -> Value {
-    let mut all = Map::new();
-    let mut set = |key: &str, value: Value| _ = all.insert(key.to_owned(), value);
+    let mut settings = Map::new();
+    let mut set = |key: &str, value: Value| _ = settings.insert(key.to_owned(), value);
     // Consul appends this list to the user's `retry_join`, so omit duplicates.
-    let known: BTreeSet<_> = config
+    let user_joins: BTreeSet<_> = config
         .agent
         .joins()
         .into_iter()
         .filter_map(|join| host_and_port(join, config))
         .collect();
-    let new = join.iter().filter(|join| {
-        host_and_port(join, config).is_none_or(|host_and_port| !known.contains(&host_and_port))
+    let new_joins = join.iter().filter(|join| {
+        host_and_port(join, config).is_none_or(|host_and_port| !user_joins.contains(&host_and_port))
     });
-    set("retry_join", new.cloned().collect());
+    set("retry_join", new_joins.cloned().collect());
     if let Some(advertise) = address.ip {
         set("advertise_addr", json!(advertise));
     }
@@ -125,7 +125,7 @@ fn render(
     if config.role == Role::Client && config.namespace.is_some() {
         set_default("advertise_reconnect_timeout", json!(RECONNECT_TIMEOUT));
     }
-    all.into()
+    settings.into()
 }
 
 /// Parses a join address into host and port. Like Consul, defaults to the agent's own Serf port.

@@ -41,16 +41,16 @@ pub(super) async fn replace_if_safe(
 /// Whether evidence other than the state file shows that this is the server's current volume,
 /// rather than another server's volume or a copy.
 async fn is_current_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
-    let listed = facts
+    let listed_node_id = facts
         .discovery
         .listed_id(facts.node_name)
         .or_else(|| listed_by_marker(facts));
-    let is_listed = listed.is_some() && listed == facts.volume.node_id.as_ref();
+    let is_listed = listed_node_id.is_some() && listed_node_id == facts.volume.node_id.as_ref();
     match &facts.marker {
         // A volume on a different PVC is a copy.
         MarkerStatus::Present(marker) => {
-            let recorded = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
-            is_listed && recorded == context.pvc().await.map(|claim| &claim.uid)
+            let recorded_pvc_uid = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
+            is_listed && recorded_pvc_uid == context.pvc().await.map(|claim| &claim.uid)
         }
         // Without a cluster marker, convene does not check for stale data, so a matching node ID or
         // node name is enough.

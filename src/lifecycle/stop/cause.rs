@@ -213,6 +213,7 @@ async fn cause_from_pod(context: &Context, pod: Option<&Pod>) -> Result<Cause, k
     }
 }
 
+/// Determines from the StatefulSet why this Pod is being deleted.
 async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error> {
     let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
         return Ok(Cause::PodDeleted);

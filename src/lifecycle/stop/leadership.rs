@@ -47,20 +47,20 @@ pub fn next_leaders<'a>(
     followers: &FollowerHealth,
     choice: NextLeader,
 ) -> Vec<&'a RaftServer> {
-    let own = servers.iter().find(|server| server.leader).map(rank);
+    let leader_rank = servers.iter().find(|server| server.leader).map(rank);
     let mut next_leaders: Vec<&RaftServer> = servers
         .iter()
         .filter(|server| server.voter && !server.leader && is_in(&followers.healthy, server))
         .collect();
     next_leaders.sort_by_key(|server| rank(server));
-    let lower = next_leaders.partition_point(|server| Some(rank(server)) < own);
+    let lower_count = next_leaders.partition_point(|server| Some(rank(server)) < leader_rank);
     match choice {
         NextLeader::RestartsLast => {
-            let higher = next_leaders.split_off(lower);
+            let higher = next_leaders.split_off(lower_count);
             next_leaders = higher.into_iter().rev().chain(next_leaders).collect();
         }
         NextLeader::FirstOrdinal => {}
-        NextLeader::LowerOrdinal => next_leaders.truncate(lower),
+        NextLeader::LowerOrdinal => next_leaders.truncate(lower_count),
     }
     next_leaders.sort_by_key(|server| {
         (
@@ -89,18 +89,19 @@ async fn still_applying(
     leader: SocketAddr,
     servers: &ServerAddrs,
 ) -> ServerAddrs {
-    let Some(leader_indexes) = port::data_end(agent, leader).await else {
+    let Some(leader_indexes) = port::data_indexes(agent, leader).await else {
         return ServerAddrs::new();
     };
-    let lacks_data = |own: DataIndexes| {
-        own.into_iter()
+    let lacks_data = |follower: DataIndexes| {
+        follower
+            .into_iter()
             .zip(leader_indexes)
-            .any(|(own, leader)| own < leader)
+            .any(|(follower, leader)| follower < leader)
     };
     // Followers apply the latest writes slightly later than the leader.
     sleep(APPLY_DELAY).await;
     let queries = servers.iter().map(async |server| {
-        port::data_end(agent, *server)
+        port::data_indexes(agent, *server)
             .await
             .is_none_or(lacks_data)
             .then_some(*server)

@@ -9,7 +9,7 @@ use crate::lifecycle::cluster::record::record;
 use crate::lifecycle::cluster::restart_lock;
 use crate::lifecycle::gossip;
 use crate::lifecycle::observe::vote::check_name;
-use crate::lifecycle::observe::{describe, port, unavailable_failure};
+use crate::lifecycle::observe::{agent_self_with_retries, port, unavailable_failure};
 use crate::lifecycle::view::ServerAddrs;
 use convene_consul::agent_command::RunningAgent;
 use convene_consul::{AgentSelf, Error};
@@ -42,7 +42,7 @@ impl Shutdown<'_> {
     /// Fails if no agent is running, or if the responding agent belongs to another server.
     pub(super) async fn check_agent(&self) -> Result<(), Failure> {
         match self.local.agent.agent_self().await {
-            Ok(described) => check_name(&described, Some(&self.state)),
+            Ok(agent_self) => check_name(&agent_self, Some(&self.state)),
             Err(error) if error.is_refused() => Err(unavailable_failure(&error)),
             Err(_) => Ok(()),
         }
@@ -59,12 +59,12 @@ impl Shutdown<'_> {
             );
         }
         self.transfer_leadership(NextLeader::FirstOrdinal).await;
-        let described = describe(
+        let response = agent_self_with_retries(
             &self.local.agent,
             self.started + self.progress.lock_deadline(),
         )
         .await;
-        let agent_self = described.as_ref().ok();
+        let agent_self = response.as_ref().ok();
         if let Some(agent_self) = agent_self {
             check_name(agent_self, Some(&self.state))?;
         }
@@ -83,14 +83,14 @@ impl Shutdown<'_> {
                 .params
                 .grace_period
                 .saturating_sub(REPORT_TIMEOUT);
-        let id = agent_self.map(|it| it.config.node_id.as_str());
-        let mut left = LeaveStatus::Unknown;
+        let node_id = agent_self.map(|it| it.config.node_id.as_str());
+        let mut status = LeaveStatus::Unknown;
         tokio::select! {
             Err(failure) = self.request_leave(agent_self.is_some(), until - started) => return Err(failure),
-            _ = timeout_at(until, self.wait_until_removed(&mut left, id, until)) => {}
+            _ = timeout_at(until, self.wait_until_removed(&mut status, node_id, until)) => {}
         }
-        self.leave_status = left;
-        match left {
+        self.leave_status = status;
+        match status {
             LeaveStatus::Left => {
                 self.record_step("leave", "left the cluster", started);
                 Ok(Reason::Left)
@@ -143,11 +143,16 @@ impl Shutdown<'_> {
     }
 
     /// Waits until neither Raft nor gossip lists this server, it is the last server, or its agent
-    /// has exited. Keeps `left` up to date, so that the caller can cancel this at any time.
+    /// has exited. Keeps `status` up to date, so that the caller can cancel this at any time.
     ///
     /// The removal must also reach this server's own log, or its data would be unusable later.
     /// Waiting for the response to the leave request instead would take several seconds longer.
-    async fn wait_until_removed(&self, left: &mut LeaveStatus, id: Option<&str>, until: Instant) {
+    async fn wait_until_removed(
+        &self,
+        status: &mut LeaveStatus,
+        node_id: Option<&str>,
+        until: Instant,
+    ) {
         let others = self.progress.observed.cluster.voters_with_leader();
         let excludes_self =
             |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own);
@@ -160,14 +165,14 @@ impl Shutdown<'_> {
             // Gossip can lose the leave message. With two voters, the other one would then lose
             // quorum when this agent exits. So request the removal explicitly, and retry because
             // the request fails during an election.
-            if let Some(id) = id.filter(|_| is_listed && Instant::now() >= next_request) {
-                self.request_removal(&others, id).await;
+            if let Some(node_id) = node_id.filter(|_| is_listed && Instant::now() >= next_request) {
+                self.request_removal(&others, node_id).await;
                 next_request += REMOVAL_RETRY_INTERVAL;
                 has_requested = true;
             }
             match &self.local.raft_peers().await {
                 Ok(peers) if is_removed && excludes_self(peers) => {
-                    *left = LeaveStatus::Left;
+                    *status = LeaveStatus::Left;
                     // If the agent exited before gossip had spread the leave, the catalog would
                     // keep a failed node. If no peer responds, a removal that convene did not
                     // request proves that the leave has reached the leader.
@@ -182,15 +187,15 @@ impl Shutdown<'_> {
                 // The last server cannot be removed. It keeps running while the removed servers
                 // respond, because they need it to replicate their removal.
                 Ok(peers) if peers.len() == 1 && !excludes_self(peers) => {
-                    *left = LeaveStatus::StillVoter;
+                    *status = LeaveStatus::StillVoter;
                     if reports.is_empty() {
                         return;
                     }
                 }
-                Ok(_) => *left = LeaveStatus::Unknown,
+                Ok(_) => *status = LeaveStatus::Unknown,
                 Err(error) if error.is_refused() => {
-                    if is_listed && *left == LeaveStatus::Unknown {
-                        *left = LeaveStatus::Interrupted;
+                    if is_listed && *status == LeaveStatus::Unknown {
+                        *status = LeaveStatus::Interrupted;
                     }
                     return;
                 }
@@ -209,6 +214,7 @@ impl Shutdown<'_> {
         }
     }
 
+    /// Tries each of `others` until one accepts the request to remove the Raft peer `id`.
     async fn request_removal(&self, others: &ServerAddrs, id: &str) {
         for peer in others {
             let Err(error) = port::remove_peer(&self.local.agent, *peer, id).await else {

@@ -19,7 +19,8 @@ pub struct Observation {
     pub has_temp_snapshot: bool,
 }
 
-/// What is known about the other servers of this StatefulSet.
+/// What is known about the other servers of this StatefulSet. The *first ordinal* is its lowest,
+/// usually Pod 0. No scale-down removes that Pod, so if it is down, all servers may be stopping.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Siblings {
     /// There is no sign that all of them are shutting down.

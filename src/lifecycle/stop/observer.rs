@@ -81,6 +81,7 @@ impl Shutdown<'_> {
         join_all(probes).await.into_iter().flatten().collect()
     }
 
+    /// Queries this server and its peers, and checks whether the leader's Raft loop is blocked.
     async fn cluster(&self) -> ClusterView {
         // Keep querying servers that have left for as long as they respond.
         let previous_peers = self
@@ -136,6 +137,7 @@ impl Shutdown<'_> {
         is_absent(&node_name, peers, &names).then_some(holder)
     }
 
+    /// Determines whether the other servers of this StatefulSet are shutting down too.
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
         let Context { config, kube, .. } = self.context;
         let params = &self.progress.params;
@@ -183,18 +185,19 @@ impl Shutdown<'_> {
         }
     }
 
+    /// Determines whether another server is about to be removed from the Raft configuration.
     async fn pending_leave(&self, cluster: &ClusterView) -> PendingLeave {
         if self.progress.params.mode == ShutdownMode::Leave {
-            let (led, wan) = (
+            let (voters, wan_members) = (
                 cluster.voters_with_leader(),
                 self.local.agent.wan_members().await,
             );
-            return match wan {
-                Ok(wan) if !wan.is_empty() => pending_leave(&led, &wan),
+            return match wan_members {
+                Ok(wan_members) if !wan_members.is_empty() => pending_leave(&voters, &wan_members),
                 // With ACLs and no token, the API returns an empty list.
                 _ => pending_leave_from_gossip(
-                    &led,
-                    &wan_members_from_gossip(self.context, &led).await,
+                    &voters,
+                    &wan_members_from_gossip(self.context, &voters).await,
                 ),
             };
         }

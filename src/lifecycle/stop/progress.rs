@@ -20,7 +20,7 @@ pub struct ShutdownParams {
     pub is_in_pod: bool,
     /// Whether the server will return, and `--leave=auto` lets the rules cancel its leave.
     pub is_expected_back: bool,
-    /// Whether the server may never return, so that a leave it gives up would be lost for good.
+    /// Whether the server may never return. If it gave up its leave, it would remain a dead voter.
     pub is_permanent: bool,
     /// Whether the per-Pod Service has a new address.
     pub address_changed: bool,
@@ -79,7 +79,7 @@ pub struct ShutdownProgress {
     pub has_tried_transfer: bool,
     pub lock: LockPhase,
     /// When the result of the lock requests last changed, ignoring failures.
-    lock_changed_at: Duration,
+    lock_result_changed_at: Duration,
     /// When the current run of failed lock requests started.
     lock_failing_since: Option<Duration>,
     /// When this server started to let other servers leave first.
@@ -185,13 +185,14 @@ impl ShutdownProgress {
             }
             _ => None,
         };
+        // A failed request does not replace an earlier result.
         let result = if self.lock_failing_since.is_some() {
             self.lock.result().cloned().unwrap_or(LockResult::Unknown)
         } else {
             result
         };
         if self.lock.result() != Some(&result) {
-            self.lock_changed_at = now;
+            self.lock_result_changed_at = now;
         }
         let is_settled = matches!(result, LockResult::Taken | LockResult::Skipped);
         self.lock = if is_settled || !self.may_retry_lock() {
@@ -222,12 +223,13 @@ impl ShutdownProgress {
 
     /// The lock's holder, once this server has waited for it for half of the grace period.
     pub fn overdue_holder(&self) -> Option<&str> {
-        let is_overdue = self.since(self.lock_changed_at) >= self.params.grace_period / 2;
+        let is_overdue = self.since(self.lock_result_changed_at) >= self.params.grace_period / 2;
         self.lock.holder().filter(|_| is_overdue)
     }
 
     /// Whether this server stops waiting because the cluster [cannot commit](super::stall) anyway.
-    /// A server that will not return keeps waiting: a lost leave would cost quorum permanently.
+    /// A server that will not return keeps waiting: without its leave, it would count toward the
+    /// quorum size forever.
     pub fn is_waiting_futile(&self) -> bool {
         self.stall.is_stalled() && !self.params.is_permanent
     }

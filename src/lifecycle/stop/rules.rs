@@ -83,7 +83,8 @@ const STABLE_AFTER_LAG: Duration = Duration::from_secs(3);
 const EXTERNAL_WATCH_TIME: Duration = Duration::from_secs(1);
 /// How long to wait for most external voters to report a leader before keeping the vote.
 const EXTERNAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// With fewer voters a restart costs quorum, so even the first ordinal leaves.
+/// The smallest cluster that keeps its quorum during a restart. In a smaller one, even the server
+/// with the first ordinal leaves.
 const MIN_VOTERS_FOR_RESTART: usize = 3;
 
 /// What a shutdown does next.
@@ -99,7 +100,7 @@ pub enum ShutdownStep {
     Finish(Verdict),
 }
 
-/// Which server to prefer in a leadership transfer.
+/// Which server to prefer in a leadership transfer. Ordinals are those of the StatefulSet's Pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NextLeader {
     /// The server whose next restart is furthest away. A rollout restarts Pods from the highest
@@ -201,6 +202,7 @@ impl ShutdownProgress {
     }
 }
 
+/// Applies the first matching rule from the tables in the module docs.
 pub fn next_step(progress: &ShutdownProgress) -> ShutdownStep {
     match progress.params.mode {
         _ if progress.keep_vote_reason.is_some() => wait_for_majority(progress),
@@ -217,6 +219,7 @@ pub fn verdict_at_deadline(progress: &ShutdownProgress) -> Verdict {
     Verdict::RestartWithoutQuorum
 }
 
+/// The rules under "Restart" in the module docs.
 fn restart(progress: &ShutdownProgress) -> ShutdownStep {
     let cluster = &progress.observed.cluster;
     if progress.observed.is_uninstalled {
@@ -278,15 +281,17 @@ fn wait_for_majority(progress: &ShutdownProgress) -> ShutdownStep {
     }
     // Outside Kubernetes, all servers may be shutting down together. Only a new server that is
     // about to become a voter justifies a longer wait there.
-    let may_return = progress.params.is_in_pod
+    let others_may_return = progress.params.is_in_pod
         || cluster.has_joining() && !cluster.voters_with_leader().is_empty()
         || progress.since(progress.waiting_since) < QUICK_TIMEOUT;
-    if may_return && progress.can_others_recover() && !progress.remains_at_most(STOP_RESERVE) {
+    if others_may_return && progress.can_others_recover() && !progress.remains_at_most(STOP_RESERVE)
+    {
         return ShutdownStep::Wait;
     }
     ShutdownStep::Finish(Verdict::RestartWithoutQuorum)
 }
 
+/// The rules under "Leave" in the module docs.
 fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     let ShutdownProgress {
         params,
@@ -317,9 +322,9 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     if progress.is_draining() {
         return ShutdownStep::Wait;
     }
-    let all_return = params.is_expected_back && observed.siblings == Siblings::AllTerminating;
+    let all_will_return = params.is_expected_back && observed.siblings == Siblings::AllTerminating;
     let lock_finished_at = match lock {
-        LockPhase::NotRequested if all_return => {
+        LockPhase::NotRequested if all_will_return => {
             return ShutdownStep::Finish(Verdict::Stay(StayReason::AllTerminating));
         }
         LockPhase::NotRequested | LockPhase::Waiting(_) => return ShutdownStep::TakeLock,
@@ -377,7 +382,8 @@ fn may_first_be_terminating(progress: &ShutdownProgress) -> bool {
     progress.is_within_skew() || was_just_degraded && progress.may_wait()
 }
 
-/// The next step of a first ordinal that may not read its StatefulSet. It always keeps its vote.
+/// The next step of the server with the first ordinal if it may not read its StatefulSet. It always
+/// keeps its vote.
 fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     let observed = &progress.observed;
     // Leaving servers need this server's vote to commit their removal.

@@ -3,7 +3,7 @@
 
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::vote::check_name;
-use crate::lifecycle::observe::{describe, unavailable_failure};
+use crate::lifecycle::observe::{agent_self_with_retries, unavailable_failure};
 use crate::settings::Role;
 use convene_consul::Error;
 use convene_report::{Failure, Reason};
@@ -34,21 +34,21 @@ pub(super) async fn leave_before_signal(context: &Context, signal: Signal, until
 async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Result<(), Failure> {
     let started = Instant::now();
     let agent = context.agent_client().await;
-    let limit = until.min(started + API_TIMEOUT);
-    let described = describe(&agent, limit)
+    let api_deadline = until.min(started + API_TIMEOUT);
+    let agent_self = agent_self_with_retries(&agent, api_deadline)
         .await
         .map_err(|error| unavailable_failure(&error))?;
-    check_name(&described, Some(&context.state()))?;
-    if !described.leaves_on(signal) {
+    check_name(&agent_self, Some(&context.state()))?;
+    if !agent_self.leaves_on(signal) {
         return Ok(());
     }
     // A server would crash if it received the signal in the middle of this leave.
-    let limit = match context.config.role {
-        Role::Client => limit,
+    let api_deadline = match context.config.role {
+        Role::Client => api_deadline,
         Role::Server => until,
     };
-    let left = agent.leave(limit - Instant::now());
-    match left.await {
+    let leave_request = agent.leave(api_deadline - Instant::now());
+    match leave_request.await {
         // An agent that has left may exit before it responds.
         Ok(()) | Err(Error::Closed { .. }) => {
             let took_ms = started.elapsed().as_millis() as u64;

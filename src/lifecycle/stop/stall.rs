@@ -16,17 +16,17 @@ use std::time::Duration;
 
 /// How long commits must be stalled before the leader stops waiting.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for a follower. It is longer so that a faulty leader is replaced first.
+/// Like [`LEADER_TIMEOUT`], for a follower. It is longer so that a faulty leader is replaced first.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A log position, and when it was first observed.
 #[derive(Debug, Clone, Copy)]
-struct Unchanged {
+struct UnchangedLog {
     end: LogPosition,
     since: Duration,
 }
 
-impl Unchanged {
+impl UnchangedLog {
     /// Records `end` in `slot`, and returns for how long it has had that value.
     fn track(slot: &mut Option<Self>, end: LogPosition, now: Duration) -> Duration {
         slot.take_if(|previous| previous.end != end);
@@ -37,8 +37,8 @@ impl Unchanged {
 /// Tracks how long commits have been stalled.
 #[derive(Debug, Clone, Default)]
 pub struct StallDetector {
-    majority_log: Option<Unchanged>,
-    own_log: Option<Unchanged>,
+    majority_log: Option<UnchangedLog>,
+    own_log: Option<UnchangedLog>,
     is_stalled: bool,
 }
 
@@ -49,10 +49,10 @@ impl StallDetector {
         let Some(own_end) = cluster.last_log else {
             return;
         };
-        let own_stall = Unchanged::track(&mut self.own_log, own_end, now);
+        let own_stall = UnchangedLog::track(&mut self.own_log, own_end, now);
         match cluster.commits(&observed.down) {
             Commits::StalledAt(end) if !is_snapshot_in_progress(observed, end.min(own_end)) => {
-                let stall = Unchanged::track(&mut self.majority_log, end, now);
+                let stall = UnchangedLog::track(&mut self.majority_log, end, now);
                 self.is_stalled = if cluster.is_leader() {
                     stall >= LEADER_TIMEOUT
                 } else {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::info;
 
 /// How long to wait for the per-Pod Service to start refusing connections.
-const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
+const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Shutdown<'_> {
     /// Runs steps until the rules reach a verdict.
@@ -40,7 +40,7 @@ impl Shutdown<'_> {
                     sleep(POLL_INTERVAL).await;
                 }
                 ShutdownStep::KeepVote(why) => self.progress.keep_vote_reason = Some(why),
-                ShutdownStep::Finish(end) => return end,
+                ShutdownStep::Finish(verdict) => return verdict,
             }
         }
     }
@@ -156,7 +156,7 @@ impl Shutdown<'_> {
             info!(%error, "could not remove this Pod from its Service");
             return;
         }
-        while started.elapsed() < WITHDRAW_TIMEOUT && port::accepts(address).await {
+        while started.elapsed() < SERVICE_REMOVAL_TIMEOUT && port::accepts(address).await {
             sleep(POLL_INTERVAL / 5).await;
         }
         self.record_step("service", "this Pod was removed from its Service", started);

@@ -1,3 +1,5 @@
+//! Tests that each manifest mistake gets its diagnosis, and that a correct manifest gets none.
+
 use super::*;
 use crate::lifecycle::peers::PeerView;
 use crate::settings::Container;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
+// The keys in the ConfigMap's `data`.
 const FORMED: &str = "formed";
 const ID: &str = "id";
 const NODE_IDS: &str = "node_ids";

@@ -1,3 +1,5 @@
+//! Tests for when fast failover marks a Pod as not ready.
+
 use super::*;
 use serde_json::{Value, json};
 

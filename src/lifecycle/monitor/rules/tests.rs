@@ -17,7 +17,7 @@ const TIMEOUT: Option<Duration> = Some(Duration::from_secs(20));
 /// The server's condition during one second of a scenario.
 #[derive(Clone, Copy)]
 struct Sample {
-    position: ReplicationStatus,
+    replication: ReplicationStatus,
     /// The last log index. 0 means unknown.
     log: u64,
     /// The size of the running agent's snapshot. 0 means no snapshot, and `None` means unknown.
@@ -29,11 +29,12 @@ struct Sample {
     disk: u64,
 }
 
-/// A scenario, which maps each second to a sample.
-type Case = fn(u64) -> Sample;
+/// A scenario, which maps each second (`s` in the tables below) to the server's condition.
+type Timeline = fn(u64) -> Sample;
 
+/// A healthy follower in a cluster without writes. The methods of [`Sample`] derive variations.
 const IDLE: Sample = Sample {
-    position: CaughtUp,
+    replication: CaughtUp,
     log: 1,
     snapshot: Some(0),
     snapshot_at: (1, 1),
@@ -42,8 +43,11 @@ const IDLE: Sample = Sample {
 };
 
 impl Sample {
-    fn at(self, position: ReplicationStatus) -> Self {
-        Self { position, ..self }
+    fn at(self, replication: ReplicationStatus) -> Self {
+        Self {
+            replication,
+            ..self
+        }
     }
 
     fn log(self, log: u64) -> Self {
@@ -63,12 +67,12 @@ impl Sample {
 
     /// The view of server 0 in a cluster of three, whose other two servers are caught up.
     fn view(self) -> ClusterView {
-        let mut view = healthy(3, 0, u8::from(self.position != Leader));
+        let mut view = healthy(3, 0, u8::from(self.replication != Leader));
         view.last_log = (self.log > 0).then_some((1, self.log));
         for other in view.others.values_mut() {
-            other.last_log = Some((1, self.log + u64::from(self.position == Behind)));
+            other.last_log = Some((1, self.log + u64::from(self.replication == Behind)));
         }
-        match self.position {
+        match self.replication {
             NoLeader => view.leader_status = LeaderStatus::NoLeader,
             Unknown => view.leader_status = LeaderStatus::Unknown,
             _ => {}
@@ -107,6 +111,7 @@ fn disk(waited: u64, timeout: Option<Duration>) -> DiskView {
     }
 }
 
+/// The `/disk` response of server `number`, which has a fast disk and a second, unrelated address.
 fn peer_disk(number: u8, leader: Option<u8>) -> PeerDiskStatus {
     PeerDiskStatus {
         addresses: servers(&[100 + number, number]),
@@ -119,11 +124,12 @@ fn peer_disk(number: u8, leader: Option<u8>) -> PeerDiskStatus {
 /// Plays a scenario for 20 minutes, and returns the first second in which `holds` returns true.
 /// `holds` may modify the state before it evaluates its condition.
 fn first_second(
-    case: Case,
+    case: Timeline,
     timeout: Option<Duration>,
     holds: impl Fn(&mut MonitorState) -> bool,
 ) -> Option<u64> {
     let mut state = MonitorState::default();
+    // Use coarser steps after 150 s, to keep the tests fast.
     (0..150).chain((150..1200).step_by(10)).find(|second| {
         let server = case(*second);
         state.advance_to(seconds(*second));
@@ -169,7 +175,7 @@ fn transfers(state: &mut MonitorState) -> bool {
 
 #[test]
 fn leader_is_killed_only_if_nothing_reaches_its_disk() {
-    let cases: [(&str, Case, Option<u64>); 16] = [
+    let cases: [(&str, Timeline, Option<u64>); 16] = [
         (
             "a restore",
             |s| IDLE.at(Leader).disk(s).restores(60, (1, 2)),
@@ -247,7 +253,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
     fn was_full(second: u64) -> Sample {
         IDLE.full(second < 10)
     }
-    let cases: [(&str, Case, Option<u64>); 14] = [
+    let cases: [(&str, Timeline, Option<u64>); 14] = [
         ("a follower", |s| was_full(s).at(Behind), Some(25)),
         ("no leader", |s| was_full(s).at(NoLeader), Some(25)),
         (
@@ -320,7 +326,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
 
 #[test]
 fn follower_becomes_unready_only_if_its_log_is_stalled() {
-    let cases: [(&str, Case, Option<u64>); 9] = [
+    let cases: [(&str, Timeline, Option<u64>); 9] = [
         ("the log is stalled", |_| IDLE.at(Behind), Some(30)),
         (
             "the volume is full",
@@ -362,7 +368,7 @@ fn follower_becomes_unready_only_if_its_log_is_stalled() {
 
 #[test]
 fn server_in_restart_backoff_still_becomes_unready() {
-    let sealed: Case = |s| IDLE.full(s == 0).at(Behind);
+    let sealed: Timeline = |s| IDLE.full(s == 0).at(Behind);
     assert_eq!(first_second(sealed, TIMEOUT, reports_not_storing), Some(30));
     let restart = first_second(sealed, TIMEOUT, |state| {
         state.restart.set_backoff(seconds(60));
@@ -373,7 +379,7 @@ fn server_in_restart_backoff_still_becomes_unready() {
 
 #[test]
 fn follower_is_starved_only_if_it_receives_nothing_after_its_restart() {
-    let cases: [(&str, Case, Option<u64>); 9] = [
+    let cases: [(&str, Timeline, Option<u64>); 9] = [
         ("nothing arrives", |_| IDLE.at(Behind), Some(15)),
         ("an idle cluster", |_| IDLE, None),
         ("it applies a long log", |_| IDLE.at(Behind).log(2), None),
@@ -413,7 +419,7 @@ fn follower_is_starved_only_if_it_receives_nothing_after_its_restart() {
 
 #[test]
 fn stuck_leader_steps_down_only_if_it_would_survive_a_restart() {
-    let cases: [(&str, Case, Option<u64>); 5] = [
+    let cases: [(&str, Timeline, Option<u64>); 5] = [
         ("a leader", |_| IDLE.at(Leader), Some(0)),
         ("a follower", |_| IDLE, None),
         ("its volume is full", |_| IDLE.at(Leader).full(true), None),
@@ -553,8 +559,8 @@ fn stale_responses_never_cause_a_kill() {
 
 #[test]
 fn slow_leader_transfers_leadership_only_to_fast_disks() {
-    let slow: Case = |_| IDLE.at(Leader).disk(6);
-    let cases: [(&str, Case, Option<u64>); 7] = [
+    let slow: Timeline = |_| IDLE.at(Leader).disk(6);
+    let cases: [(&str, Timeline, Option<u64>); 7] = [
         ("a slow disk", slow, Some(10)),
         ("half of the time", |_| IDLE.at(Leader).disk(5), None),
         ("a follower", |_| IDLE.disk(6), None),

@@ -9,7 +9,7 @@ pub struct AdvertisedAddress {
     current: Option<IpAddr>,
     /// The Service's address at the last read, if it differed from `current`.
     new: Option<IpAddr>,
-    /// Consecutive reads returned the same new address.
+    /// Active while consecutive reads return the same new address.
     confirmed: Streak,
 }
 

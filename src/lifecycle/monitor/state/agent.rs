@@ -12,9 +12,9 @@ pub struct AgentHealth {
     search_jitter: Duration,
 
     /// The result of the last leader query, from the HTTP API or else from the server port.
-    answer: LeaderStatus,
-    /// The same from the HTTP API alone.
-    http_answer: LeaderStatus,
+    leader_status: LeaderStatus,
+    /// The result of the last leader query to the HTTP API, without that fallback.
+    http_leader_status: LeaderStatus,
     http_failure: Option<Failure>,
     liveness: Option<Result<String, Failure>>,
     no_server_alive: Option<Failure>,
@@ -49,16 +49,16 @@ impl AgentHealth {
         self.search_jitter
     }
 
-    pub fn answer(&self) -> LeaderStatus {
-        self.answer
+    pub fn leader_status(&self) -> LeaderStatus {
+        self.leader_status
     }
 
     pub fn has_leader(&self) -> bool {
-        self.answer.leader().is_some()
+        self.leader_status.leader().is_some()
     }
 
-    pub fn http_answer(&self) -> LeaderStatus {
-        self.http_answer
+    pub fn http_leader_status(&self) -> LeaderStatus {
+        self.http_leader_status
     }
 
     /// Why the last leader query to the HTTP API failed.
@@ -101,8 +101,9 @@ impl AgentHealth {
         self.has_joined
     }
 
-    /// When the agent first joined a server, if it is still disconnected and no search since has
-    /// found the cluster down or leaderless.
+    /// When a search first joined a server during the current disconnection. `None` again once a
+    /// search finds the cluster down or leaderless. A client that stays disconnected for long after
+    /// this time is restarted.
     pub fn joined_at(&self) -> Option<Duration> {
         self.joined_at
     }
@@ -112,8 +113,8 @@ impl AgentHealth {
         self.http_refused.reset();
     }
 
-    pub fn record_http_answer(&mut self, answer: LeaderStatus) {
-        self.http_answer = answer;
+    pub fn record_http_leader_status(&mut self, leader_status: LeaderStatus) {
+        self.http_leader_status = leader_status;
     }
 
     pub fn record_liveness(&mut self, result: Result<String, Failure>) {
@@ -148,10 +149,10 @@ impl AgentHealth {
     pub(super) fn record_leader(
         &mut self,
         now: Duration,
-        answer: LeaderStatus,
+        leader_status: LeaderStatus,
         http_failure: Option<Failure>,
     ) {
-        let is_disconnected = match answer {
+        let is_disconnected = match leader_status {
             LeaderStatus::Leader(_) => {
                 self.no_server_alive.is_some() || self.not_in_catalog.is_some()
             }
@@ -160,7 +161,7 @@ impl AgentHealth {
             LeaderStatus::TimedOut => self.is_client,
             LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown => false,
         };
-        let is_refused = answer == LeaderStatus::Refused;
+        let is_refused = leader_status == LeaderStatus::Refused;
         let is_failing = http_failure.is_some() && !is_refused && !is_disconnected;
         self.disconnected.observe(now, is_disconnected);
         self.http_refused.observe(now, is_refused);
@@ -169,7 +170,7 @@ impl AgentHealth {
             self.has_joined = false;
             self.joined_at = None;
         }
-        self.answer = answer;
+        self.leader_status = leader_status;
         self.http_failure = http_failure;
     }
 }

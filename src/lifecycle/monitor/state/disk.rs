@@ -10,6 +10,7 @@ use std::time::Duration;
 /// A disk is fast if its total fsync wait within [`DiskView::WINDOW`] stays below this.
 pub const FAST_DISK_MAX_WAIT: Duration = Duration::from_secs(1);
 
+/// Whether the volume is full, and whether Raft has recovered since it last was.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DiskSpace {
     /// The volume was never full, or the log has grown since.
@@ -77,7 +78,7 @@ impl DiskHealth {
     }
 
     /// The size of the snapshot that is being restored. Raft gives such a snapshot the current term
-    /// and an index beyond `log_end`.
+    /// and an index beyond `log_end`, the position of this server's last log entry.
     pub fn restore_size(&self, log_end: Option<LogPosition>) -> Option<u64> {
         let (term, index) = log_end?;
         self.snapshots

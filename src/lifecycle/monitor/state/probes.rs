@@ -9,7 +9,7 @@ impl MonitorState {
     /// `/joined`. Ignores whether the catalog lists a client: after a restore, the catalog is wrong
     /// for up to a minute, and all clients would fail together.
     pub fn joined(&self) -> Result<String, Failure> {
-        let summary = match self.agent.answer() {
+        let summary = match self.agent.leader_status() {
             LeaderStatus::RateLimited if self.agent.is_client() => {
                 "the agent is rate-limiting requests".to_owned()
             }
@@ -80,7 +80,7 @@ impl MonitorState {
     }
 
     fn leader(&self) -> Result<SocketAddr, Failure> {
-        match self.agent.answer() {
+        match self.agent.leader_status() {
             LeaderStatus::Leader(leader) => Ok(leader),
             LeaderStatus::NoLeader => Err(Failure::new(Reason::NoLeader, "no leader is known")),
             LeaderStatus::NoServer => {

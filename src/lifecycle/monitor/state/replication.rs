@@ -84,7 +84,8 @@ impl Replication {
         self.sealed.duration()
     }
 
-    /// Whether this server is held unready until its log makes progress again.
+    /// Whether this server fails readiness with `NotStoring`, because its log has stalled while a
+    /// majority is caught up. This lasts until the log makes progress again.
     pub fn is_not_storing(&self) -> bool {
         self.is_not_storing
     }
@@ -112,7 +113,7 @@ impl Replication {
     }
 
     pub(super) fn record_view(&mut self, now: Duration, view: ClusterView, is_space_freed: bool) {
-        let position = view.replication_status();
+        let status = view.replication_status();
         let has_grown = update_known(&mut self.log_end, view.last_log);
         if has_grown {
             self.unchanged.reset();
@@ -122,16 +123,16 @@ impl Replication {
         }
         if has_grown
             || matches!(
-                position,
+                status,
                 ReplicationStatus::Leader | ReplicationStatus::CaughtUp
             )
         {
             self.stalled.reset();
             self.sealed.reset();
             self.is_not_storing = false;
-        } else if position != ReplicationStatus::Unknown {
+        } else if status != ReplicationStatus::Unknown {
             self.sealed.observe(now, is_space_freed);
-            if position == ReplicationStatus::Behind {
+            if status == ReplicationStatus::Behind {
                 self.stalled.observe(now, true);
             }
         }

@@ -3,6 +3,7 @@
 use crate::lifecycle::monitor::restart_cause::RestartCause;
 use std::time::Duration;
 
+/// Holds a task's restart request until the rules evaluate it, and drops requests during backoff.
 #[derive(Default)]
 pub struct RestartGate {
     /// How long this run must last before a restart that is subject to backoff.

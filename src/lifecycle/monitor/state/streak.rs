@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// An unbroken series of observations in which a condition held.
+/// An unbroken series of observations in which a condition held. The doc comment of a `Streak`
+/// field states that condition.
 #[derive(Debug, Default)]
 pub struct Streak(Option<Range<Duration>>);
 

@@ -15,21 +15,21 @@ use std::net::SocketAddr;
 /// voters has removed it and reports the same leader, because any two majorities overlap. No
 /// timeout can guarantee it.
 pub fn join(facts: &StartFacts<'_>) -> Decision {
-    if has_each_peer_removed_this(facts) {
+    if have_all_peers_removed_this_server(facts) {
         return Decision::Start(Rule::Join.start());
     }
-    let Some((leading, view, leader)) = facts.discovery.leader() else {
+    let Some((leader_peer, view, leader)) = facts.discovery.leader() else {
         return vote(facts);
     };
-    if has_majority_removed_this(facts, view) {
+    if has_majority_removed_this_server(facts, view) {
         return Decision::Start(Rule::Join.start());
     }
-    wait_for_removal(facts, leading, view, leader)
+    wait_for_removal(facts, leader_peer, view, leader)
 }
 
 /// Whether `view` still lists this server. Raft matches a voter by node ID or else by address, so
 /// either counts. The node name covers IDs that only Consul has, such as a host-based one.
-fn lists_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
+fn lists_this_server(facts: &StartFacts<'_>, view: &PeerView) -> bool {
     // The node ID of stale data is archived along with that data.
     let VolumeRecord {
         node_id, has_data, ..
@@ -42,7 +42,7 @@ fn lists_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
             .any(|server| server.node == facts.node_name || Some(&server.id) == node_id)
 }
 
-fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
+fn have_all_peers_removed_this_server(facts: &StartFacts<'_>) -> bool {
     facts
         .discovery
         .in_cluster()
@@ -51,13 +51,13 @@ fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
             facts
                 .discovery
                 .views_at(server)
-                .any(|view| !lists_this(facts, view))
+                .any(|view| !lists_this_server(facts, view))
         })
 }
 
 /// Whether a majority of the voters has removed this server and follows the leader. `view` is the
 /// leader's view.
-fn has_majority_removed_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
+fn has_majority_removed_this_server(facts: &StartFacts<'_>, view: &PeerView) -> bool {
     // Without permission to read the voter list, only unanimity is safe. A majority is still
     // accepted without a marker, where convene may be unable to remove a dead peer and would wait
     // forever.
@@ -67,27 +67,27 @@ fn has_majority_removed_this(facts: &StartFacts<'_>, view: &PeerView) -> bool {
     let voters = view.possible_voters();
     // A server that was running during `convene recover` keeps its previous Raft configuration
     // until the leader adds it. It could win an election there with this empty server's vote.
-    let another_lists_this = facts.discovery.in_cluster().any(|(peer, view)| {
-        lists_this(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
+    let is_listed_by_non_voter = facts.discovery.in_cluster().any(|(peer, view)| {
+        lists_this_server(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
     });
-    if another_lists_this || lists_this(facts, view) {
+    if is_listed_by_non_voter || lists_this_server(facts, view) {
         return false;
     }
     facts
         .discovery
-        .majority_follows_leader(|view| !lists_this(facts, view))
+        .majority_follows_leader(|view| !lists_this_server(facts, view))
 }
 
 /// Returns the decision for a server that cannot join this leader's cluster yet.
 fn wait_for_removal(
     facts: &StartFacts<'_>,
-    leading: &Peer,
+    leader_peer: &Peer,
     view: &PeerView,
     leader: SocketAddr,
 ) -> Decision {
     let views = || facts.discovery.in_cluster();
     let voters = view.possible_voters();
-    if let Some((lister, _)) = views().find(|(_, view)| lists_this(facts, view)) {
+    if let Some((listing_peer, _)) = views().find(|(_, view)| lists_this_server(facts, view)) {
         let listed = facts.discovery.listed_id(facts.node_name);
         let id = listed.map_or("ID, with the ID from list-peers", String::as_str);
         let blocker = Failure::new(
@@ -97,10 +97,10 @@ fn wait_for_removal(
                  starts without its earlier data. {} still lists that peer. If this takes longer \
                  than a minute, as with autopilot's min_quorum, remove the peer yourself: consul \
                  operator raft remove-peer -id={id}",
-                lister.name
+                listing_peer.name
             ),
         );
-        return match leading.address() {
+        return match leader_peer.address() {
             Some(leader) if facts.discovery.majority_follows_leader(|_| true) => {
                 Decision::RemovePredecessor { leader, blocker }
             }
@@ -113,7 +113,7 @@ fn wait_for_removal(
     } else {
         Reason::PeerUnknown
     };
-    let missing = voters
+    let dissenting_voter = voters
         .iter()
         .find(|voter| {
             facts
@@ -125,9 +125,9 @@ fn wait_for_removal(
     wait(
         reason,
         format!(
-            "waiting until a majority of the voters reports leader {leader}: {missing} does not. \
-             If that server is permanently lost, remove it: consul operator raft remove-peer \
-             -address={missing}"
+            "waiting until a majority of the voters reports leader {leader}: {dissenting_voter} \
+             does not. If that server is permanently lost, remove it: consul operator raft \
+             remove-peer -address={dissenting_voter}"
         ),
     )
 }

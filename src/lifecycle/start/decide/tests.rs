@@ -1,3 +1,5 @@
+//! Tests for the start decision. Server N has the address 10.0.0.N, and this server is number 2.
+
 mod without_marker;
 
 use super::*;
@@ -13,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 const THIS: &str = "consul-server-2";
 
 /// Modifies the volume state and the marker.
-type Change = (fn(&mut PersistedState), fn(&mut Marker));
+type RecordChanges = (fn(&mut PersistedState), fn(&mut Marker));
 
 fn ip(number: u8) -> IpAddr {
     IpAddr::from([10, 0, 0, number])
@@ -43,6 +45,7 @@ fn nameless(number: u8) -> RaftServer {
     }
 }
 
+/// A running server that reports this leader and the Raft peers `listed`.
 fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     let address = |number: u8| SocketAddr::new(ip(number), 8300);
     let raft_peers: BTreeSet<_> = listed.iter().copied().map(address).collect();
@@ -83,11 +86,11 @@ struct StartScenario {
     has_data: bool,
     node_id: Option<&'static str>,
     peer_on_old_claim: Option<&'static str>,
-    recovers: bool,
+    has_peers_json: bool,
     adopt_volume: Option<AdoptVolume>,
     forces_bootstrap: bool,
     deleted_claims: BTreeSet<String>,
-    damage: Option<&'static str>,
+    state_file_error: Option<&'static str>,
     marker: MarkerStatus,
     expect: Expect,
     user_expect: Option<u32>,
@@ -104,10 +107,10 @@ impl Default for StartScenario {
             has_data: false,
             node_id: None,
             peer_on_old_claim: None,
-            recovers: false,
+            has_peers_json: false,
             adopt_volume: None,
             forces_bootstrap: false,
-            damage: None,
+            state_file_error: None,
             deleted_claims: BTreeSet::new(),
             marker: marker(false),
             expect: Expect::Servers(3),
@@ -156,14 +159,14 @@ impl StartScenario {
             user_expect: self.user_expect,
             adopt_volume: self.adopt_volume,
             forces_bootstrap: self.forces_bootstrap,
-            state_file_error: self.damage.map(str::to_owned),
+            state_file_error: self.state_file_error.map(str::to_owned),
             replaced_id: None,
             deleted_claims: self.deleted_claims,
             volume: VolumeRecord {
                 has_data: self.has_data,
                 state: self.state.clone(),
                 node_id: self.node_id.map(str::to_owned),
-                has_peers_json: self.recovers,
+                has_peers_json: self.has_peers_json,
             },
             peer_on_old_claim: self.peer_on_old_claim.map(str::to_owned),
             marker: self.marker,
@@ -174,7 +177,7 @@ impl StartScenario {
 
     #[track_caller]
     fn starts(self, rule: Rule, bootstrap_expect: Option<u32>) {
-        let started = Start {
+        let started = StartPlan {
             rule,
             bootstrap_expect,
             archive: false,
@@ -185,7 +188,7 @@ impl StartScenario {
     /// Asserts that the server archives its data and starts empty.
     #[track_caller]
     fn archives_and_starts(self, rule: Rule) {
-        let started = Start {
+        let started = StartPlan {
             archive: true,
             ..rule.start()
         };
@@ -213,7 +216,7 @@ impl StartScenario {
 }
 
 /// Two servers that agree on a leader and list these servers.
-fn two_with(listed: &[u8]) -> Vec<Peer> {
+fn two_peers_listing(listed: &[u8]) -> Vec<Peer> {
     vec![
         in_cluster(0, Some(0), listed),
         in_cluster(1, Some(0), listed),
@@ -221,34 +224,34 @@ fn two_with(listed: &[u8]) -> Vec<Peer> {
 }
 
 /// Returns the rule that applies if the operator forces the start.
-fn forced_start_rule(world: StartScenario) -> Option<Rule> {
-    let told = world.with_facts(|facts| start_now(facts, &decide(facts).blocker()));
-    assert!(told.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
-    told.map(|start| start.rule)
+fn forced_start_rule(scenario: StartScenario) -> Option<Rule> {
+    let forced = scenario.with_facts(|facts| start_now(facts, &decide(facts).blocker()));
+    assert!(forced.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
+    forced.map(|start| start.rule)
 }
 
 #[test]
 fn start_now_overrides_waits_but_never_starts_stale_data() {
-    let unreadable = || MarkerStatus::Unreadable("it does not answer".to_owned());
+    let unreadable = || MarkerStatus::Unreadable("timed out".to_owned());
     for has_data in [false, true] {
-        let world = StartScenario {
+        let scenario = StartScenario {
             has_data,
             marker: unreadable(),
             ..StartScenario::default()
         };
-        assert_eq!(forced_start_rule(world), Some(Rule::StartNow));
+        assert_eq!(forced_start_rule(scenario), Some(Rule::StartNow));
     }
     for peers in [
         Vec::new(),
-        two_with(&[0, 1, 2]),
+        two_peers_listing(&[0, 1, 2]),
         vec![in_cluster(0, None, &[0, 1, 2])],
     ] {
-        let world = StartScenario {
+        let scenario = StartScenario {
             marker: marker(true),
             peers,
             ..StartScenario::default()
         };
-        assert_eq!(forced_start_rule(world), Some(Rule::StartNow));
+        assert_eq!(forced_start_rule(scenario), Some(Rule::StartNow));
     }
     let old = |peers| StartScenario {
         has_data: true,
@@ -258,7 +261,7 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
         ..StartScenario::default()
     };
     assert_eq!(forced_start_rule(old(Vec::new())), None);
-    assert_eq!(forced_start_rule(old(two_with(&[0, 1, 2]))), None);
+    assert_eq!(forced_start_rule(old(two_peers_listing(&[0, 1, 2]))), None);
     let of_another_server = StartScenario {
         state: Some(PersistedState {
             node_name: Some("consul-server-1".to_owned()),
@@ -310,7 +313,7 @@ fn another_servers_volume_is_refused_or_archived() {
     };
     fresh().waits(Reason::NoLeader);
     StartScenario {
-        peers: two_with(&[0, 1]),
+        peers: two_peers_listing(&[0, 1]),
         ..fresh()
     }
     .archives_and_starts(Rule::Join);
@@ -318,13 +321,13 @@ fn another_servers_volume_is_refused_or_archived() {
 
 #[test]
 fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
-    let adopted = |recovers| StartScenario {
+    let adopted = |has_peers_json| StartScenario {
         state: Some(PersistedState {
             adopted: true,
             ..state()
         }),
         has_data: true,
-        recovers,
+        has_peers_json,
         ..StartScenario::default()
     };
     adopted(true).starts(Rule::OtherVolume, None);
@@ -357,16 +360,16 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
             ..StartScenario::default()
         }
     };
-    let keeps = |_: &mut Marker| ();
+    let unchanged = |_: &mut Marker| ();
     let of_an_earlier_cluster =
         |state: &mut PersistedState| state.marker_id = Some("earlier".to_owned());
-    let prepared = |state: &mut PersistedState| {
+    let with_pending_recovery = |state: &mut PersistedState| {
         state.recovery = Some(PendingRecovery {
             id: "next".to_owned(),
             unrecorded: false,
         })
     };
-    let olds: [Change; 6] = [
+    let stale_cases: [RecordChanges; 6] = [
         // The server has since started over with an empty volume.
         (
             |_| (),
@@ -375,46 +378,50 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
             },
         ),
         (|_| (), |marker| marker.record_removal(THIS)),
-        (of_an_earlier_cluster, keeps),
+        (of_an_earlier_cluster, unchanged),
         // A recovery on this volume was followed by one on another server.
-        (prepared, |marker| marker.record_recovery("later", None)),
+        (with_pending_recovery, |marker| {
+            marker.record_recovery("later", None)
+        }),
         // The volume or the marker explicitly flags the data as stale.
-        (|state| state.is_outdated = true, keeps),
+        (|state| state.is_outdated = true, unchanged),
         (
             |_| (),
             |marker| _ = marker.outdated_ids.insert("id".to_owned()),
         ),
     ];
-    for (state, marker) in olds {
-        let world = || with(state, present(marker));
-        world().waits(Reason::VolumeOutdated);
+    for (state, marker) in stale_cases {
+        let scenario = || with(state, present(marker));
+        scenario().waits(Reason::VolumeOutdated);
         StartScenario {
-            peers: two_with(&[0, 1, 2]),
-            ..world()
+            peers: two_peers_listing(&[0, 1, 2]),
+            ..scenario()
         }
         .waits(Reason::PredecessorListed);
         StartScenario {
-            peers: two_with(&[0, 1]),
-            ..world()
+            peers: two_peers_listing(&[0, 1]),
+            ..scenario()
         }
         .archives_and_starts(Rule::OldData);
         // After `convene recover` on this volume, its data is the latest.
         StartScenario {
-            recovers: true,
-            ..world()
+            has_peers_json: true,
+            ..scenario()
         }
         .starts(Rule::Data, None);
     }
     StartScenario {
         peer_on_old_claim: Some("consul-server-0"),
-        ..with(|_| (), present(keeps))
+        ..with(|_| (), present(unchanged))
     }
     .waits(Reason::VolumeOutdated);
-    let latests: [Change; 5] = [
-        (|_| (), keeps),
+    let current_cases: [RecordChanges; 5] = [
+        (|_| (), unchanged),
         // `convene recover` was cancelled after it had changed the marker, or before.
-        (prepared, |marker| marker.record_recovery("next", None)),
-        (prepared, keeps),
+        (with_pending_recovery, |marker| {
+            marker.record_recovery("next", None)
+        }),
+        (with_pending_recovery, unchanged),
         // Missing information never makes data stale.
         (
             |state| state.marker_id = None,
@@ -425,7 +432,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         // The earlier cluster was deleted, and no new cluster has formed yet.
         (of_an_earlier_cluster, |marker| marker.formed = false),
     ];
-    for (state, marker) in latests {
+    for (state, marker) in current_cases {
         with(state, present(marker)).starts(Rule::Data, None);
     }
 }
@@ -438,9 +445,9 @@ fn a_server_with_data_starts_whatever_else_fails() {
         ..StartScenario::default()
     };
     with_data().starts(Rule::Data, None);
-    let silent = vec![peer(0, PeerStatus::Unknown("silent".to_owned()))];
+    let unresponsive = vec![peer(0, PeerStatus::Unknown("timed out".to_owned()))];
     StartScenario {
-        peers: silent,
+        peers: unresponsive,
         failures: vec!["DNS".to_owned()],
         ..with_data()
     }
@@ -499,8 +506,8 @@ fn empty_server_joins_once_no_majority_can_request_its_vote() {
         marker: marker(true),
         ..StartScenario::default()
     };
-    join(two_with(&[0, 1])).starts(Rule::Join, None);
-    let listed = join(two_with(&[0, 1, 2])).waits(Reason::PredecessorListed);
+    join(two_peers_listing(&[0, 1])).starts(Rule::Join, None);
+    let listed = join(two_peers_listing(&[0, 1, 2])).waits(Reason::PredecessorListed);
     assert_eq!(listed, Some(ip(0)));
     // The leader's list no longer has this server, but that removal may not be committed yet.
     let one_lists = join(vec![
@@ -541,7 +548,7 @@ fn empty_server_joins_once_no_majority_can_request_its_vote() {
 #[test]
 fn a_majority_of_the_voters_is_enough() {
     let join = |voters: Option<&[u8]>, others: Vec<Peer>| {
-        let mut peers = two_with(&[0, 1, 3, 4, 5]);
+        let mut peers = two_peers_listing(&[0, 1, 3, 4, 5]);
         for peer in &mut peers {
             if let PeerStatus::InCluster(view) = &mut peer.status {
                 view.servers = voters.map(|voters| voters.iter().copied().map(nameless).collect());
@@ -607,7 +614,7 @@ fn an_empty_server_waits_while_a_cluster_may_exist() {
 
 #[test]
 fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
-    let silent = |waited, user_expect, peers| StartScenario {
+    let api_down = |waited, user_expect, peers| StartScenario {
         marker: MarkerStatus::Unreadable("timeout".to_owned()),
         user_expect,
         peers,
@@ -622,15 +629,15 @@ fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
     };
     // `bootstrap_expect` may be left over from when the cluster was smaller.
     for (expect, peers) in [(1, Vec::new()), (3, empty())] {
-        silent(59, Some(expect), peers.clone()).waits(Reason::ClusterMarkerUnreadable);
-        silent(60, Some(expect), peers).starts(Rule::Bootstrap, Some(expect));
+        api_down(59, Some(expect), peers.clone()).waits(Reason::ClusterMarkerUnreadable);
+        api_down(60, Some(expect), peers).starts(Rule::Bootstrap, Some(expect));
     }
     for (user_expect, peers) in [
         (None, empty()),
         (Some(5), empty()),
         (Some(3), vec![peer(0, PeerStatus::Empty), gone(1)]),
     ] {
-        silent(60, user_expect, peers).waits(Reason::ClusterMarkerUnreadable);
+        api_down(60, user_expect, peers).waits(Reason::ClusterMarkerUnreadable);
     }
 }
 
@@ -649,7 +656,7 @@ fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
     }
     .starts(Rule::Bootstrap, Some(3));
     StartScenario {
-        peers: vec![peer(0, PeerStatus::Unknown("silent".to_owned()))],
+        peers: vec![peer(0, PeerStatus::Unknown("timed out".to_owned()))],
         ..StartScenario::default()
     }
     .waits(Reason::PeerUnknown);
@@ -667,20 +674,23 @@ fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
 
 #[test]
 fn unresponsive_peers_delay_bootstrap_until_a_timeout() {
-    let silent = |namespace, waited, expect| StartScenario {
+    let unresponsive = |namespace, waited, expect| StartScenario {
         expect,
-        peers: vec![gone(0), peer(1, PeerStatus::Unknown("silent".to_owned()))],
+        peers: vec![
+            gone(0),
+            peer(1, PeerStatus::Unknown("timed out".to_owned())),
+        ],
         failures: vec!["dns".to_owned()],
         namespace,
         waited,
         ..StartScenario::default()
     };
-    silent(Some("default"), 59, Expect::Servers(3)).waits(Reason::PeerUnknown);
-    silent(Some("default"), 60, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
-    silent(None, 1, Expect::Servers(3)).waits(Reason::PeerUnknown);
-    silent(None, 2, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
+    unresponsive(Some("default"), 59, Expect::Servers(3)).waits(Reason::PeerUnknown);
+    unresponsive(Some("default"), 60, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
+    unresponsive(None, 1, Expect::Servers(3)).waits(Reason::PeerUnknown);
+    unresponsive(None, 2, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
     // The Kubernetes API has not returned the replica count yet.
-    silent(Some("default"), 3600, Expect::Unknown).waits(Reason::PeerUnknown);
+    unresponsive(Some("default"), 3600, Expect::Unknown).waits(Reason::PeerUnknown);
 }
 
 #[test]
@@ -810,10 +820,10 @@ fn the_number_of_servers_makes_two_clusters_impossible() {
     assert_eq!(expect(None, None, false, &["api"]), Expect::Unknown);
     // Without `bootstrap_expect`, this server only joins. It is enough if another server has the
     // setting, as in Consul itself.
-    let silent = vec![peer(0, PeerStatus::Unknown("silent".to_owned()))];
+    let unresponsive = vec![peer(0, PeerStatus::Unknown("timed out".to_owned()))];
     StartScenario {
         expect: Expect::ToJoin,
-        peers: silent,
+        peers: unresponsive,
         ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, None);
@@ -827,9 +837,9 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         expect: Expect::Servers(1),
         ..StartScenario::default()
     };
-    let led = || vec![in_cluster(0, Some(0), &[0])];
+    let existing_cluster = || vec![in_cluster(0, Some(0), &[0])];
     let joins = StartScenario {
-        peers: led(),
+        peers: existing_cluster(),
         ..forced()
     };
     let has_more_replicas = StartScenario {
@@ -844,11 +854,11 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
             ..state()
         }),
         adopt_volume: Some(AdoptVolume::Fresh),
-        peers: led(),
+        peers: existing_cluster(),
         ..forced()
     };
-    for world in [joins, has_more_replicas, is_not_the_first, archives] {
-        world.waits(Reason::BootstrapForced);
+    for scenario in [joins, has_more_replicas, is_not_the_first, archives] {
+        scenario.waits(Reason::BootstrapForced);
     }
     // Not even the operator can force the start.
     let waits = StartScenario {
@@ -863,7 +873,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
     StartScenario {
         has_data: true,
         state: Some(state()),
-        peers: led(),
+        peers: existing_cluster(),
         ..forced()
     }
     .starts(Rule::Data, None);
@@ -886,7 +896,7 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
     };
     third(vec![peer(0, PeerStatus::Empty)], 0).starts(Rule::Bootstrap, None);
     StartScenario {
-        marker: MarkerStatus::Unreadable("silent".to_owned()),
+        marker: MarkerStatus::Unreadable("timed out".to_owned()),
         ..third(Vec::new(), 60)
     }
     .starts(Rule::Bootstrap, None);
@@ -899,17 +909,17 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
 fn damaged_state_file_only_allows_a_fresh_start() {
     let damaged = || StartScenario {
         has_data: true,
-        damage: Some("empty"),
-        peers: two_with(&[0, 1]),
+        state_file_error: Some("empty"),
+        peers: two_peers_listing(&[0, 1]),
         ..StartScenario::default()
     };
     damaged().refuses(Reason::StateFileDamaged);
-    let silent = StartScenario {
-        marker: MarkerStatus::Unreadable("silent".to_owned()),
+    let api_down = StartScenario {
+        marker: MarkerStatus::Unreadable("timed out".to_owned()),
         waited: 3600,
         ..damaged()
     };
-    silent.waits(Reason::StateFileDamaged);
+    api_down.waits(Reason::StateFileDamaged);
     StartScenario {
         adopt_volume: Some(AdoptVolume::Fresh),
         ..damaged()
@@ -924,7 +934,7 @@ fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
         (false, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], false),
         (true, vec![in_cluster(0, None, &[0, 1, 2, 3, 4])], false),
         (true, vec![gone(0), gone(1)], false),
-        (false, two_with(&[0, 1, 2]), true),
+        (false, two_peers_listing(&[0, 1, 2]), true),
     ] {
         let mut marker = Marker {
             formed: true,
@@ -933,21 +943,21 @@ fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
         if is_lost {
             marker.record_loss(THIS);
         }
-        let world = StartScenario {
+        let scenario = StartScenario {
             marker: MarkerStatus::Present(marker),
             peers,
             ..StartScenario::default()
         };
         let helps =
-            world.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).blocker()));
+            scenario.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).blocker()));
         assert_eq!(helps, expected);
     }
 }
 
 #[test]
 fn only_a_member_with_current_data_skips_unresponsive_peers() {
-    type Change = fn(&mut StartScenario);
-    let cases: [(&str, Change, bool); 10] = [
+    type ScenarioChange = fn(&mut StartScenario);
+    let cases: [(&str, ScenarioChange, bool); 10] = [
         ("with a marker", |_| (), true),
         (
             "without a marker",
@@ -966,7 +976,7 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
             false,
         ),
         (
-            "old data",
+            "stale data",
             |it| it.state.as_mut().unwrap().is_outdated = true,
             false,
         ),
@@ -980,11 +990,15 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
             |it| it.peer_on_old_claim = Some("another server"),
             false,
         ),
-        ("a damaged state file", |it| it.damage = Some("junk"), false),
-        ("a recovery", |it| it.recovers = true, false),
+        (
+            "a damaged state file",
+            |it| it.state_file_error = Some("junk"),
+            false,
+        ),
+        ("a recovery", |it| it.has_peers_json = true, false),
     ];
     for (case, change, expected) in cases {
-        let mut world = StartScenario {
+        let mut scenario = StartScenario {
             has_data: true,
             state: Some(PersistedState {
                 in_cluster: true,
@@ -994,9 +1008,9 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
             peers: Vec::new(),
             ..StartScenario::default()
         };
-        change(&mut world);
+        change(&mut scenario);
         assert_eq!(
-            world.with_facts(starts_regardless_of_peers),
+            scenario.with_facts(starts_regardless_of_peers),
             expected,
             "{case}"
         );

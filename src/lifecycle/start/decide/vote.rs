@@ -34,7 +34,7 @@ pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
         let voters = voters(view);
         facts.discovery.completes_majority(voters.len(), |peer| {
             (peer.is_running() || peer.status == PeerStatus::Empty)
-                && voters.iter().any(|voter| voter.is(peer))
+                && voters.iter().any(|voter| voter.matches(peer))
         })
     })
 }
@@ -45,10 +45,14 @@ pub fn servers_with_data<'a>(
     marker: &Marker,
     discovery: &'a Discovery,
 ) -> Vec<(&'a Peer, &'a PeerView)> {
-    let (votes, others): (Vec<_>, Vec<_>) = discovery
+    let (started_empty, others): (Vec<_>, Vec<_>) = discovery
         .in_cluster()
         .partition(|(peer, _)| marker.started_to_vote(&peer.name));
-    if others.is_empty() { votes } else { others }
+    if others.is_empty() {
+        started_empty
+    } else {
+        others
+    }
 }
 
 /// Checks, using the marker, that it is safe to vote for the only server with data. The error
@@ -109,7 +113,8 @@ fn check_other_voter(
     else {
         return Err(format!("{voter} is unknown"));
     };
-    // Its agent may have started a moment ago.
+    // A server that already started empty under this rule has no data of its own. Its agent may be
+    // running, or may be just about to listen.
     let may_run = !matches!(peer.status, PeerStatus::Empty | PeerStatus::Unknown(_));
     if marker.started_to_vote(&peer.name) && may_run {
         return Ok(());
@@ -156,7 +161,7 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
     }
     let mut voters = voters(view);
     clear_obsolete_names(&mut voters, facts);
-    let this = voters
+    let own_index = voters
         .iter()
         .position(|voter| voter.name == Some(facts.node_name))
         .or_else(|| {
@@ -164,14 +169,14 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
             voters.position(|voter| voter.name.is_none() && facts.is_own(&voter.address))
         })
         .ok_or("no voter is known to have this server's name or address")?;
-    voters.remove(this);
+    voters.remove(own_index);
     let responding = match_voters_to_peers(&voters, &facts.discovery)?;
     let with_data: Vec<&PeerView> = responding.into_iter().filter_map(Peer::view).collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
         _ if view.can_be_led_by(&with_data) && view.servers.is_none() => Err(
-            "enough Raft peers have data to elect one if all of them vote, which convene cannot \
-             read. With ACLs, that needs a token"
+            "enough Raft peers have data to elect one if all of them are voters, but convene \
+             cannot read their voter status. With ACLs, that needs a token"
                 .to_owned(),
         ),
         _ if view.can_be_led_by(&with_data) => {
@@ -241,7 +246,7 @@ fn match_voters_to_peers<'a>(
         .collect();
     let mut found = Vec::new();
     for voter in voters {
-        let Some(at) = responding.iter().position(|peer| voter.is(peer)) else {
+        let Some(at) = responding.iter().position(|peer| voter.matches(peer)) else {
             let address = voter.address.to_string();
             return Err(format!("{} may have data", voter.name.unwrap_or(&address)));
         };
@@ -252,7 +257,7 @@ fn match_voters_to_peers<'a>(
 
 impl PossibleVoter<'_> {
     /// Matches by name, and by address only if a name is unknown, because Pod IPs are reused.
-    fn is(&self, peer: &Peer) -> bool {
+    fn matches(&self, peer: &Peer) -> bool {
         match (self.name, &peer.node_name) {
             (Some(name), Some(reported)) => name == reported,
             _ => peer.is_at(self.address.ip()),

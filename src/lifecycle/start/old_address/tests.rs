@@ -1,3 +1,5 @@
+//! Tests for when an old gossip address may be announced as left.
+
 use super::MemberState::{Alive, Dead, Left, Suspect};
 use super::*;
 use serde_json::json;

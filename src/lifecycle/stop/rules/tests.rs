@@ -1,3 +1,5 @@
+//! Simulates shutdowns second by second, and checks the verdict and when it is reached.
+
 use super::ShutdownStep::{KeepVote, TakeLock, TransferLeadership, Wait, YieldToOtherLeaves};
 use super::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
 use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
@@ -11,7 +13,7 @@ use crate::lifecycle::view::{ClusterView, ServerStatus};
 use crate::volume::SnapshotFile;
 
 /// Modifies the observation from a given second on.
-type Change = fn(&mut Observation);
+type ObservationChange = fn(&mut Observation);
 
 /// The observation of server 2 in a healthy cluster of three.
 fn healthy() -> Observation {
@@ -22,10 +24,10 @@ fn healthy() -> Observation {
 }
 
 /// The server that holds the restart lock, and never releases it.
-const STUCK: &str = "consul-0";
+const STUCK_LOCK_HOLDER: &str = "consul-0";
 
 fn held() -> LockResult {
-    LockResult::HeldBy(STUCK.to_owned())
+    LockResult::HeldBy(STUCK_LOCK_HOLDER.to_owned())
 }
 
 fn in_pod() -> ShutdownParams {
@@ -40,7 +42,11 @@ fn in_pod() -> ShutdownParams {
 
 /// Simulates a shutdown with one observation per second, in which every lock request returns
 /// `lock`. Returns the verdict and the second in which it was reached.
-fn simulate(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)]) -> (Verdict, u64) {
+fn simulate(
+    params: ShutdownParams,
+    lock: LockResult,
+    changes: &[(u64, ObservationChange)],
+) -> (Verdict, u64) {
     let (mut progress, mut observed) = (ShutdownProgress::new(params, Duration::ZERO), healthy());
     for second in 0..200 {
         let now = Duration::from_secs(second);
@@ -57,7 +63,7 @@ fn simulate(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)])
                 }
                 TransferLeadership(_) => progress.record_transfer(false, progress.now),
                 TakeLock => {
-                    let is_free = progress.overdue_holder() == Some(STUCK);
+                    let is_free = progress.overdue_holder() == Some(STUCK_LOCK_HOLDER);
                     progress.record_lock(
                         if is_free {
                             LockResult::Taken
@@ -79,52 +85,53 @@ fn simulate(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)])
 }
 
 /// A description, the changes by second, and the expected verdict and its second.
-type Case<'a> = (&'a str, &'a [(u64, Change)], Verdict, u64);
+type VerdictCase<'a> = (&'a str, &'a [(u64, ObservationChange)], Verdict, u64);
 
 #[track_caller]
-fn assert_verdicts(params: &ShutdownParams, lock: LockResult, cases: &[Case]) {
+fn assert_verdicts(params: &ShutdownParams, lock: LockResult, cases: &[VerdictCase]) {
     for (case, changes, step, second) in cases {
         let found = simulate(params.clone(), lock.clone(), changes);
         assert_eq!(found, (*step, *second), "{case}");
     }
 }
 
-const LEADS: Change = |it| it.cluster.leader_status = LeaderStatus::Leader(at(2));
-const ONE_IS_DOWN: Change = |it| it.cluster.others.retain(|server, _| *server != at(1));
-const NO_LEADER: Change =
+const IS_LEADER: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Leader(at(2));
+const ONE_IS_DOWN: ObservationChange = |it| it.cluster.others.retain(|server, _| *server != at(1));
+const NO_LEADER: ObservationChange =
     |it| (it.cluster.leader_status, it.cluster.others) = (LeaderStatus::NoLeader, [].into());
-const UNOBSERVABLE: Change = |it| it.cluster = ClusterView::default();
-const FROZEN: Change = |it| {
+const UNOBSERVABLE: ObservationChange = |it| it.cluster = ClusterView::default();
+const FROZEN: ObservationChange = |it| {
     it.cluster = ClusterView {
         leader_status: LeaderStatus::TimedOut,
         ..ClusterView::default()
     };
 };
-const BLOCKED: Change = |it| it.cluster.is_leader_blocked = true;
-const ONE_LAGS: Change = |it| it.cluster.others.get_mut(&at(1)).unwrap().last_log = Some((1, 8));
-const RECOVERS: Change = |it| it.cluster = healthy().cluster;
-const JOINS: Change = |it| it.cluster.non_voters = servers(&[9]);
-const VOTES: Change = |it| it.cluster.non_voters.clear();
-const IS_FIRST: Change = |it| it.siblings = ThisIsFirst;
-const FIRST_RUNNING: Change = |it| it.siblings = FirstRunning;
-const FIRST_DOWN: Change = |it| it.siblings = FirstDown;
-const PENDING_LEAVE: Change = |it| it.pending_leave = PendingLeave::InProgress;
-const NO_PENDING_LEAVE: Change = |it| it.pending_leave = PendingLeave::Absent;
-const FIVE_VOTE: Change = |it| it.cluster = views::healthy(5, 2, 0);
-const TWO_VOTE: Change = |it| it.cluster.peers = Some(servers(&[0, 2]));
+const LEADER_BLOCKED: ObservationChange = |it| it.cluster.is_leader_blocked = true;
+const ONE_LAGS: ObservationChange =
+    |it| it.cluster.others.get_mut(&at(1)).unwrap().last_log = Some((1, 8));
+const RECOVERS: ObservationChange = |it| it.cluster = healthy().cluster;
+const NON_VOTER_JOINS: ObservationChange = |it| it.cluster.non_voters = servers(&[9]);
+const NON_VOTER_PROMOTED: ObservationChange = |it| it.cluster.non_voters.clear();
+const IS_FIRST: ObservationChange = |it| it.siblings = ThisIsFirst;
+const FIRST_RUNNING: ObservationChange = |it| it.siblings = FirstRunning;
+const FIRST_DOWN: ObservationChange = |it| it.siblings = FirstDown;
+const PENDING_LEAVE: ObservationChange = |it| it.pending_leave = PendingLeave::InProgress;
+const NO_PENDING_LEAVE: ObservationChange = |it| it.pending_leave = PendingLeave::Absent;
+const FIVE_VOTERS: ObservationChange = |it| it.cluster = views::healthy(5, 2, 0);
+const TWO_VOTERS: ObservationChange = |it| it.cluster.peers = Some(servers(&[0, 2]));
 
 #[test]
 fn leave_waits_until_the_remaining_voters_have_a_quorum() {
-    let uninstalled: Change = |it| it.is_uninstalled = true;
-    let last: Change = |it| {
+    let uninstalled: ObservationChange = |it| it.is_uninstalled = true;
+    let last: ObservationChange = |it| {
         it.cluster.peers = Some(servers(&[2, 9]));
         it.cluster.non_voters = servers(&[9]);
     };
-    let returns: Change = |it| *it = healthy();
-    let all_stop: Change = |it| it.siblings = AllTerminating;
+    let returns: ObservationChange = |it| *it = healthy();
+    let all_stop: ObservationChange = |it| it.siblings = AllTerminating;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[], Leave, 2),
-        ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
+        ("it leads, with the lock", &[(0, IS_LEADER)], Leave, 2),
         ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
         ("one stays down", &[(0, ONE_IS_DOWN)], GiveUp, 15),
         ("one has lagged", &[(0, ONE_LAGS), (5, RECOVERS)], Leave, 7),
@@ -136,8 +143,13 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
             GiveUp,
             4,
         ),
-        ("one is promoted soon", &[(0, JOINS), (9, VOTES)], Leave, 9),
-        ("one is never promoted", &[(0, JOINS)], Leave, 15),
+        (
+            "one is promoted soon",
+            &[(0, NON_VOTER_JOINS), (9, NON_VOTER_PROMOTED)],
+            Leave,
+            9,
+        ),
+        ("one is never promoted", &[(0, NON_VOTER_JOINS)], Leave, 15),
         (
             "replacements are promoted late",
             &[(0, last), (22, returns)],
@@ -163,22 +175,27 @@ fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
     let (first, first_running) = ((0, IS_FIRST), (0, FIRST_RUNNING));
     let cases: &[(_, &[_], _, _)] = &[
         ("the first ordinal", &[first], restarts, 2),
-        ("the first ordinal leads", &[first, (0, LEADS)], restarts, 2),
+        (
+            "the first ordinal leads",
+            &[first, (0, IS_LEADER)],
+            restarts,
+            2,
+        ),
         (
             "leadership comes to the first ordinal",
-            &[first, (1, LEADS)],
+            &[first, (1, IS_LEADER)],
             Stay(StayReason::LeaderTerminating),
             2,
         ),
         (
             "leadership comes to it, and three of five keep running",
-            &[first, (0, FIVE_VOTE), (1, LEADS)],
+            &[first, (0, FIVE_VOTERS), (1, IS_LEADER)],
             restarts,
             2,
         ),
         (
             "the first ordinal of two",
-            &[first, (0, TWO_VOTE)],
+            &[first, (0, TWO_VOTERS)],
             Leave,
             2,
         ),
@@ -191,7 +208,7 @@ fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
         ("a scale-down", &[first_running], Leave, 5),
         (
             "one is never promoted",
-            &[first_running, (0, JOINS)],
+            &[first_running, (0, NON_VOTER_JOINS)],
             Leave,
             15,
         ),
@@ -210,7 +227,12 @@ fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
         ),
         (
             "all stop, when the third one votes",
-            &[first_running, (0, JOINS), (8, VOTES), (9, FIRST_DOWN)],
+            &[
+                first_running,
+                (0, NON_VOTER_JOINS),
+                (8, NON_VOTER_PROMOTED),
+                (9, FIRST_DOWN),
+            ],
             stays,
             9,
         ),
@@ -257,7 +279,7 @@ fn forced_leave_ignores_terminating_siblings() {
         is_expected_back: false,
         ..in_pod()
     };
-    let all_stop: Change = |it| it.siblings = AllTerminating;
+    let all_stop: ObservationChange = |it| it.siblings = AllTerminating;
     for change in [IS_FIRST, FIRST_DOWN, all_stop] {
         let found = simulate(must_leave.clone(), held(), &[(0, change)]);
         assert_eq!(found, (Leave, 15));
@@ -266,10 +288,10 @@ fn forced_leave_ignores_terminating_siblings() {
 
 #[test]
 fn leader_without_the_lock_leaves_last() {
-    let (leads, stays) = ((0, LEADS), Stay(StayReason::Last));
-    let last: Change = |it| it.cluster.peers = Some(servers(&[2]));
-    let alone: Change = |it| it.cluster.others.clear();
-    let follows: Change = |it| it.cluster.leader_status = LeaderStatus::Leader(at(0));
+    let (leads, stays) = ((0, IS_LEADER), Stay(StayReason::Last));
+    let last: ObservationChange = |it| it.cluster.peers = Some(servers(&[2]));
+    let alone: ObservationChange = |it| it.cluster.others.clear();
+    let follows: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Leader(at(0));
     let cases: &[(_, &[_], _, _)] = &[
         (
             "a lower ordinal takes over",
@@ -323,7 +345,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
     let stays = Stay(StayReason::ExternalVotersTerminating);
     let cases: &[(_, &[_], _, _)] = &[
         ("they stay healthy", &[], Leave, 4),
-        ("one has left", &[(3, TWO_VOTE)], stays, 3),
+        ("one has left", &[(3, TWO_VOTERS)], stays, 3),
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
     assert_verdicts(&replaced, LockResult::Taken, cases);
@@ -331,7 +353,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
         grace_period: Duration::from_secs(10),
         ..replaced
     };
-    let cases: &[Case] = &[
+    let cases: &[VerdictCase] = &[
         ("they stay healthy", &[], Leave, 2),
         ("one is down", &[(1, ONE_IS_DOWN)], stays, 1),
     ];
@@ -345,8 +367,8 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ..in_pod()
     };
     let no_leave = (0, NO_PENDING_LEAVE);
-    let exited: Change = |it| it.cluster.leader_status = LeaderStatus::Refused;
-    let moved: Change = |it| it.siblings = Siblings::AddressesChanged;
+    let exited: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Refused;
+    let moved: ObservationChange = |it| it.siblings = Siblings::AddressesChanged;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[no_leave], Restart, 0),
         ("the agent has exited", &[(0, exited)], NoCluster, 0),
@@ -377,7 +399,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ),
         (
             "the leader's disk hangs",
-            &[no_leave, (0, BLOCKED), (20, RECOVERS)],
+            &[no_leave, (0, LEADER_BLOCKED), (20, RECOVERS)],
             Restart,
             22,
         ),
@@ -397,7 +419,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
             "the leader's disk works for a moment, and an election follows",
             &[
                 no_leave,
-                (0, BLOCKED),
+                (0, LEADER_BLOCKED),
                 (5, RECOVERS),
                 (6, NO_LEADER),
                 (12, RECOVERS),
@@ -407,7 +429,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ),
         (
             "one of five lags",
-            &[no_leave, (0, FIVE_VOTE), (0, ONE_LAGS)],
+            &[no_leave, (0, FIVE_VOTERS), (0, ONE_LAGS)],
             Restart,
             0,
         ),
@@ -468,26 +490,26 @@ fn restart_waits_for_the_lock_and_a_majority() {
 }
 
 /// This server leads, and neither follower has its last entry.
-const SICK_LEADER: Change = |it| {
+const STALLED_LEADER: ObservationChange = |it| {
     it.cluster = views::healthy(3, 2, 2);
     it.cluster.last_log = Some((1, 12));
 };
 /// Server 0 leads, and neither follower has its last entry.
-const SICK_OTHER_LEADER: Change = |it| report(it, 0).last_log = Some((1, 12));
+const STALLED_OTHER_LEADER: ObservationChange = |it| report(it, 0).last_log = Some((1, 12));
 /// Server 0 has resigned, but this server still reports it as the leader.
-const RESIGNED: Change = |it| {
+const RESIGNED: ObservationChange = |it| {
     it.cluster = healthy().cluster;
     for report in it.cluster.others.values_mut() {
         report.leader = None;
     }
 };
-const ELECTION: Change = |it| {
+const ELECTION: ObservationChange = |it| {
     RESIGNED(it);
     it.cluster.leader_status = LeaderStatus::NoLeader;
 };
-const RESTORING: Change = |it| it.snapshots = vec![snapshot(13, true)];
+const RESTORING: ObservationChange = |it| it.snapshots = vec![snapshot(13, true)];
 /// The leader has restored a snapshot, which the followers are still installing.
-const RESTORED: Change = |it| {
+const RESTORED: ObservationChange = |it| {
     it.snapshots = vec![snapshot(13, false)];
     it.cluster.is_leader_blocked = false;
     it.cluster.last_log = Some((1, 14));
@@ -517,106 +539,121 @@ fn rollout() -> ShutdownParams {
 
 #[test]
 fn restart_stops_waiting_when_the_cluster_cannot_commit() {
-    let (idle, sick) = ((0, NO_PENDING_LEAVE), (0, SICK_LEADER));
-    let down: Change = |it| it.down = servers(&[1]);
-    let appends: Change = |it| it.cluster.last_log = Some((1, 20));
-    let replicates: Change = |it| report(it, 0).last_log = Some((1, 10));
-    let old_snapshot: Change = |it| it.snapshots = vec![snapshot(9, false)];
+    let (no_leave, stalled) = ((0, NO_PENDING_LEAVE), (0, STALLED_LEADER));
+    let down: ObservationChange = |it| it.down = servers(&[1]);
+    let appends: ObservationChange = |it| it.cluster.last_log = Some((1, 20));
+    let replicates: ObservationChange = |it| report(it, 0).last_log = Some((1, 10));
+    let old_snapshot: ObservationChange = |it| it.snapshots = vec![snapshot(9, false)];
     let resigning: Vec<_> = (0..120)
         .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
-        .chain([idle])
+        .chain([no_leave])
         .collect();
     let gives_up = RestartWithoutQuorum;
-    let cases: &[Case] = &[
-        ("leader", &[idle, sick], gives_up, 10),
+    let cases: &[VerdictCase] = &[
+        ("leader", &[no_leave, stalled], gives_up, 10),
         (
             "only its log grows",
-            &[idle, sick, (5, appends)],
+            &[no_leave, stalled, (5, appends)],
             gives_up,
             10,
         ),
         (
             "last commit at 5 s",
-            &[idle, sick, (5, replicates)],
+            &[no_leave, stalled, (5, replicates)],
             gives_up,
             15,
         ),
         (
             "old snapshot",
-            &[idle, sick, (0, old_snapshot)],
+            &[no_leave, stalled, (0, old_snapshot)],
             gives_up,
             10,
         ),
         (
             "scale-down pending",
-            &[(0, PENDING_LEAVE), sick],
+            &[(0, PENDING_LEAVE), stalled],
             gives_up,
             10,
         ),
         (
             "one follower is stalled and one is down",
-            &[idle, sick, (0, ONE_IS_DOWN), (0, down)],
+            &[no_leave, stalled, (0, ONE_IS_DOWN), (0, down)],
             gives_up,
             10,
         ),
         (
             "some queries are lost",
-            &[idle, sick, (4, ONE_IS_DOWN), (12, SICK_LEADER)],
+            &[no_leave, stalled, (4, ONE_IS_DOWN), (12, STALLED_LEADER)],
             gives_up,
             12,
         ),
-        ("follower", &[idle, (0, SICK_OTHER_LEADER)], gives_up, 30),
+        (
+            "follower",
+            &[no_leave, (0, STALLED_OTHER_LEADER)],
+            gives_up,
+            30,
+        ),
         ("leaders keep resigning", &resigning, gives_up, 30),
     ];
     assert_verdicts(&rollout(), LockResult::Taken, cases);
     assert_verdicts(&rollout(), held(), cases);
-    let blocked = [idle, (0, LEADS), (0, BLOCKED)];
+    let blocked = [no_leave, (0, IS_LEADER), (0, LEADER_BLOCKED)];
     assert_eq!(simulate(rollout(), held(), &blocked), (Restart, 10));
     let at_pod_ip = ShutdownParams {
         mode: ShutdownMode::Leave,
         ..rollout()
     };
-    assert_eq!(simulate(at_pod_ip, held(), &[sick]), (GiveUp, 10));
+    assert_eq!(simulate(at_pod_ip, held(), &[stalled]), (GiveUp, 10));
 }
 
 #[test]
 fn restart_keeps_waiting_without_evidence_of_a_stall() {
-    let (idle, sick) = ((0, NO_PENDING_LEAVE), (0, SICK_LEADER));
-    let down: Change = |it| it.down = servers(&[1]);
-    let unknown_log: Change = |it| {
+    let (no_leave, stalled) = ((0, NO_PENDING_LEAVE), (0, STALLED_LEADER));
+    let down: ObservationChange = |it| it.down = servers(&[1]);
+    let unknown_log: ObservationChange = |it| {
         it.cluster = views::healthy(3, 2, 2);
         it.cluster.others.remove(&at(0));
         report(it, 1).last_log = None;
     };
-    let unknown_own_log: Change = |it| (it.cluster.last_log, report(it, 1).leader) = (None, None);
-    let trickles: Change = |it| {
+    let unknown_own_log: ObservationChange =
+        |it| (it.cluster.last_log, report(it, 1).leader) = (None, None);
+    let trickles: ObservationChange = |it| {
         it.cluster.last_log = Some((1, 999));
         report(it, 0).last_log.as_mut().unwrap().1 += 1;
     };
-    let slow: Vec<_> = [idle, sick]
+    let slow: Vec<_> = [no_leave, stalled]
         .into_iter()
         .chain((0..15).map(|round| (round * 8, trickles)))
         .collect();
-    let uploading: Change = |it| it.has_temp_snapshot = true;
+    let uploading: ObservationChange = |it| it.has_temp_snapshot = true;
     let cases: [(_, &[_]); 10] = [
-        ("snapshot upload", &[idle, sick, (0, uploading)]),
-        ("idle follower", &[idle, (0, ONE_IS_DOWN), (0, down)]),
+        ("snapshot upload", &[no_leave, stalled, (0, uploading)]),
+        ("idle follower", &[no_leave, (0, ONE_IS_DOWN), (0, down)]),
         (
             "idle leader",
-            &[idle, (0, LEADS), (0, ONE_IS_DOWN), (0, down)],
+            &[no_leave, (0, IS_LEADER), (0, ONE_IS_DOWN), (0, down)],
         ),
-        ("this server completes the majority", &[idle, (0, ONE_LAGS)]),
+        (
+            "this server completes the majority",
+            &[no_leave, (0, ONE_LAGS)],
+        ),
         ("slow replication", &slow),
-        ("one follower may be fine", &[idle, sick, (0, ONE_IS_DOWN)]),
-        ("unknown logs", &[idle, (0, unknown_log)]),
+        (
+            "one follower may be fine",
+            &[no_leave, stalled, (0, ONE_IS_DOWN)],
+        ),
+        ("unknown logs", &[no_leave, (0, unknown_log)]),
         (
             "unknown own log",
-            &[idle, (0, SICK_OTHER_LEADER), (0, unknown_own_log)],
+            &[no_leave, (0, STALLED_OTHER_LEADER), (0, unknown_own_log)],
         ),
-        ("the leader may be restoring", &[idle, (0, BLOCKED)]),
+        (
+            "the leader may be restoring",
+            &[no_leave, (0, LEADER_BLOCKED)],
+        ),
         (
             "snapshot install",
-            &[idle, (0, SICK_OTHER_LEADER), (0, RESTORING)],
+            &[no_leave, (0, STALLED_OTHER_LEADER), (0, RESTORING)],
         ),
     ];
     for (case, changes) in cases {
@@ -627,15 +664,15 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
 
 #[test]
 fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
-    let installed: Change = |it| {
+    let installed: ObservationChange = |it| {
         for report in it.cluster.others.values_mut() {
             report.last_log = Some((1, 14));
         }
     };
     let restore = [
         (0, NO_PENDING_LEAVE),
-        (0, LEADS),
-        (0, BLOCKED),
+        (0, IS_LEADER),
+        (0, LEADER_BLOCKED),
         (0, RESTORING),
         (40, RESTORED),
         (80, installed),
@@ -655,7 +692,7 @@ fn scale_down() -> ShutdownParams {
 
 #[test]
 fn scaled_down_server_outwaits_a_stall_to_leave() {
-    for stall in [SICK_LEADER, SICK_OTHER_LEADER] {
+    for stall in [STALLED_LEADER, STALLED_OTHER_LEADER] {
         let found = simulate(
             scale_down(),
             LockResult::Taken,
@@ -686,21 +723,21 @@ fn throttled_lock_requests_are_retried_until_20_s_remain() {
 /// `surplus` seconds.
 fn is_any_shutdown_late(surplus: u64) -> bool {
     let changes = [
-        LEADS,
+        IS_LEADER,
         ONE_IS_DOWN,
         NO_LEADER,
         UNOBSERVABLE,
         FROZEN,
-        BLOCKED,
+        LEADER_BLOCKED,
         RECOVERS,
-        JOINS,
+        NON_VOTER_JOINS,
         IS_FIRST,
         FIRST_RUNNING,
         FIRST_DOWN,
         PENDING_LEAVE,
         NO_PENDING_LEAVE,
-        FIVE_VOTE,
-        TWO_VOTE,
+        FIVE_VOTERS,
+        TWO_VOTERS,
     ];
     let mut random = fastrand::Rng::with_seed(1);
     (5..=120).flat_map(|grace| [grace; 16]).any(|grace| {
@@ -751,6 +788,6 @@ fn api_failures_do_not_delay_the_lock_takeover() {
         progress.record(healthy(), Duration::from_secs(second));
         progress.record_lock(lock, progress.now);
     }
-    assert_eq!(progress.overdue_holder(), Some(STUCK));
+    assert_eq!(progress.overdue_holder(), Some(STUCK_LOCK_HOLDER));
     assert_eq!(next_step(&progress), KeepVote(KeepVoteReason::LockHeld));
 }

@@ -4,10 +4,10 @@ use super::*;
 use crate::lifecycle::monitor::auto_repair::AutoRepair;
 use crate::lifecycle::monitor::failover::tests::servers as pods;
 
-type Setup = fn(&mut MonitorState);
+type StateSetup = fn(&mut MonitorState);
 
 /// A scenario for each repair, in which that repair becomes due.
-const SCENARIOS: [(Repair, Case, Setup); 7] = [
+const SCENARIOS: [(Repair, Timeline, StateSetup); 7] = [
     (Repair::KillHungLeader, |s| IDLE.at(Leader).disk(s), |_| {}),
     (
         Repair::ReplaceSlowLeader,
@@ -102,7 +102,7 @@ fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
 #[test]
 fn skipped_repair_does_not_mask_a_config_change() {
     const EXPECT_CHANGED: RestartCause = RestartCause::ExpectChanged { old: 3, new: 5 };
-    let changes: [(RestartCause, Setup); 2] = [
+    let changes: [(RestartCause, StateSetup); 2] = [
         (RestartCause::AddressChanged(at(9).ip()), |state| {
             state.record_new_address(Some(at(9).ip()))
         }),
@@ -130,7 +130,7 @@ fn skipped_repair_does_not_mask_a_config_change() {
 
 #[test]
 fn joins_readiness_and_peer_removal_continue() {
-    let cases: [(Task, Setup); 2] = [
+    let cases: [(Task, StateSetup); 2] = [
         (Task::Search, |state| {
             state.record_leader(LeaderStatus::NoLeader, None)
         }),
@@ -164,7 +164,7 @@ fn joins_readiness_and_peer_removal_continue() {
 
 #[test]
 fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
-    for (is_client, answer, is_forbidden, expected) in [
+    for (is_client, leader_status, is_forbidden, expected) in [
         (false, LeaderStatus::Leader(at(1)), false, 12),
         (false, LeaderStatus::Leader(at(1)), true, 2),
         (true, LeaderStatus::Leader(at(1)), false, 0),
@@ -181,7 +181,7 @@ fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
         }
         let polls = (0..120).filter(|second| {
             state.advance_to(seconds(*second));
-            state.record_leader(answer, None);
+            state.record_leader(leader_status, None);
             let is_due = decide(&state).tasks.contains(&task);
             if is_due {
                 state.start_task(task);
@@ -189,6 +189,6 @@ fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
             }
             is_due
         });
-        assert_eq!(polls.count(), expected, "{is_client}, {answer:?}");
+        assert_eq!(polls.count(), expected, "{is_client}, {leader_status:?}");
     }
 }

@@ -27,8 +27,8 @@ fn check(state: &mut MonitorState, result: CheckResult) {
 fn server_stops_serving_after_30_s_or_after_1_s_of_isolation() {
     // Each check is its time in tenths of a second, its result, and whether the server is then
     // serving.
-    type Check = (u32, CheckResult, bool);
-    let cases: [(&str, &[Check]); 8] = [
+    type TimedCheck = (u32, CheckResult, bool);
+    let cases: [(&str, &[TimedCheck]); 8] = [
         ("a start", &[(0, Election, false), (9, NotReady, false)]),
         (
             "a long election",
@@ -141,7 +141,7 @@ fn client_joins_or_restarts_only_if_that_can_help() {
     use LeaderStatus::{NoLeader, NoServer, RateLimited, TimedOut, Unknown};
     // The agent's response, whether the servers have a leader, and the seconds since the first
     // join.
-    for (answer, have_leader, joined, expected) in [
+    for (leader_status, have_leader, joined, expected) in [
         (NoLeader, Some(false), None, Wait),
         (NoLeader, Some(false), Some(6000), Wait),
         (NoLeader, None, None, Join),
@@ -164,11 +164,15 @@ fn client_joins_or_restarts_only_if_that_can_help() {
             state.advance_to(seconds(6000));
             state
         });
-        assert_eq!(after_search(&server, answer, have_leader), Join, "a server");
         assert_eq!(
-            after_search(&state, answer, have_leader),
+            after_search(&server, leader_status, have_leader),
+            Join,
+            "a server"
+        );
+        assert_eq!(
+            after_search(&state, leader_status, have_leader),
             expected,
-            "{answer:?} {have_leader:?} {joined:?}"
+            "{leader_status:?} {have_leader:?} {joined:?}"
         );
         state.agent.record_catalog(Some(failure()));
         assert_eq!(
@@ -181,11 +185,11 @@ fn client_joins_or_restarts_only_if_that_can_help() {
 #[test]
 fn client_restart_timer_does_not_run_during_an_outage() {
     // What a search finds: whether the servers have a leader, and whether a join succeeds.
-    type Found = (Option<bool>, bool);
-    const HEALTHY: Found = (Some(true), true);
-    const LEADERLESS: Found = (Some(false), true);
-    const DOWN: Found = (None, false);
-    const UNKNOWN: Found = (None, true);
+    type SearchResult = (Option<bool>, bool);
+    const HEALTHY: SearchResult = (Some(true), true);
+    const LEADERLESS: SearchResult = (Some(false), true);
+    const DOWN: SearchResult = (None, false);
+    const UNKNOWN: SearchResult = (None, true);
     // The servers are healthy, except during the given range of seconds.
     for (name, found, range, expected) in [
         ("no outage", HEALTHY, 0..0, Some(60)),
@@ -216,11 +220,11 @@ fn client_restart_timer_does_not_run_during_an_outage() {
 
 #[test]
 fn idle_or_rate_limited_client_scans_members_once_a_minute_and_never_searches() {
-    for answer in [LeaderStatus::Leader(at(0)), LeaderStatus::RateLimited] {
+    for leader_status in [LeaderStatus::Leader(at(0)), LeaderStatus::RateLimited] {
         let (mut state, mut done) = (client(), Vec::new());
         for second in 0..300 {
             state.advance_to(seconds(second));
-            state.record_leader(answer, None);
+            state.record_leader(leader_status, None);
             for task in decide(&state).tasks {
                 state.start_task(task);
                 state.finish_task(task);
@@ -242,8 +246,8 @@ fn forwarding_error_is_cleared_only_by_a_success() {
     check(&mut state, Ready);
     state.record_voter_check(Err(VoterCheckError::Inconclusive(failure())));
     state.record_forwarding(Some(failure()), false);
-    for answer in [LeaderStatus::TimedOut, LeaderStatus::Leader(at(1))] {
-        state.record_leader(answer, None);
+    for leader_status in [LeaderStatus::TimedOut, LeaderStatus::Leader(at(1))] {
+        state.record_leader(leader_status, None);
         assert!(state.ready().is_err());
     }
     state.record_forwarding(None, false);

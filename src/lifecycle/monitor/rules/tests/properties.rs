@@ -21,15 +21,17 @@ enum GeneratedFault {
     Dead,
 }
 
+/// A deliberate bug, which a property must detect.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Mutation {
     None,
     UnknownMeansNoVote,
     UnknownMeansUnreachable,
-    EachDiskIsFast,
+    AllDisksReportFast,
     ForgetsTransfers,
 }
 
+/// Something that the rules did to a server.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Effect {
     Restarted,
@@ -104,7 +106,7 @@ impl SimulatedCluster {
         }
     }
 
-    fn answer(&self, own: u8) -> LeaderStatus {
+    fn leader_status(&self, own: u8) -> LeaderStatus {
         if !self.responds(own) {
             LeaderStatus::TimedOut
         } else if self.can_observe(API) || self.can_observe(OWN_PORT) {
@@ -119,7 +121,7 @@ impl SimulatedCluster {
         view.last_log = self
             .log_end(own)
             .filter(|_| self.can_observe(OWN_PORT) && self.responds(own));
-        view.leader_status = self.answer(own);
+        view.leader_status = self.leader_status(own);
         view.peers
             .take_if(|_| view.leader_status.leader().is_none());
         for other in 0..self.size() {
@@ -136,7 +138,7 @@ impl SimulatedCluster {
     fn perform(&mut self, own: u8, task: Task, state: &mut MonitorState) {
         let all = 0..self.size();
         match task {
-            Task::Query(Query::Leader) => state.record_leader(self.answer(own), None),
+            Task::Query(Query::Leader) => state.record_leader(self.leader_status(own), None),
             Task::Query(Query::Voter) => state.record_voter_check(match self.mutation {
                 _ if self.can_observe(API) && self.can_observe(VOTE) => Ok(String::new()),
                 Mutation::UnknownMeansNoVote => Err(VoterCheckError::Failed(failure())),
@@ -154,7 +156,7 @@ impl SimulatedCluster {
                     all.filter(|it| self.responds(*it) && self.can_observe(DISKS + it))
                         .filter(|it| self.fault(*it) != Some(GeneratedFault::Hangs))
                         .map(|it| match self.mutation {
-                            Mutation::EachDiskIsFast => peer_disk(it, Some(self.leader)),
+                            Mutation::AllDisksReportFast => peer_disk(it, Some(self.leader)),
                             _ => PeerDiskStatus {
                                 busy: Some(self.disk(it).busy),
                                 ..peer_disk(it, Some(self.leader))
@@ -214,7 +216,7 @@ impl SimulatedCluster {
             self.perform(own, task, state);
             state.finish_task(task);
         }
-        if served && !state.is_serving() && state.agent.answer() != LeaderStatus::Unknown {
+        if served && !state.is_serving() && state.agent.leader_status() != LeaderStatus::Unknown {
             self.effects.push((own, Effect::Unready));
         }
         self.effects
@@ -304,7 +306,7 @@ fn leadership_does_not_rotate_if_all_disks_are_slow() {
     assert_eq!(effects(Mutation::None, |_| Some(GeneratedFault::Slow)), []);
     assert_eq!(effects(Mutation::None, |_| Some(GeneratedFault::Hangs)), []);
     assert_ne!(
-        effects(Mutation::EachDiskIsFast, |_| Some(GeneratedFault::Slow)),
+        effects(Mutation::AllDisksReportFast, |_| Some(GeneratedFault::Slow)),
         []
     );
     // If the slowness follows the leader, each server transfers at most once.

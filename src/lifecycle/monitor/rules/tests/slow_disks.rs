@@ -4,7 +4,7 @@ use super::*;
 
 const MB: u64 = 1_000_000;
 /// A leader whose fsync never returns and whose log is stalled.
-const BLOCKED: Case = |s| IDLE.at(Leader).disk(s);
+const BLOCKED: Timeline = |s| IDLE.at(Leader).disk(s);
 
 #[test]
 fn device_progress_vetoes_the_kill() {
@@ -37,7 +37,7 @@ fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
         ("a huge snapshot", Some(9000 * MB), None, 920),
     ] {
         for has_counter in [false, true] {
-            let case: Case = |s| BLOCKED(s).snapshot(None);
+            let case: Timeline = |s| BLOCKED(s).snapshot(None);
             let killed = first_second(case, TIMEOUT, |state| {
                 state.disk.view_mut().device_idle = has_counter.then_some(state.now());
                 state.disk.record_temp_snapshot(temp);
@@ -58,7 +58,7 @@ fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
 #[test]
 fn only_a_scratch_file_postpones_the_transfer_and_device_progress_does_not() {
     for (scratch_file_until, expected) in [(0, 10), (40, 50)] {
-        let case: Case = |_| IDLE.at(Leader).disk(6).snapshot(None);
+        let case: Timeline = |_| IDLE.at(Leader).disk(6).snapshot(None);
         let transferred = first_second(case, TIMEOUT, |state| {
             state.disk.view_mut().device_idle = Some(Duration::ZERO);
             state
