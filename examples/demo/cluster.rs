@@ -23,6 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Set on a signal such as Ctrl-C, which makes every wait fail.
 pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
+/// One of the clusters that the demo compares.
 pub struct DemoCluster {
     pub name: &'static str,
     pub writer: Writer,
@@ -102,7 +103,7 @@ impl DemoCluster {
     /// Starts the servers, and waits until they have formed a cluster.
     pub fn form(&self) -> Result<()> {
         (0..3).for_each(|index| self.start(index));
-        self.until_all_vote()
+        self.until_all_are_voters()
     }
 
     pub fn under_writes<T>(&self, disturb: impl FnOnce() -> T) -> T {
@@ -124,12 +125,12 @@ impl DemoCluster {
                     && newest_write().is_some_and(|(at, key)| at > started && agent.has(&key))
             })?;
         }
-        self.until_all_vote()?;
+        self.until_all_are_voters()?;
         self.restarted.get_or_init(Instant::now);
         Ok(())
     }
 
-    fn until_all_vote(&self) -> Result<()> {
+    fn until_all_are_voters(&self) -> Result<()> {
         let sees_three = |agent: &AgentApi| agent.voters().is_some_and(|voters| voters.len() == 3);
         (0..3).try_for_each(|index| self.until(index, "to see three voters", sees_three))
     }
@@ -148,7 +149,7 @@ impl DemoCluster {
         let first = &self.agents[0];
         let leader = first
             .leader()
-            .ok_or_else(|| Error::other("no server leads"))?;
+            .ok_or_else(|| Error::other("the cluster has no leader"))?;
         Ok(usize::from(leader == first.address.ip()))
     }
 
@@ -159,7 +160,7 @@ impl DemoCluster {
         self.server(index).wipe();
         self.start(index);
         let file = self.server(index).data.join("node-id");
-        self.until(index, "to vote", |agent| {
+        self.until(index, "to become a voter", |agent| {
             let voters = ids(&agent.voters().unwrap_or_default());
             voters.len() == 3 && fs::read_to_string(&file).is_ok_and(|id| voters.contains(&id))
         })
@@ -170,7 +171,10 @@ impl DemoCluster {
         let mut writes = self.writer.writes();
         writes.record_lost_keys(&self.agents);
         if !writes.lost.is_empty() {
-            return Err(Error::other(format!("writes are lost: {:?}", writes.lost)));
+            return Err(Error::other(format!(
+                "acknowledged writes were lost: {:?}",
+                writes.lost
+            )));
         }
         Ok(writes.acknowledged.len())
     }
@@ -181,7 +185,7 @@ impl DemoCluster {
         let server = self.server(index);
         let outcome = within(DEADLINE, POLL_INTERVAL, || {
             if !server.is_running() || INTERRUPTED.load(Ordering::Relaxed) {
-                return Some(Err("ended"));
+                return Some(Err("exited"));
             }
             is_done(&self.agents[index]).then_some(Ok(()))
         });

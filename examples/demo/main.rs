@@ -5,7 +5,7 @@
 //! --`. One client writes to each cluster during a rolling restart. Then a server with convene
 //! loses its disk.
 //!
-//!     demo CONVENE CONSUL [PICTURE.svg]
+//!     demo CONVENE CONSUL [TIMELINE.svg]
 //!
 //! Exits with 0 if, with convene, all servers end up as voters and no acknowledged write is lost.
 //! Write pauses do not affect the exit code. All processes and files are cleaned up on exit,
@@ -14,12 +14,11 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
 mod cluster;
-mod picture;
+mod timeline;
 
 use cluster::{DemoCluster, INTERRUPTED, free_ports};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use picture::{REDRAW_INTERVAL, Timeline};
 use std::env;
 use std::io::{Error, Result, Write, stdout};
 use std::path::{Path, PathBuf};
@@ -30,6 +29,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use support::server::descendants;
 use support::wait::{in_parallel, repeat_during};
+use timeline::{REDRAW_INTERVAL, Timeline};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
@@ -80,7 +80,7 @@ async fn interrupted() -> u8 {
 fn demo() -> Result<()> {
     let mut arguments = env::args_os().skip(1).map(PathBuf::from);
     let (Some(convene), Some(consul)) = (arguments.next(), arguments.next()) else {
-        return Err(Error::other("usage: demo CONVENE CONSUL [PICTURE.svg]"));
+        return Err(Error::other("usage: demo CONVENE CONSUL [TIMELINE.svg]"));
     };
     let svg_file = arguments.next();
     let ports = free_ports()?;
@@ -91,9 +91,9 @@ fn demo() -> Result<()> {
         DemoCluster::new("convene", &with_convene, "", ports),
     ];
 
-    say(
-        "Starting nine Consul servers: three plain ones, three with `leave_on_terminate` as in HashiCorp's chart, \
-         and three with `convene run --` in front.",
+    print_line(
+        "Starting nine Consul servers: three with default settings, three with `leave_on_terminate` as in HashiCorp's chart, \
+         and three wrapped in `convene run --`.",
     )?;
     for_each(&clusters, DemoCluster::form)?;
     compare(&clusters, svg_file)?;
@@ -101,19 +101,19 @@ fn demo() -> Result<()> {
     drop((plain, leaving));
     with_convene.under_writes(|| lose_a_disk(&with_convene))?;
     let writes = with_convene.check_writes()?;
-    say(&format!(
-        "All three servers vote, and have all {writes} acknowledged writes."
+    print_line(&format!(
+        "All three servers are voters and have all {writes} acknowledged writes."
     ))
 }
 
 /// Does a rolling restart of all clusters while drawing a timeline of their writes.
 fn compare(clusters: &[DemoCluster; 3], svg_file: Option<PathBuf>) -> Result<()> {
-    say("One client writes to each cluster, while all servers restart, one after the other.")?;
-    say(
-        "A number marks the stop of a server. A dot: no write succeeds. A low bar: fewer servers vote.",
+    print_line("One client writes to each cluster during a rolling restart.")?;
+    print_line(
+        "A digit marks when that server stops, a dot means that writes fail, and a lower bar means fewer voters.",
     )?;
     let [first, second, third] = clusters;
-    let mut picture = Timeline::new(clusters);
+    let mut timeline = Timeline::new(clusters);
     let restarts = || {
         sleep(MARGIN);
         for_each(clusters, DemoCluster::restart_all)?;
@@ -122,21 +122,21 @@ fn compare(clusters: &[DemoCluster; 3], svg_file: Option<PathBuf>) -> Result<()>
     };
     repeat_during(
         REDRAW_INTERVAL,
-        || picture.draw(),
+        || timeline.draw(),
         || first.under_writes(|| second.under_writes(|| third.under_writes(restarts))),
     )?;
-    picture.print()?;
+    timeline.print()?;
     for cluster in clusters {
         let pause = cluster.writer.writes().longest_pause().as_secs_f64();
         let restarted = cluster.restarted.wait();
-        let seconds = restarted.duration_since(picture.begun + MARGIN).as_secs();
-        say(&format!(
+        let seconds = restarted.duration_since(timeline.begun + MARGIN).as_secs();
+        print_line(&format!(
             "{}: restarted in {seconds} s, writes paused for up to {pause:.1} s, {}.",
             cluster.name,
             cluster.fewest_voters()
         ))?;
     }
-    svg_file.map_or(Ok(()), |file| std::fs::write(file, picture.svg()))
+    svg_file.map_or(Ok(()), |file| std::fs::write(file, timeline.svg()))
 }
 
 fn for_each(clusters: &[DemoCluster], step: fn(&DemoCluster) -> Result<()>) -> Result<()> {
@@ -145,19 +145,19 @@ fn for_each(clusters: &[DemoCluster], step: fn(&DemoCluster) -> Result<()>) -> R
 
 fn lose_a_disk(cluster: &DemoCluster) -> Result<()> {
     let follower = cluster.follower()?;
-    say(&format!(
-        "Server {} with convene loses its disk, and starts again with an empty one.",
+    print_line(&format!(
+        "Server {} of the convene cluster loses its disk and restarts with an empty one.",
         follower + 1
     ))?;
     let begun = Instant::now();
     cluster.lose_disk(follower)?;
-    say(&format!(
-        "It votes again after {:.0} s.",
+    print_line(&format!(
+        "It is a voter again after {:.0} s.",
         begun.elapsed().as_secs_f64()
     ))
 }
 
 /// Prints a line. Unlike `println!`, returns an error on a broken pipe instead of panicking.
-fn say(line: &str) -> Result<()> {
+fn print_line(line: &str) -> Result<()> {
     writeln!(stdout(), "{line}")
 }

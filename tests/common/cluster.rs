@@ -88,6 +88,7 @@ pub fn until_ready(server: &LocalServer) {
     until_probe(server, "ready");
 }
 
+/// Waits until `convene check PROBE` succeeds.
 pub fn until_probe(server: &LocalServer, probe: &str) {
     server.until(probe, || {
         let output = server.convene(["check", probe]).output().unwrap();

@@ -54,6 +54,7 @@ pub fn recover(server: &LocalServer, arguments: &[&str]) -> (i32, Vec<String>) {
     )
 }
 
+/// Returns the result that [`recover`] has when exactly these preconditions fail.
 pub fn refused(names: &[&str]) -> (i32, Vec<String>) {
     (1, names.iter().map(|name| (*name).to_owned()).collect())
 }

@@ -53,7 +53,7 @@ pub fn until_printed(server: &LocalServer, text: &str) {
     server.until(text, || server.output().contains(text).then_some(()));
 }
 
-/// Starts `unshare WORDS convene run OPTIONS -- AGENT`.
+/// Starts `unshare ARGS convene run OPTIONS -- AGENT`.
 pub fn run_unshared(server: &mut LocalServer, args: &[&str], options: &[&str], agent: &[String]) {
     let run = server.convene([&["run"], options, &["--"]].concat());
     let variables = run

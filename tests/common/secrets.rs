@@ -12,18 +12,18 @@ use support::wait::until;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
-pub const MANAGEMENT: &str = "secrets/consul-management-acl";
+pub const MANAGEMENT_SECRET: &str = "secrets/consul-management-acl";
 
-pub const CERTIFICATE: &str = "secrets/consul-server-tls";
+pub const SERVER_TLS_SECRET: &str = "secrets/consul-server-tls";
 
 pub const CA_SECRET: &str = "secrets/consul-ca-key";
 
-pub const TRUSTED: &str = "configmaps/consul-ca";
+pub const CA_BUNDLE: &str = "configmaps/consul-ca";
 
-pub const SERVER: &str = "secrets/consul-server-acl";
+pub const SERVER_TOKEN_SECRET: &str = "secrets/consul-server-acl";
 
 /// `convene secrets` as it runs in its Pod, and a server that mounts the Secrets.
-pub struct Cluster {
+pub struct SecretsHarness {
     pub kubernetes: Kubernetes,
     pub secrets: LocalServer,
     pub server: LocalServer,
@@ -31,7 +31,7 @@ pub struct Cluster {
     pub requires_client_cert: bool,
 }
 
-impl Cluster {
+impl SecretsHarness {
     pub fn new() -> Self {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         let (mut secrets, server) = (LocalServer::new("secrets"), LocalServer::new("server"));
@@ -76,9 +76,10 @@ impl Cluster {
 
     /// Waits until a full reconciliation has run from start to finish.
     pub fn until_reconciled(&self) {
+        // The first reconciliation to finish may have started before this call.
         for _ in 0..2 {
             let _ = fs::remove_file(self.path("tmp/complete"));
-            until("a round", || {
+            until("a reconciliation", || {
                 self.path("tmp/complete").exists().then_some(())
             });
         }
@@ -114,10 +115,10 @@ impl Cluster {
         let mounted = self.server.file("config");
         fs::create_dir_all(&mounted).unwrap();
         for (name, key) in [
-            (TRUSTED, "ca.pem"),
-            (CERTIFICATE, "tls.crt"),
-            (CERTIFICATE, "tls.key"),
-            (SERVER, "token.hcl"),
+            (CA_BUNDLE, "ca.pem"),
+            (SERVER_TLS_SECRET, "tls.crt"),
+            (SERVER_TLS_SECRET, "tls.key"),
+            (SERVER_TOKEN_SECRET, "token.hcl"),
         ] {
             fs::write(mounted.join(key), self.until_value(name, key)).unwrap();
         }
@@ -159,8 +160,10 @@ impl Cluster {
     /// the new token.
     pub fn until_token_rotated(&self, old: &str) -> String {
         until("a new management token", || {
-            let token = self.value(MANAGEMENT, "token").trim().to_owned();
-            let is_everywhere = self.value(SERVER, "token.hcl").contains(&token);
+            let token = self.value(MANAGEMENT_SECRET, "token").trim().to_owned();
+            let is_everywhere = self
+                .value(SERVER_TOKEN_SECRET, "token.hcl")
+                .contains(&token);
             (token.len() == 36 && token != old && is_everywhere && self.id(&token).is_some())
                 .then_some(token)
         })

@@ -63,6 +63,7 @@ impl Node {
         }));
     }
 
+    /// Creates or updates a Pod that provides the service `web` on port 80.
     pub fn web(&self, name: &str, is_ready: bool) {
         self.pod(
             name,

@@ -252,11 +252,11 @@ fn failed_steps_keep_existing_backups() {
     fs::write(&file, &content[..content.len() / 2]).unwrap();
     assert!(!job.run(&["test.sh"], &server));
 
-    let alone = job.server("alone", "-bootstrap-expect=3");
+    let leaderless = job.server("alone", "-bootstrap-expect=3");
     until("its API", || {
-        alone.get("/v1/status/peers").is_array().then_some(())
+        leaderless.get("/v1/status/peers").is_array().then_some(())
     });
-    assert!(!job.run(&["save.sh backup.snap"], &alone));
+    assert!(!job.run(&["save.sh backup.snap"], &leaderless));
     assert_eq!(job.backups(), backups);
 }
 
@@ -302,10 +302,10 @@ fn garbled_file_name_is_not_mistaken_for_an_empty_bucket() {
     )
     .unwrap();
     fs::write(job.file("backup.snap"), "").unwrap();
-    let (random, other) = ("bucket:consul/dc1/\u{e9}k", "bucket:consul/dc1/README");
-    job.rclone(&["touch", random]);
+    let (garbled, other) = ("bucket:consul/dc1/\u{e9}k", "bucket:consul/dc1/README");
+    job.rclone(&["touch", garbled]);
     assert!(!job.succeeds("upload.sh", &LocalServer::new("unused")));
-    job.rclone(&["moveto", random, other]);
+    job.rclone(&["moveto", garbled, other]);
     assert!(job.succeeds("upload.sh", &LocalServer::new("unused")));
 }
 

@@ -3,7 +3,9 @@
 mod ca;
 mod takeover;
 
-use crate::common::secrets::{CA_SECRET, CERTIFICATE, Cluster, MANAGEMENT, SERVER, TRUSTED};
+use crate::common::secrets::{
+    CA_BUNDLE, CA_SECRET, MANAGEMENT_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
+};
 use serde_json::json;
 use std::fs;
 use std::process::Command;
@@ -14,11 +16,11 @@ use support::wait::until;
 #[ignore = "needs consul"]
 fn rotated_management_token_stays_deleted() {
     let consul = consul_binary();
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     cluster.start(&consul);
     let first = cluster.until_token_rotated("");
 
-    cluster.kubernetes.delete(MANAGEMENT);
+    cluster.kubernetes.delete(MANAGEMENT_SECRET);
     let second = cluster.until_token_rotated(&first);
 
     // The servers' Secret may be user-provided, so its other settings must be preserved.
@@ -27,11 +29,14 @@ fn rotated_management_token_stays_deleted() {
             "# initial_management = \"example\"\nacl {{\n  tokens {{\n    initial_management = \"{token}\"\n    agent = \"a\"\n  }}\n}}\n"
         )
     };
-    cluster.write(SERVER, "token.hcl", &user_config(&second));
+    cluster.write(SERVER_TOKEN_SECRET, "token.hcl", &user_config(&second));
     let third = "6b1e3c2a-0000-4000-8000-00000000000a";
-    cluster.write(MANAGEMENT, "token", &format!("{third}\n"));
+    cluster.write(MANAGEMENT_SECRET, "token", &format!("{third}\n"));
     assert_eq!(cluster.until_token_rotated(&second), third);
-    assert_eq!(cluster.value(SERVER, "token.hcl"), user_config(third));
+    assert_eq!(
+        cluster.value(SERVER_TOKEN_SECRET, "token.hcl"),
+        user_config(third)
+    );
 
     // The log contains the accessor IDs of the old tokens.
     let ids = [&first, &second].map(|token| cluster.id(token).unwrap());
@@ -40,7 +45,7 @@ fn rotated_management_token_stays_deleted() {
         ids.iter().all(|id| log.contains(id)).then_some(())
     });
     // Consul briefly rejects all tokens after it starts.
-    let restart = |cluster: &mut Cluster| {
+    let restart = |cluster: &mut SecretsHarness| {
         cluster.restart(&consul);
         until("the new token", || cluster.id(third));
     };
@@ -59,10 +64,10 @@ fn rotated_management_token_stays_deleted() {
 #[ignore = "needs consul"]
 fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
     let consul = consul_binary();
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     cluster.start(&consul);
     let token = cluster.until_token_rotated("");
-    let ca = |cluster: &Cluster| cluster.value(TRUSTED, "ca.pem");
+    let ca = |cluster: &SecretsHarness| cluster.value(CA_BUNDLE, "ca.pem");
     let before = ca(&cluster);
     for name in [
         "ca-key",
@@ -86,9 +91,9 @@ fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
 #[ignore = "needs consul, openssl"]
 fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_once() {
     let consul = consul_binary();
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     let user_config = "acl { tokens { agent = \"a\", initial_management = \"m\" } }";
-    cluster.write(SERVER, "token.hcl", user_config);
+    cluster.write(SERVER_TOKEN_SECRET, "token.hcl", user_config);
     for arguments in [
         "ca create",
         "cert create -server -additional-dnsname=consul",
@@ -102,15 +107,19 @@ fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_onc
     let old = read("dc1-server-consul-0.pem");
     cluster.write(CA_SECRET, "tls.crt", &ca);
     cluster.write(CA_SECRET, "tls.key", &read("consul-agent-ca-key.pem"));
-    cluster.write(CERTIFICATE, "tls.crt", &old);
-    cluster.write(CERTIFICATE, "tls.key", &read("dc1-server-consul-0-key.pem"));
+    cluster.write(SERVER_TLS_SECRET, "tls.crt", &old);
+    cluster.write(
+        SERVER_TLS_SECRET,
+        "tls.key",
+        &read("dc1-server-consul-0-key.pem"),
+    );
     let labels = json!({"app.kubernetes.io/managed-by": "consul-secure"});
     cluster
         .kubernetes
-        .apply(CERTIFICATE, json!({"metadata": {"labels": labels}}));
+        .apply(SERVER_TLS_SECRET, json!({"metadata": {"labels": labels}}));
     cluster
         .kubernetes
-        .apply(TRUSTED, json!({"data": {"ca.pem": ca}}));
+        .apply(CA_BUNDLE, json!({"data": {"ca.pem": ca}}));
 
     // convene writes this file after all Secrets.
     let token = cluster.path("tmp/management-token");
@@ -121,11 +130,11 @@ fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_onc
             fs::read_to_string(&token).ok().filter(|text| text == "m")
         });
         fs::remove_file(&token).unwrap();
-        certificates.push(cluster.value(CERTIFICATE, "tls.crt"));
+        certificates.push(cluster.value(SERVER_TLS_SECRET, "tls.crt"));
     }
     assert_ne!(certificates[0], old);
     assert_eq!(certificates[0], certificates[1]);
-    assert_eq!(cluster.value(SERVER, "token.hcl"), user_config);
+    assert_eq!(cluster.value(SERVER_TOKEN_SECRET, "token.hcl"), user_config);
     let file = cluster.path("certificate");
     fs::write(&file, &certificates[0]).unwrap();
     for name in ["server.dc1.consul", "consul.demo.svc.cluster.local"] {

@@ -28,16 +28,16 @@ kubectl create configmap consul-secure --from-literal=address=https://localhost:
 
 /// Applies the servers with the image in the environment variable named `image`. Servers with an
 /// ordinal below `partition` are not updated.
-fn release(servers: &TestNamespace, image: &str, update: &str, partition: usize) {
+fn apply_release(servers: &TestNamespace, image: &str, update: &str, partition: usize) {
     let (image, partition) = (variable(image), partition.to_string());
-    let words = [
+    let placeholders = [
         ("NAMESPACE", &*servers.namespace),
         ("IMAGE", &image),
         ("UPDATE", update),
         ("PARTITION", &partition),
     ];
     let manifest = include_str!("chart.yaml").to_owned();
-    let manifest = words
+    let manifest = placeholders
         .iter()
         .fold(manifest, |text, (word, value)| text.replace(word, value));
     let file = servers.write("chart.yaml", &manifest);
@@ -45,7 +45,7 @@ fn release(servers: &TestNamespace, image: &str, update: &str, partition: usize)
 }
 
 /// Adds the per-Pod Services and convene's Role.
-fn services(servers: &TestNamespace) {
+fn add_services_and_role(servers: &TestNamespace) {
     servers.kubectl(concat!(
         "apply --warnings-as-errors -k ",
         env!("CARGO_MANIFEST_DIR"),
@@ -59,7 +59,7 @@ fn update_by_partition(servers: &TestNamespace, image: &str, update: &str) -> Ve
     let mut voters = Vec::new();
     let writes = servers.under_writes(|| {
         for number in (0..3).rev() {
-            release(servers, image, update, number);
+            apply_release(servers, image, update, number);
             servers.wait_for("the updated server", || {
                 let pods = servers.pods(&format!(
                     "statefulset.kubernetes.io/pod-name=consul-server-{number}"
@@ -83,8 +83,9 @@ fn update_without_losing_voters(servers: &TestNamespace) {
         let service = &servers.get(&format!("service {}", voter.name))[0];
         assert!(addresses(service).contains(&voter.ip), "{before:?}");
     }
-    let (writes, after) =
-        servers.disturb(3, || release(servers, "CONSUL_CONVENE_IMAGE", "later", 0));
+    let (writes, after) = servers.disturb(3, || {
+        apply_release(servers, "CONSUL_CONVENE_IMAGE", "later", 0)
+    });
     // The length of write pauses is not checked, because it depends on the CPU limit.
     writes.assert_kept();
     assert_eq!(writes.fewest_voters(), 3);
@@ -98,7 +99,7 @@ fn update_without_losing_voters(servers: &TestNamespace) {
 fn convene_can_be_added_to_and_removed_from_a_secure_release() {
     let servers = TestNamespace::new(&["tls"]);
     servers.sh(SECURE);
-    release(&servers, "CONSUL_IMAGE", "first", 0);
+    apply_release(&servers, "CONSUL_IMAGE", "first", 0);
     // Bootstrap ACLs, as the chart's Job does.
     let bootstrap = json!({"BootstrapSecret": TOKEN}).to_string();
     servers.wait_for("a token", || {
@@ -117,7 +118,7 @@ fn convene_can_be_added_to_and_removed_from_a_secure_release() {
     // Changing the image is enough. The RBAC permissions and Services can follow later.
     for update in ["image", "services"] {
         if update == "services" {
-            services(&servers);
+            add_services_and_role(&servers);
         }
         let after = update_by_partition(&servers, "CONSUL_CONVENE_IMAGE", update);
         assert_eq!(ids(&after), before, "{update}");

@@ -31,7 +31,7 @@ fn clients_rejoin_after_all_server_addresses_change() {
     let before = servers.formed(3);
     let all_report_leader_among = |voters: &[support::agent::ListedVoter]| {
         let clients = servers.pods(CLIENTS);
-        let knows = |client: &Value| {
+        let reports_leader = |client: &Value| {
             voters
                 .iter()
                 .any(|voter| leader(&servers, client) == Some(voter.ip))
@@ -39,7 +39,7 @@ fn clients_rejoin_after_all_server_addresses_change() {
         clients.len() == 3
             && clients
                 .iter()
-                .all(|client| is_ready(client) && knows(client))
+                .all(|client| is_ready(client) && reports_leader(client))
     };
     servers.wait_for("clients that joined", || all_report_leader_among(&before));
 
@@ -92,10 +92,14 @@ fn an_application_starts_once_its_agent_has_joined() {
     let applications = || servers.pods("app.kubernetes.io/name=app");
     let is_running =
         |pod: &Value| !pod["status"]["containerStatuses"][0]["state"]["running"].is_null();
-    let waits =
+    let is_waiting_for_agent =
         |pod: &Value| pod["status"]["initContainerStatuses"][1]["state"]["running"].is_object();
     servers.wait_for("agents that wait", || {
-        applications().iter().filter(|pod| waits(pod)).count() == 2
+        applications()
+            .iter()
+            .filter(|pod| is_waiting_for_agent(pod))
+            .count()
+            == 2
     });
     assert!(!applications().iter().any(is_running));
     servers.apply("server", json!([]));
@@ -117,9 +121,9 @@ fn existing_clients_get_tcp_and_udp_host_ports() {
     let mut servers = TestNamespace::new(&[]);
     // The clients use hostPorts. This test only inspects the DaemonSet, so no Pod is scheduled.
     servers.allow_root();
-    let nowhere =
+    let unschedulable =
         json!([{"op": "add", "path": "/spec/template/spec/nodeSelector", "value": {"no": "node"}}]);
-    let patches = json!([{"target": {"kind": "DaemonSet"}, "patch": nowhere.to_string()}]);
+    let patches = json!([{"target": {"kind": "DaemonSet"}, "patch": unschedulable.to_string()}]);
     servers.apply("client", patches.clone());
     servers.components = &["node-address"];
     servers.customize("client", servers.components, patches);

@@ -21,8 +21,9 @@ const IMAGES: [&str; 4] = [
 /// Top-level keys that identify an example as Helm values, for HashiCorp's chart or convene's.
 const HELM_VALUE_KEYS: [&str; 3] = ["server", "replicaCount", "ingress"];
 /// The bases that example patches are applied to.
-const PATCHED: [&str; 2] = ["server", "sync"];
-const PATCHED_WITH: [&str; 2] = ["external", "monitoring"];
+const PATCH_BASES: [&str; 2] = ["server", "sync"];
+/// The components that are enabled on those bases.
+const PATCH_COMPONENTS: [&str; 2] = ["external", "monitoring"];
 
 /// Returns the YAML examples of a page.
 fn examples(page: &str) -> Vec<Value> {
@@ -45,8 +46,8 @@ fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> 
         let deploy = relative(directory, "deploy");
         let mut example = example.clone();
         if example["resources"].is_null() {
-            example["resources"] = PATCHED.map(|base| format!("deploy/{base}")).into();
-            example["components"] = PATCHED_WITH
+            example["resources"] = PATCH_BASES.map(|base| format!("deploy/{base}")).into();
+            example["components"] = PATCH_COMPONENTS
                 .map(|name| format!("deploy/components/{name}"))
                 .into();
         }

@@ -8,7 +8,7 @@ use support::namespace::TestNamespace;
 
 /// Returns an address from a documentation range (RFC 5737, RFC 3849), in the IP family of
 /// `inside`. On each node, kube-proxy forwards it to the server.
-fn external(inside: IpAddr, number: usize) -> IpAddr {
+fn load_balancer_ip(inside: IpAddr, number: usize) -> IpAddr {
     let network = match inside {
         IpAddr::V4(_) => "198.51.100.",
         IpAddr::V6(_) => "2001:db8:100::",
@@ -21,7 +21,7 @@ fn external(inside: IpAddr, number: usize) -> IpAddr {
 fn report_addresses(servers: &TestNamespace, inside: IpAddr) {
     for number in 0..3 {
         let status =
-            json!({"status": {"loadBalancer": {"ingress": [{"ip": external(inside, number)}]}}})
+            json!({"status": {"loadBalancer": {"ingress": [{"ip": load_balancer_ip(inside, number)}]}}})
                 .to_string();
         let service = format!("consul-server-{number}");
         let patch = [
@@ -54,7 +54,7 @@ fn servers_switch_to_load_balancer_addresses() {
     assert_eq!(
         ips(&outside),
         (0..3)
-            .map(|number| external(inside[0].ip, number))
+            .map(|number| load_balancer_ip(inside[0].ip, number))
             .collect::<Vec<_>>()
     );
 }

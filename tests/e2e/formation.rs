@@ -29,10 +29,10 @@ fn assert_alert_metrics(servers: &TestNamespace) {
             "get --raw {server}/proxy/v1/agent/metrics?format=prometheus"
         ));
         for name in &names {
-            let has_it = [' ', '{']
+            let is_exported = [' ', '{']
                 .iter()
                 .any(|next| metrics.contains(&format!("\n{name}{next}")));
-            assert!(has_it, "consul-server-{number} has no {name}");
+            assert!(is_exported, "consul-server-{number} has no {name}");
         }
     }
 }
@@ -44,7 +44,7 @@ fn servers_form_a_cluster_at_the_addresses_of_their_services() {
         let service = &servers.get(&format!("service {}", voter.name))[0];
         assert_eq!(address(service), Some(voter.ip));
     }
-    servers.wait_for("a marker that goes with the last volume", || {
+    servers.wait_for("all PVCs to own the cluster marker", || {
         let marker = &servers.get("configmap consul-server-cluster")[0];
         marker["metadata"]["ownerReferences"]
             .as_array()

@@ -74,24 +74,24 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
         servers.assert_no_findings(token);
     }
 
-    for (values, named) in [
+    for (values, expected_hint) in [
         ("secure=false", "secure=true"),
         ("persistence.size=2Gi", "persistence.size=1Gi"),
         ("backup.size=1Gi", "backup.size=5Gi"),
     ] {
         let refused = apply(&servers, "upgrade", "first", values).expect_err(values);
-        assert!(refused.contains(named), "{refused}");
+        assert!(refused.contains(expected_hint), "{refused}");
     }
 
     // The servers' data and the backup volume are kept for the next release.
-    let claim = || servers.get("pvc consul-backup")[0]["metadata"]["uid"].clone();
-    let old = claim();
+    let backup_pvc_uid = || servers.get("pvc consul-backup")[0]["metadata"]["uid"].clone();
+    let old = backup_pvc_uid();
     helm(&servers, &["uninstall", "first", "--wait"]).unwrap();
     let refused = apply(&servers, "install", "second", "").unwrap_err();
     let (_, command) = refused.split_once("  kubectl ").expect(&refused);
     servers.kubectl(command);
     apply(&servers, "install", "second", "").unwrap();
-    assert_eq!(claim(), old);
+    assert_eq!(backup_pvc_uid(), old);
     assert_eq!(ids(&servers.formed(3)), ids(&voters));
 }
 

@@ -22,6 +22,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// Keeps the load light, because these tests run alongside others.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 
+/// A Helm release under test, and the data that it must preserve.
 struct Lifecycle {
     servers: TestNamespace,
     /// The content of `my-values.yaml`.
@@ -64,11 +65,11 @@ impl Lifecycle {
     }
 
     /// Runs a step and then checks the cluster. A failure message includes the step's name.
-    fn step(&mut self, name: &str, allowed: Disruption, take: impl FnOnce(&Self)) {
+    fn step(&mut self, name: &str, allowed: Disruption, action: impl FnOnce(&Self)) {
         eprintln!("step: {name}");
         let started = Instant::now();
         let checked = catch_unwind(AssertUnwindSafe(|| {
-            self.take(allowed, take);
+            self.run_and_check_writes(allowed, action);
             self.servers.assert_whole(&self.state);
             let token = self.servers.secret("consul-management-acl", "token");
             self.servers.assert_no_findings(&token.unwrap_or_default());
@@ -77,10 +78,10 @@ impl Lifecycle {
         eprintln!("{:.0?} for the step: {name}", started.elapsed());
     }
 
-    fn take(&self, allowed: Disruption, take: impl FnOnce(&Self)) {
+    fn run_and_check_writes(&self, allowed: Disruption, action: impl FnOnce(&Self)) {
         let count = self.values["replicaCount"].as_u64().unwrap_or(3);
         let step = || {
-            take(self);
+            action(self);
             self.servers.formed(count.try_into().unwrap());
         };
         if allowed == Disruption::DataLoss {
@@ -117,7 +118,7 @@ impl Lifecycle {
     }
 
     /// Returns the HTTP status of a token lookup, which is 200 if the token is valid.
-    fn status_of(&self, token: &str) -> u16 {
+    fn token_status(&self, token: &str) -> u16 {
         let ip = self.servers.addresses()[0];
         self.servers.status(ip, "/v1/acl/token/self", token)
     }

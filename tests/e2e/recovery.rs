@@ -11,10 +11,12 @@ use support::agent::{ListedVoter, ids};
 use support::namespace::{SERVERS, TestNamespace};
 use support::whole_state::{Acls, WholeState};
 
-const BOTH: &str = "--lost=consul-server-1,consul-server-2";
+const BOTH_PEERS_LOST: &str = "--lost=consul-server-1,consul-server-2";
 
 /// Creates three servers with ACLs and TLS, and waits until each has the complete test state.
-fn secure(components: &'static [&'static str]) -> (TestNamespace, Vec<ListedVoter>, WholeState) {
+fn secure_cluster(
+    components: &'static [&'static str],
+) -> (TestNamespace, Vec<ListedVoter>, WholeState) {
     let (servers, voters) = TestNamespace::formed_with(components);
     servers.rolled_out("deployment/consul-secure");
     let state = servers.store_whole_state(Acls::On);
@@ -71,7 +73,7 @@ fn lose_two_disks_and_recover_by_hand(
         servers.wipe(&server.name);
     }
     servers.kill(&[1, 2]);
-    // Unlike other leader losses, this one is permanent, so it can be awaited. Check the Raft
+    // Quorum is lost permanently, so polling cannot miss the leaderless state. Check the Raft
     // state, because a candidate may still report its previous leader.
     servers.wait_for("the loss of the leader", || {
         let agent = servers.agent(before[0].ip).get("/v1/agent/self");
@@ -79,13 +81,13 @@ fn lose_two_disks_and_recover_by_hand(
     });
     // The last command may fail, because the container restart closes its connection.
     servers.wait_for("the last command", || {
-        let ended = servers.run_commands_with(
+        let result = servers.run_commands_with(
             "recovery.md",
             "Recover by hand",
             &[("CONSUL_HTTP_TOKEN", token)],
         );
-        println!("{ended:?}");
-        ended.map_or_else(|error| error.contains("exit code 137"), |()| true)
+        println!("{result:?}");
+        result.map_or_else(|error| error.contains("exit code 137"), |()| true)
     });
     let after = servers.formed(3);
     assert_eq!(after[0], before[0]);
@@ -99,7 +101,7 @@ fn lose_two_disks_and_recover_by_hand(
 /// data is lost while the PVCs still exist, which requires an operator's decision.
 #[test]
 fn surviving_server_becomes_leader_after_the_others_lose_their_data() {
-    let (servers, before, state) = secure(&["secure"]);
+    let (servers, before, state) = secure_cluster(&["secure"]);
     let state = state.with_large_value(&servers.agent(before[0].ip));
     servers.assert_whole(&state);
     servers.kubectl("delete pvc data-consul-server-1 data-consul-server-2 --wait=false");
@@ -117,7 +119,7 @@ fn surviving_server_becomes_leader_after_the_others_lose_their_data() {
 
 #[test]
 fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
-    let (servers, before, state) = secure(&["secure"]);
+    let (servers, before, state) = secure_cluster(&["secure"]);
     servers.customize("recover", &[], json!([]));
     // The recovery is refused because it lists no lost servers. The servers must still come back.
     let refused = servers.run_commands("recovery.md", "The server's own container does not run");
@@ -148,8 +150,8 @@ fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
     servers.request_any(Method::GET, "/v1/kv/after?consistent", "");
     servers.assert_whole(&state);
 
-    let alone = json!([{"id": after[2].id, "address": SocketAddr::new(after[2].ip, 8300)}]);
-    let write = format!("echo '{alone}' >/consul/data/raft/peers.json");
+    let single_peer = json!([{"id": after[2].id, "address": SocketAddr::new(after[2].ip, 8300)}]);
+    let write = format!("echo '{single_peer}' >/consul/data/raft/peers.json");
     servers.exec("consul-server-2", &write).unwrap();
     servers.kubectl("delete pod consul-server-2");
     assert_eq!(servers.formed(3), after);

@@ -56,7 +56,7 @@ fn replaced_secrets_stay_replaced() {
 }
 
 /// The last commit in which the `secure` component ran a shell script.
-const WITH_SCRIPT: &str = "108c6a7";
+const SHELL_SCRIPT_COMMIT: &str = "108c6a7";
 
 #[test]
 fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
@@ -64,18 +64,19 @@ fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
     servers.customize("server", servers.components, json!([]));
     let root = env!("CARGO_MANIFEST_DIR");
     servers.sh(&format!(
-        r#"mkdir earlier && git -C '{root}' archive {WITH_SCRIPT} deploy | tar x -C earlier
+        r#"mkdir earlier && git -C '{root}' archive {SHELL_SCRIPT_COMMIT} deploy | tar x -C earlier
         sed -E 's|"[./]+/[^"]*/deploy/|"deploy/|g' deploy/server/kustomization.yaml >earlier/kustomization.yaml
         kubectl apply -k earlier"#
     ));
     servers.formed(3);
     servers.rolled_out("deployment/consul-secure");
     let contents = || {
-        let made = servers.get("secrets,configmaps -l app.kubernetes.io/managed-by=consul-secure");
+        let managed =
+            servers.get("secrets,configmaps -l app.kubernetes.io/managed-by=consul-secure");
         let content =
             |object: &Value| [&object["metadata"]["uid"], &object["data"]].map(Value::clone);
         (
-            made.iter().map(content).collect::<Vec<_>>(),
+            managed.iter().map(content).collect::<Vec<_>>(),
             servers.containers(),
         )
     };

@@ -21,17 +21,18 @@ fn apply_clients(servers: &TestNamespace) {
         {"op": "add", "path": format!("{container}/args/-"), "value": gossip},
     ]);
     // Give the ClusterRoleBinding a unique name, because concurrent tests may create one too.
-    let own_name = json!([{"op": "replace", "path": "/metadata/name", "value": servers.namespace}]);
+    let unique_name =
+        json!([{"op": "replace", "path": "/metadata/name", "value": servers.namespace}]);
     let patches = json!([
         {"target": {"kind": "DaemonSet"}, "patch": client.to_string()},
-        {"target": {"kind": "ClusterRoleBinding"}, "patch": own_name.to_string()},
+        {"target": {"kind": "ClusterRoleBinding"}, "patch": unique_name.to_string()},
     ]);
     servers.apply("client", patches);
 }
 
 /// Schedules the clients on all nodes or on none.
-fn run_clients(servers: &TestNamespace, run: bool) {
-    let selector = if run {
+fn set_clients_scheduled(servers: &TestNamespace, is_scheduled: bool) {
+    let selector = if is_scheduled {
         Value::Null
     } else {
         json!({"no": "node"})
@@ -45,12 +46,12 @@ fn run_clients(servers: &TestNamespace, run: bool) {
 /// Returns the addresses of the application's passing instances in Consul.
 fn instances(servers: &TestNamespace) -> BTreeSet<String> {
     let found = servers.request_any(Method::GET, "/v1/health/service/web?passing", "");
-    let address = |one: &Value| one["Service"]["Address"].as_str().unwrap().to_owned();
+    let address = |instance: &Value| instance["Service"]["Address"].as_str().unwrap().to_owned();
     found.as_array().unwrap().iter().map(address).collect()
 }
 
 /// Returns the IPs of the application's Pods, excluding terminating ones.
-fn pods(servers: &TestNamespace) -> BTreeSet<String> {
+fn pod_ips(servers: &TestNamespace) -> BTreeSet<String> {
     let pods = servers.pods(WEB).into_iter();
     pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
         .map(|pod| pod["status"]["podIP"].as_str().unwrap().to_owned())
@@ -64,10 +65,10 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
     apply_clients(&servers);
     servers.apply_manifest(include_str!("web.yaml"));
     servers.rolled_out("deployment/web");
-    assert_eq!(pods(&servers).len(), REPLICAS);
-    assert_eq!(instances(&servers), pods(&servers));
+    assert_eq!(pod_ips(&servers).len(), REPLICAS);
+    assert_eq!(instances(&servers), pod_ips(&servers));
 
-    run_clients(&servers, false);
+    set_clients_scheduled(&servers, false);
     servers.wait_for("the clients to terminate", || {
         servers
             .pods("app.kubernetes.io/component=client")
@@ -84,9 +85,9 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
         servers.pods(WEB).iter().filter(|pod| is_ready(pod)).count(),
         REPLICAS
     );
-    run_clients(&servers, true);
+    set_clients_scheduled(&servers, true);
     servers.rolled_out("deployment/web");
-    let new = pods(&servers);
+    let new = pod_ips(&servers);
     assert_eq!(new.len(), REPLICAS);
     assert!(instances(&servers).is_superset(&new));
     // The last old Pod has only just started terminating.

@@ -18,10 +18,10 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
 
     delete();
     servers.kubectl("delete pvc data-consul-server-0");
-    let alone = json!([{"op": "replace", "path": "/spec/replicas", "value": 1}]);
+    let one_replica = json!([{"op": "replace", "path": "/spec/replicas", "value": 1}]);
     servers.apply(
         "server",
-        json!([{"target": {"kind": "StatefulSet"}, "patch": alone.to_string()}]),
+        json!([{"target": {"kind": "StatefulSet"}, "patch": one_replica.to_string()}]),
     );
     servers.wait_for("a server that waits", || {
         let log = servers

@@ -13,6 +13,7 @@ use support::markdown::{CodeBlock, Markdown};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
+/// The pages on which every untested shell block must state why it is not tested.
 const OPERATIONS_PAGES: [&str; 7] = [
     "backups.md",
     "errors.md",
@@ -92,8 +93,8 @@ fn has_heading(page: &Path, name: &str) -> bool {
 fn sources() -> String {
     let mut files = Vec::new();
     for directory in ["src", "crates", "deploy"] {
-        let ends = [".rs", ".yaml", ".hcl", ".tpl", ".sh", ".txt"];
-        find(&Path::new(ROOT).join(directory), &ends, &mut files);
+        let suffixes = [".rs", ".yaml", ".hcl", ".tpl", ".sh", ".txt"];
+        find(&Path::new(ROOT).join(directory), &suffixes, &mut files);
     }
     files
         .iter()

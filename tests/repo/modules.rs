@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn the_rules_only_compute() {
+fn rule_modules_use_no_io_or_clock() {
     let sources = sources();
     for file in [
         "lifecycle/view",
@@ -35,7 +35,7 @@ fn the_rules_only_compute() {
 }
 
 #[test]
-fn the_reference_has_the_table_of_the_monitors_rules() {
+fn reference_includes_the_monitor_rule_table() {
     let table: Vec<_> = include_str!("../../src/lifecycle/monitor/rules.rs")
         .lines()
         .filter_map(|line| line.strip_prefix("//! "))
@@ -46,7 +46,7 @@ fn the_reference_has_the_table_of_the_monitors_rules() {
 }
 
 #[test]
-fn one_module_asks_server_ports_and_one_counts_majorities() {
+fn rpc_connections_and_quorum_math_stay_in_their_modules() {
     let using = |word: &str| {
         let mut sources = sources();
         sources.retain(|file, code| file.starts_with("lifecycle/") && code.contains(word));

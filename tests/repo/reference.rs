@@ -29,7 +29,7 @@ fn read(file: &str) -> String {
 
 /// Returns each item between `start` and `end` with its doc comment, for example `("Done = 0",
 /// "Done.")`.
-fn documented(file: &str, start: &str, end: &str) -> Vec<(String, String)> {
+fn documented_items(file: &str, start: &str, end: &str) -> Vec<(String, String)> {
     let text = read(file);
     let (_, after) = text.split_once(start).unwrap();
     let (mut items, mut comment) = (Vec::new(), Vec::new());
@@ -97,10 +97,10 @@ fn argument(argument: &Arg) -> Vec<String> {
 /// Renders the arguments of a command, or an empty string if it has none of its own. `described`
 /// maps each row so far to the first command that has it, so a repeated argument becomes a link.
 fn arguments(command: &Command, described: &mut BTreeMap<Vec<String>, String>) -> String {
-    let is_everywhere =
+    let is_inherited =
         |argument: &&Arg| argument.is_global_set() && command.get_name() != "convene";
     let shown = command.get_arguments().filter(|argument| {
-        !["help", "version"].contains(&argument.get_id().as_str()) && !is_everywhere(argument)
+        !["help", "version"].contains(&argument.get_id().as_str()) && !is_inherited(argument)
     });
     let (mut rows, mut links) = (Vec::new(), Vec::new());
     for shown in shown {
@@ -118,12 +118,12 @@ fn arguments(command: &Command, described: &mut BTreeMap<Vec<String>, String>) -
     }
     let mut text = String::new();
     if !rows.is_empty() {
-        let columns = ["argument", "variable", "default", "meaning"];
+        let columns = ["Argument", "Environment variable", "Default", "Description"];
         write!(text, "\n{}", table(&columns, rows)).unwrap();
     }
     if !links.is_empty() {
         let also = if text.is_empty() { "" } else { " also" };
-        writeln!(text, "\nIt{also} takes {}.", links.join(", ")).unwrap();
+        writeln!(text, "\nThis command{also} accepts {}.", links.join(", ")).unwrap();
     }
     text
 }
@@ -133,7 +133,7 @@ fn commands() -> String {
     cli.build();
     let mut described = BTreeMap::new();
     let mut text = format!(
-        "You can also set every flag through its environment variable. An empty variable is treated as not set.\n{}",
+        "This page lists convene's commands and their flags. You can also set each flag through its environment variable. An empty environment variable is treated as unset.\n\nThese flags apply to all commands:\n{}",
         arguments(&cli, &mut described)
     );
     write!(
@@ -166,13 +166,13 @@ fn checks() -> String {
         ]
     });
     format!(
-        "`convene doctor` runs these checks. Each finding comes with its fix. A command that can destroy data begins with `#`, so that nothing happens if you paste a whole fix. If the condition above the command holds, run it without the `#`.\n\n{}",
-        table(&["check", "severity", "meaning"], rows)
+        "`convene doctor` runs the checks below, and prints a suggested fix for each problem that it finds.\n\nIn a suggested fix, any command that can destroy data is commented out with `#`, so it does not run if you paste the whole fix into a shell. Read the condition printed above such a command, and remove the `#` only if the condition applies to your cluster.\n\n{}",
+        table(&["Check", "Severity", "Description"], rows)
     )
 }
 
 fn reasons() -> String {
-    let codes = documented("crates/report/src/reason.rs", "pub enum Code {\n", "\n}");
+    let codes = documented_items("crates/report/src/reason.rs", "pub enum Code {\n", "\n}");
     let codes: Vec<(&str, &str, &str)> = codes
         .iter()
         .map(|(item, meaning)| {
@@ -182,7 +182,7 @@ fn reasons() -> String {
         })
         .collect();
     let mut reasons: Vec<Vec<String>> =
-        documented("crates/report/src/reason.rs", "\nreasons! {\n", "\n}")
+        documented_items("crates/report/src/reason.rs", "\nreasons! {\n", "\n}")
             .into_iter()
             .map(|(item, comment)| {
                 let (reason, name) = item.split_once(" => ").unwrap();
@@ -203,10 +203,10 @@ fn reasons() -> String {
         .into_iter()
         .map(|(_, code, meaning)| vec![code.to_owned(), meaning.to_owned()]);
     format!(
-        "Reasons appear in Events (`kubectl describe pod`), in the log and in a container's termination message.\n\n{}\n## Exit codes\n\n\
-         When convene exits because of a reason, it uses the code in the table. For most reasons, a server waits instead of exiting. Code 128 + n means that the process was terminated by signal n. Any other code comes from the agent.\n\n{}",
-        table(&["reason", "meaning", "what to do", "exit code"], reasons),
-        table(&["exit code", "meaning"], codes)
+        "A reason is a short identifier, such as `PeerUnknown`, for what convene is doing, what it is waiting for, or why it failed. Reasons appear in Kubernetes Events (`kubectl describe pod`), in the `reason` field of convene's log, and in the container's termination message.\n\nThe [exit code](#exit-codes) in the last column applies only if convene exits for that reason. For most reasons, a server waits instead of exiting.\n\n{}\n## Exit codes\n\n\
+         convene uses the exit codes below. An exit code of 128 + n means that the process was terminated by signal n. Any other exit code comes from the Consul agent.\n\n{}",
+        table(&["Reason", "Meaning", "What to do", "Exit code"], reasons),
+        table(&["Exit code", "Meaning"], codes)
     )
 }
 
@@ -257,7 +257,13 @@ fn rules(file: &str) -> Vec<Vec<String>> {
 }
 
 fn permissions() -> String {
-    let columns = ["resource", "name", "verbs", "why", "without it"];
+    let columns = [
+        "Resource",
+        "Resource names",
+        "Verbs",
+        "Purpose",
+        "Without it",
+    ];
     let servers = rules("deploy/server/access.yaml");
     let chart = rules("deploy/hashicorp-chart/access.yaml")
         .into_iter()
@@ -269,22 +275,22 @@ fn permissions() -> String {
     let failover = table(&columns, failover);
     let sync = table(&columns, rules("deploy/sync/access/access.yaml"));
     format!(
-        "The servers' Role in [deploy/server/access.yaml](../../deploy/server/access.yaml). Clients need no Role, unless they have [`sync`](#convene-sync). The component `secure` also reads and writes [its Secrets](../../deploy/components/secure/access.yaml).\n\n{}\n\
-         You can remove the permissions for Events and for Services, and `patch`, from that file, and outside of OpenShift also `delete`. If you want to remove any other permission, remove the whole Role: convene then [works by DNS](../security.md#rights).\n\n\
+        "This page lists the Kubernetes RBAC permissions that convene uses, and what happens if one is missing. Consul clients need no permissions unless they run [`convene sync`](#convene-sync). The `secure` component has [its own Role](../../deploy/components/secure/access.yaml), which lets it read and write the Secrets that it manages.\n\nThe Consul servers use the Role in [deploy/server/access.yaml](../../deploy/server/access.yaml):\n\n{}\n\
+         You can remove the rules for Events and Services and the `patch` permission on Pods. Unless you run on OpenShift, you can also remove the `delete` permission on the ConfigMap. If you cannot grant one of the other permissions, remove the whole Role instead. convene then [discovers the servers through DNS](../security.md#rights).\n\n\
          ## Fast failover\n\n\
-         The chart's value `fastFailover.enabled` adds [this Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
+         Setting the Helm value `fastFailover.enabled` adds [another Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
          ## A label selector\n\n\
-         `--discover=k8s:SELECTOR` needs permission to list Pods, which the Role above lacks. The Role in [deploy/examples/init-container-selector.yaml](../../deploy/examples/init-container-selector.yaml) is enough by itself, without a cluster marker or a restart lock:\n\n{selector}\n\
+         `--discover=k8s:SELECTOR` needs permission to list Pods, which the servers' Role does not grant. The Role in [deploy/examples/init-container-selector.yaml](../../deploy/examples/init-container-selector.yaml) is a minimal replacement for it. With that Role, convene uses neither a cluster marker nor a restart lock:\n\n{selector}\n\
          ## HashiCorp's chart\n\n\
-         The Role in [deploy/hashicorp-chart/access.yaml](../../deploy/hashicorp-chart/access.yaml) differs in these rules:\n\n{chart}\n\
+         Servers installed with HashiCorp's Helm chart use the Role in [deploy/hashicorp-chart/access.yaml](../../deploy/hashicorp-chart/access.yaml). It differs from the servers' Role above in these rules:\n\n{chart}\n\
          ## convene sync\n\n\
-         The ClusterRole in [deploy/sync/access/access.yaml](../../deploy/sync/access/access.yaml):\n\n{sync}",
+         `convene sync` uses the ClusterRole in [deploy/sync/access/access.yaml](../../deploy/sync/access/access.yaml):\n\n{sync}",
         table(&columns, servers)
     )
 }
 
 fn files() -> String {
-    let constants = documented(
+    let constants = documented_items(
         "src/volume.rs",
         "const DIRECTORY: &str = \"convene\";\n",
         "\n\n",
@@ -297,8 +303,8 @@ fn files() -> String {
         vec![code(item.split('"').nth(1).unwrap()), comment]
     });
     format!(
-        "convene writes these files below the agent's data directory. Only `convene/archive` holds secrets, because Consul's data has tokens and gossip keys. So does the snapshot `recovery-*.snap`, which `convene recover` saves.\n\n{}",
-        table(&["file", "content"], files)
+        "convene uses the files below. All paths are relative to the Consul agent's data directory.\n\nTreat `convene/archive`, `convene/log-copy` and the `recovery-*.snap` snapshots that `convene recover` saves as sensitive. They hold copies of Consul's data, which can include ACL tokens and gossip encryption keys. The other files contain no secrets.\n\n{}",
+        table(&["File", "Description"], files)
     )
 }
 
@@ -326,12 +332,12 @@ fn values_table() -> String {
             ]);
         }
     }
-    table(&["value", "default", "meaning"], rows)
+    table(&["Value", "Default", "Description"], rows)
 }
 
 fn values() -> String {
     format!(
-        "`helm install consul deploy` needs none of these values. Set them with `--set NAME=VALUE`, or write them into a file like [values.yaml](../../deploy/values.yaml) and add `-f FILE`. [The chart's README](../../deploy/README.md) has examples.\n\n{}",
+        "All values are optional: `helm install consul deploy` works with the defaults. To override a value, pass `--set NAME=VALUE`, or put it in a file with the same structure as [values.yaml](../../deploy/values.yaml) and pass `-f FILE`. See [the chart's README](../../deploy/README.md) for examples.\n\n{}",
         values_table()
     )
 }
@@ -355,8 +361,8 @@ fn metrics() -> String {
         }
     }
     format!(
-        "`convene run` serves these at `/metrics` of its [probe port](servers.md#probes).\n\n{}",
-        table(&["metric", "meaning"], rows)
+        "`convene run` serves these Prometheus metrics at `/metrics` on its [probe port](servers.md#probes).\n\n{}",
+        table(&["Metric", "Description"], rows)
     )
 }
 
@@ -369,7 +375,7 @@ fn compare(file: &str, page: &str) {
     }
     assert!(
         fs::read_to_string(&path).is_ok_and(|found| found == page),
-        "make reference, then review the diff of {file}"
+        "{file} is out of date: run `make reference` and review the diff"
     );
 }
 
@@ -377,17 +383,17 @@ fn compare(file: &str, page: &str) {
 fn the_reference_is_up_to_date() {
     let pages = [
         ("commands", "Commands", commands()),
-        ("checks", "Checks of convene doctor", checks()),
+        ("checks", "Doctor checks", checks()),
         ("reasons", "Reasons and exit codes", reasons()),
         ("permissions", "Permissions", permissions()),
         ("files", "Files on the volume", files()),
-        ("values", "Values of the Helm chart", values()),
-        ("metrics", "Metrics of convene", metrics()),
+        ("values", "Helm chart values", values()),
+        ("metrics", "Metrics", metrics()),
     ];
     for (name, title, text) in pages {
         compare(
             &format!("docs/reference/{name}.md"),
-            &format!("<!-- Made by `make reference`. -->\n\n# {title}\n\n{text}"),
+            &format!("<!-- Generated by `make reference`. Do not edit. -->\n\n# {title}\n\n{text}"),
         );
     }
 }

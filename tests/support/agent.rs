@@ -35,7 +35,7 @@ pub struct AgentApi {
 #[derive(Debug, Default)]
 pub struct SharedToken {
     secret: String,
-    was_refused: AtomicBool,
+    was_rejected: AtomicBool,
 }
 
 /// A voter of the Raft configuration.
@@ -53,13 +53,13 @@ impl SharedToken {
     pub fn new(secret: &str) -> Arc<Self> {
         Arc::new(Self {
             secret: secret.to_owned(),
-            was_refused: AtomicBool::new(false),
+            was_rejected: AtomicBool::new(false),
         })
     }
 
     /// Whether the token is non-empty and no agent has rejected it.
     pub fn is_usable(&self) -> bool {
-        !self.secret.is_empty() && !self.was_refused.load(Ordering::Relaxed)
+        !self.secret.is_empty() && !self.was_rejected.load(Ordering::Relaxed)
     }
 }
 
@@ -86,7 +86,7 @@ impl AgentApi {
             let response = request.send().await.ok()?;
             let status = response.status();
             if status == StatusCode::FORBIDDEN {
-                self.token.was_refused.store(true, Ordering::Relaxed);
+                self.token.was_rejected.store(true, Ordering::Relaxed);
             }
             Some((status.as_u16(), response.bytes().await.ok()?.to_vec()))
         })

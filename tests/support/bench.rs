@@ -1,4 +1,4 @@
-//! Settings, setups and statistics shared by the benches and `make chaos`.
+//! Configuration, cluster setups and statistics shared by the benchmarks and `make chaos`.
 
 pub mod locks;
 pub mod sides;

@@ -11,8 +11,9 @@ use std::process::{Child, Command, Stdio};
 /// The number of seconds after which a frozen disk is thawed even if the test is stuck.
 const THAW_AFTER_S: &str = "400";
 /// The major device number of Linux loop devices.
-const LOOP: u64 = 7;
-const FILLER: &str = "filler";
+const LOOP_MAJOR: u64 = 7;
+/// The file that [`LoopDisk::fill`] creates to use up space.
+const FILLER_FILE: &str = "filler";
 
 /// A mounted disk. Dropping it unmounts the disk and discards its data.
 pub struct LoopDisk {
@@ -61,22 +62,22 @@ impl LoopDisk {
         self.check_device()?;
         let found = statvfs(&self.path)?;
         let size = (found.blocks_available() * found.fragment_size()).saturating_sub(free);
-        File::create(self.path.join(FILLER))?;
+        File::create(self.path.join(FILLER_FILE))?;
         run(Command::new("fallocate")
             .arg(format!("--length={size}"))
-            .arg(self.path.join(FILLER)))
+            .arg(self.path.join(FILLER_FILE)))
     }
 
     /// Undoes [`LoopDisk::fill`].
     pub fn make_space(&self) -> io::Result<()> {
-        fs::remove_file(self.path.join(FILLER))
+        fs::remove_file(self.path.join(FILLER_FILE))
     }
 
     /// Fails unless the disk is still mounted, so that a test never freezes or fills the host's
     /// disk.
     fn check_device(&self) -> io::Result<()> {
         let device = fs::metadata(&self.path)?.dev();
-        if nix::sys::stat::major(device) == LOOP
+        if nix::sys::stat::major(device) == LOOP_MAJOR
             && device != fs::metadata(self.path.join(".."))?.dev()
         {
             return Ok(());

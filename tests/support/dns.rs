@@ -35,6 +35,7 @@ fn response(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
     }
     // Keep the header and the question, which ends with its type and class.
     let mut response = query[..at + 5].to_vec();
+    // Set the "response" and "recursion available" flags, and zero the record counts.
     (response[2], response[3]) = (response[2] | 0x80, 0x80);
     response[6..HEADER_LENGTH].fill(0);
     let Some(addresses) = names.get(&labels.join(".")) else {
@@ -45,6 +46,7 @@ fn response(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
         if let IpAddr::V4(address) = address
             && query[at + 1..at + 3] == TYPE_A
         {
+            // Byte 7 is the low byte of the answer count.
             response[7] += 1;
             // A pointer to the question's name, then type, class, TTL and data length.
             response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);

@@ -16,10 +16,10 @@ pub struct MockRequest {
     pub body: String,
 }
 
-/// Calls `each` for every connection, one at a time, until the test process exits.
-pub fn accept(address: SocketAddr, each: impl Fn(TcpStream) + Send + Sync + 'static) {
+/// Calls `on_connection` for every connection, one at a time, until the test process exits.
+pub fn accept(address: SocketAddr, on_connection: impl Fn(TcpStream) + Send + Sync + 'static) {
     let listener = TcpListener::bind(address).unwrap();
-    thread::spawn(move || listener.incoming().flatten().for_each(each));
+    thread::spawn(move || listener.incoming().flatten().for_each(on_connection));
 }
 
 /// Starts an HTTP server. `handler` returns the status code and JSON body, or `None` to close the
@@ -40,11 +40,12 @@ pub fn serve(
 fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let mut reader = BufReader::new(stream);
-    let mut first = String::new();
-    reader.read_line(&mut first)?;
+    let mut request_line = String::new();
+    reader.read_line(&mut request_line)?;
     let mut length = 0;
     loop {
         let mut line = String::new();
+        // An empty line (just CRLF) terminates the headers.
         if reader.read_line(&mut line)? <= 2 {
             break;
         }
@@ -54,7 +55,7 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
     }
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
-    let mut words = first.split(' ').map(str::to_owned);
+    let mut words = request_line.split(' ').map(str::to_owned);
     let (method, target) = (
         words.next().unwrap_or_default(),
         words.next().unwrap_or_default(),

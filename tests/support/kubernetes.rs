@@ -64,8 +64,9 @@ impl Kubernetes {
         Self { address, store }
     }
 
+    /// Returns the mock's default response to a request.
     pub fn handle(&self, request: &MockRequest) -> (u16, Value) {
-        let response = self.lock().answer(request);
+        let response = self.lock().respond(request);
         // Delay empty watch responses, because the client reconnects immediately.
         if response.1["type"] == "BOOKMARK" {
             std::thread::sleep(WATCH_PAUSE);
@@ -131,8 +132,8 @@ impl Kubernetes {
     }
 
     /// Makes access reviews for these resource attributes succeed.
-    pub fn allow(&self, right: &Value) {
-        self.lock().allowed = right.clone();
+    pub fn allow(&self, attributes: &Value) {
+        self.lock().allowed = attributes.clone();
     }
 
     pub fn access_reviews(&self) -> usize {
@@ -213,7 +214,7 @@ impl Kubernetes {
 }
 
 impl MockObjects {
-    fn answer(&mut self, request: &MockRequest) -> (u16, Value) {
+    fn respond(&mut self, request: &MockRequest) -> (u16, Value) {
         if request.path == "/readyz" {
             let is_starting = self
                 .failures
@@ -322,14 +323,14 @@ impl MockObjects {
                 && version(event) > Some(after)
                 && is_selected(&event["object"], query)
         };
-        let none = || {
+        let bookmark = || {
             let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"resourceVersion": after.to_string()}});
             json!({"type": "BOOKMARK", "object": object})
         };
         self.history
             .iter()
             .find(is_next)
-            .map_or_else(none, |(_, event)| event.clone())
+            .map_or_else(bookmark, |(_, event)| event.clone())
     }
 
     /// Adds the existing conditions that a status patch omits, as a strategic merge patch would
@@ -369,6 +370,7 @@ impl MockObjects {
             .push((resource, json!({"type": kind, "object": object})));
     }
 
+    /// Merges `change` into an object, creating it if necessary. Returns the updated object.
     fn change(&mut self, name: &str, change: &Value) -> Value {
         self.version += 1;
         let object = self.objects.entry(name.to_owned()).or_default();
@@ -376,10 +378,10 @@ impl MockObjects {
         if name.starts_with("secrets/") {
             object["kind"] = json!("Secret");
         }
-        let own_name = name.split_once('/').map(|(_, name)| name);
+        let short_name = name.split_once('/').map(|(_, name)| name);
         merge(
             object,
-            &json!({"metadata": {"name": own_name, "namespace": NAMESPACE, "resourceVersion": self.version.to_string()}}),
+            &json!({"metadata": {"name": short_name, "namespace": NAMESPACE, "resourceVersion": self.version.to_string()}}),
         );
         let object = object.clone();
         self.record_event("MODIFIED", name, object.clone());

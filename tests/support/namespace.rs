@@ -6,7 +6,7 @@
 
 mod consul;
 mod disturb;
-pub mod manual;
+pub mod doc_commands;
 mod volumes;
 
 pub use disturb::{NODES, partition_nodes, power_off_node};
@@ -251,11 +251,13 @@ impl TestNamespace {
     /// voters. Returns the voters, sorted by name.
     #[track_caller]
     pub fn formed(&self, count: usize) -> Vec<ListedVoter> {
-        self.wait_for("servers that are ready", || self.are_ready(count));
+        self.wait_for("servers that are ready", || {
+            self.all_ready_and_updated(count)
+        });
         self.wait_for_voters(count)
     }
 
-    fn are_ready(&self, count: usize) -> bool {
+    fn all_ready_and_updated(&self, count: usize) -> bool {
         let (sets, pods) = (self.list::<StatefulSet>(""), self.pods(&self.selector));
         let is_updated = |pod: &Value| {
             let revision = &pod["metadata"]["labels"]["controller-revision-hash"];

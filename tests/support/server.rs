@@ -113,12 +113,9 @@ impl LocalServer {
     }
 
     /// Returns a `convene` command with these arguments and this server's environment variables.
-    pub fn convene<W: AsRef<std::ffi::OsStr>>(
-        &self,
-        words: impl IntoIterator<Item = W>,
-    ) -> Command {
+    pub fn convene<W: AsRef<std::ffi::OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Command {
         let mut command = Command::new(convene());
-        command.args(words).stdin(Stdio::null()).env_clear();
+        command.args(args).stdin(Stdio::null()).env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         // `kubectl` keeps its cache in `HOME`.
         command.env("HOME", self.directory.path());
@@ -132,19 +129,19 @@ impl LocalServer {
         command
     }
 
-    /// Returns the command line of a real agent, followed by `more`. The agent is a client unless
-    /// `more` includes `-server`.
-    pub fn consul(&self, consul: &Path, more: &[&str]) -> Vec<String> {
+    /// Returns the command line of a real agent, followed by `extra_flags`. The agent is a client unless
+    /// `extra_flags` includes `-server`.
+    pub fn consul(&self, consul: &Path, extra_flags: &[&str]) -> Vec<String> {
         let file = self.file("tuning.hcl");
-        let mut words = vec![consul.display().to_string(), "agent".to_owned()];
-        words.extend([
+        let mut args = vec![consul.display().to_string(), "agent".to_owned()];
+        args.extend([
             format!("-bind={}", self.ip),
             format!("-client={}", self.ip),
             format!("-config-file={}", file.display()),
         ]);
-        words.push(format!("-data-dir={}", self.data.display()));
-        words.extend(more.iter().map(|word| (*word).to_owned()));
-        words
+        args.push(format!("-data-dir={}", self.data.display()));
+        args.extend(extra_flags.iter().map(|word| (*word).to_owned()));
+        args
     }
 
     /// Starts `convene run OPTIONS -- AGENT`.
@@ -161,10 +158,10 @@ impl LocalServer {
         self.spawn(command);
     }
 
-    /// Starts an agent without convene. `more` is as for [`Self::consul`].
-    pub fn run_plain(&mut self, consul: &Path, more: &[&str]) {
+    /// Starts an agent without convene. `extra_flags` is passed to [`Self::consul`].
+    pub fn run_plain(&mut self, consul: &Path, extra_flags: &[&str]) {
         let mut command = Command::new(consul);
-        command.args(&self.consul(consul, more)[1..]);
+        command.args(&self.consul(consul, extra_flags)[1..]);
         self.spawn(command);
     }
 
@@ -251,10 +248,10 @@ impl LocalServer {
 
     /// Returns how many log lines have this reason and mention `setting` in their message.
     pub fn count_mentioning(&self, reason: &str, setting: &str) -> usize {
-        let names = |line: &Value| line["message"].as_str().unwrap().contains(setting);
+        let mentions_setting = |line: &Value| line["message"].as_str().unwrap().contains(setting);
         let log = self.log();
         let lines = log.iter().filter(|line| line["reason"] == reason);
-        lines.filter(|line| names(line)).count()
+        lines.filter(|line| mentions_setting(line)).count()
     }
 
     /// Whether the server's process is running.
@@ -290,10 +287,10 @@ impl LocalServer {
     /// exits without logging it.
     pub fn until_logged(&self, reason: &str) -> Value {
         self.until(reason, || {
-            let runs = self.is_running();
+            let was_running = self.is_running();
             let line = self.logged(reason);
             assert!(
-                runs || line.is_some(),
+                was_running || line.is_some(),
                 "{} exited without logging {reason}",
                 self.name
             );
@@ -338,7 +335,7 @@ impl LocalServer {
     /// Like [`Self::store_whole_state`], but omits the chunked KV value, which a recovery cannot
     /// preserve once the agent has stopped.
     pub fn store_without_large_value(&self) -> WholeState {
-        self.until("the whole state", || {
+        self.until("the test data to be stored", || {
             WholeState::store(Acls::Off, &self.agent())
         })
     }

@@ -19,16 +19,16 @@ pub fn until<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
 /// Polls `find` until it returns a value or `limit` has elapsed.
 pub fn within<T>(
     limit: Duration,
-    pause: Duration,
+    interval: Duration,
     mut find: impl FnMut() -> Option<T>,
 ) -> Option<T> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let found = find();
-        if found.is_some() || begun.elapsed() > limit {
+        if found.is_some() || started.elapsed() > limit {
             return found;
         }
-        thread::sleep(pause);
+        thread::sleep(interval);
     }
 }
 
@@ -40,13 +40,14 @@ pub fn repeat_during<T>(
     work: impl FnOnce() -> T,
 ) -> T {
     thread::scope(|scope| {
+        // The sender is dropped when `work` returns or panics, which stops the thread.
         let (_working, done) = mpsc::channel::<()>();
         scope.spawn(move || {
             loop {
-                let begun = Instant::now();
+                let started = Instant::now();
                 step();
-                let rest = period.saturating_sub(begun.elapsed());
-                if done.recv_timeout(rest) != Err(RecvTimeoutError::Timeout) {
+                let remaining = period.saturating_sub(started.elapsed());
+                if done.recv_timeout(remaining) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
             }

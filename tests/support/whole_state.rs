@@ -18,10 +18,11 @@ pub enum Acls {
     On,
 }
 
-/// Each kind of object, with the value that was read back after storing it.
+/// The test data: one object of each kind, with the value that was read back after storing it.
 #[derive(Debug, Clone, Default)]
 pub struct WholeState(Vec<(ObjectKind, Value)>);
 
+/// The HTTP requests that write and read one kind of object.
 #[derive(Debug, Clone)]
 struct ObjectKind {
     name: &'static str,

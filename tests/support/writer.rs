@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 /// The default interval between writes: 20 per second.
 pub const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of voters is sampled once per this many writes.
-const WRITES_PER_COUNT: u32 = 4;
+const WRITES_PER_VOTER_SAMPLE: u32 = 4;
 const PREFIX: &str = "writes/";
 
+/// Writes KV entries at a fixed interval and records the outcomes.
 pub struct Writer {
     every: Duration,
     writes: Mutex<Writes>,
@@ -73,7 +74,7 @@ impl Writer {
                 let agent = writes.next().and_then(agent);
                 scope.spawn(|| self.write(agent));
             };
-            repeat_during(self.every * WRITES_PER_COUNT, count, || {
+            repeat_during(self.every * WRITES_PER_VOTER_SAMPLE, count, || {
                 repeat_during(self.every, write, || {
                     let result = disturb();
                     self.writes().end = Instant::now();

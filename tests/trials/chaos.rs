@@ -44,7 +44,7 @@ const HANGS: [u64; 2] = [8, 45];
 /// The bytes left free on a full disk, too few for the next WAL segment.
 const FULL_DISK_FREE_BYTES: u64 = 600_000;
 /// How long a drained node stays cordoned.
-const DRAINED: Duration = Duration::from_secs(3);
+const CORDON_DURATION: Duration = Duration::from_secs(3);
 /// The longest pause of writes that a planned step may cause.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// The initial number of servers.
@@ -122,23 +122,23 @@ fn main() {
     let seed = setting("CONVENE_CHAOS_SEED", fastrand::u64(..));
     println!("CONVENE_CHAOS_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
-    let all = match only_node() {
+    let all = match pinned_node() {
         Some(_) => SERVER_FAULTS.to_vec(),
         None => [&SERVER_FAULTS[..], &KUBERNETES_FAULTS].concat(),
     };
     let kinds = kinds(&all, random.fork());
-    let side = sides::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
-    let mut servers = side.servers();
+    let setup = sides::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
+    let mut servers = setup.servers();
     servers.write_every = WRITE_EVERY;
     servers.deadline = TIMEOUT;
     // Poll slowly: only write pauses are measured, and listing Pods costs CPU.
     servers.poll = Duration::from_secs(1);
-    let changes = [vec![servers.use_own_disks()], changes(side)].concat();
+    let changes = [vec![servers.use_own_disks()], changes(setup)].concat();
     reserve_node(&servers, "cordon", "on");
     let result = catch_unwind(AssertUnwindSafe(|| {
         servers.provide_volumes(SERVERS);
-        servers.apply_manifest(&side.manifest(&servers, &changes));
-        disturb(&servers, side, kinds, random);
+        servers.apply_manifest(&setup.manifest(&servers, &changes));
+        disturb(&servers, setup, kinds, random);
     }));
     reserve_node(&servers, "uncordon", "off");
     result.unwrap_or_else(|panic| resume_unwind(panic));
@@ -146,20 +146,20 @@ fn main() {
 }
 
 /// Returns the node that all servers are pinned to, if any.
-fn only_node() -> Option<usize> {
+fn pinned_node() -> Option<usize> {
     Some(setting("CONVENE_CHAOS_NODE", 0)).filter(|node| *node > 0)
 }
 
 /// Cordons or uncordons the pinned node, and turns Pod IP reuse on or off.
 fn reserve_node(servers: &TestNamespace, cordon: &str, reuse: &str) {
-    if let Some(node) = only_node() {
+    if let Some(node) = pinned_node() {
         servers.kubectl(&format!("{cordon} node{node}"));
         cluster(&["reuse", &node.to_string(), reuse]);
     }
 }
 
 /// Returns a JSON patch that lets servers share a node and be suspended.
-fn changes(side: &Side) -> Vec<Value> {
+fn changes(setup: &Side) -> Vec<Value> {
     let set = |field: &str, value| json!({"op": "add", "path": format!("/spec/template/spec/{field}"), "value": value});
     let term = json!({
         "topologyKey": "kubernetes.io/hostname",
@@ -173,12 +173,12 @@ fn changes(side: &Side) -> Vec<Value> {
         // PID 1 of a container would ignore SIGSTOP.
         set("shareProcessNamespace", json!(true)),
     ];
-    if side.has_convene_run() {
+    if setup.has_convene_run() {
         // Use small WAL segments, so that a few writes fill one.
         let small = "-hcl=raft_logstore { wal { segment_size_mb = 1 } }";
         changes.push(set("containers/0/args/-", json!(small)));
     }
-    if let Some(node) = only_node() {
+    if let Some(node) = pinned_node() {
         let selector = json!({"kubernetes.io/hostname": format!("node{node}")});
         let cordon = json!({"key": "node.kubernetes.io/unschedulable", "operator": "Exists"});
         changes.extend([
@@ -203,9 +203,10 @@ fn kinds(
     Box::new(chosen.take_while(move |_| Instant::now() < end))
 }
 
+/// Applies one disturbance of each of `kinds` in turn, and checks the cluster after each.
 fn disturb(
     servers: &TestNamespace,
-    side: &Side,
+    setup: &Side,
     kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
 ) {
@@ -216,7 +217,7 @@ fn disturb(
     let (mut replicas, mut count) = (SERVERS, 0);
     for kind in kinds {
         let disturbance = Disturbance::new(kind, replicas, &mut random);
-        let Some(disturbance) = disturbance.filter(|it| !it.is_unsupported(side, replicas)) else {
+        let Some(disturbance) = disturbance.filter(|it| !it.is_unsupported(setup, replicas)) else {
             continue;
         };
         let seconds = all_writes.begun.elapsed().as_secs();
@@ -227,7 +228,7 @@ fn disturb(
         let (writes, _) = servers.disturb(after, || disturbance.run(servers, replicas));
         println!("        healthy after {writes}");
         assert!(
-            !disturbance.is_planned(side, replicas) || writes.longest_pause() <= MAX_PAUSE,
+            !disturbance.is_planned(setup, replicas) || writes.longest_pause() <= MAX_PAUSE,
             "a planned step paused writes for more than {MAX_PAUSE:?}"
         );
         let agents = servers.agents();
@@ -256,16 +257,16 @@ fn check_restarts(
 ) {
     // Servers that reuse each other's IPs can lose track of the leader, and then need a restart
     // too.
-    let may_forget = only_node().is_some();
+    let may_lose_track_of_leader = pinned_node().is_some();
     for server in 0..replicas {
         // `--since` accepts only whole seconds and rejects 0.
         let (pod, since) = (servers.pod(server), begun.elapsed().as_secs() + 1);
         let log = servers.kubectl(&format!("logs {pod} -c consul --since={since}s"));
         if let Some(line) = log.lines().find(|line| line.contains("AgentRestarted")) {
             // Consul's leader can stop replicating to a server whose disk was full.
-            let starves_another = !faulty_disks.is_empty() && log.contains("ReplicationStuck");
+            let is_replication_stuck = !faulty_disks.is_empty() && log.contains("ReplicationStuck");
             assert!(
-                faulty_disks.contains(&server) || starves_another || may_forget,
+                faulty_disks.contains(&server) || is_replication_stuck || may_lose_track_of_leader,
                 "the disk of server {server} is healthy, but: {line}"
             );
             println!("        the agent of server {server} was restarted");
@@ -283,16 +284,16 @@ fn pause(servers: &TestNamespace, server: usize, seconds: u64) {
 }
 
 /// Makes the disks of some servers hang for this many seconds.
-fn hang(servers: &TestNamespace, some: &[usize], seconds: u64) {
-    let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
+fn hang(servers: &TestNamespace, targets: &[usize], seconds: u64) {
+    let disks: Vec<_> = targets.iter().map(|server| servers.disk(*server)).collect();
     let _frozen: Vec<_> = disks.iter().map(|disk| disk.freeze().unwrap()).collect();
     sleep(Duration::from_secs(seconds));
 }
 
 /// Fills the disks of some servers until their WAL segments are sealed, and then frees them one at
 /// a time. Waits until the servers persist writes again, because they stay Ready throughout.
-fn fill(servers: &TestNamespace, some: &[usize]) {
-    let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
+fn fill(servers: &TestNamespace, targets: &[usize]) {
+    let disks: Vec<_> = targets.iter().map(|server| servers.disk(*server)).collect();
     let agents = servers.agents();
     for disk in &disks {
         disk.fill(FULL_DISK_FREE_BYTES).unwrap();
@@ -304,7 +305,7 @@ fn fill(servers: &TestNamespace, some: &[usize]) {
         sleep(OUTAGE);
         disk.make_space().unwrap();
     }
-    for server in some {
+    for server in targets {
         agents[*server].catch_up();
     }
 }
@@ -319,16 +320,16 @@ fn cluster_id(servers: &TestNamespace, agent: &AgentApi) -> Value {
 impl Disturbance {
     /// Returns `None` if this kind does not apply to this number of servers.
     fn new(kind: &str, replicas: usize, random: &mut fastrand::Rng) -> Option<Self> {
-        let mut some: Vec<usize> = (0..replicas).collect();
-        random.shuffle(&mut some);
-        let two = some.iter().copied().take(2).collect();
-        some.truncate(random.usize(1..=replicas));
-        let server = some[0];
+        let mut targets: Vec<usize> = (0..replicas).collect();
+        random.shuffle(&mut targets);
+        let two = targets.iter().copied().take(2).collect();
+        targets.truncate(random.usize(1..=replicas));
+        let server = targets[0];
         let mut nodes = NODES;
         random.shuffle(&mut nodes);
         let disturbance = match kind {
-            "delete" => Self::Delete(some),
-            "kill" => Self::Kill(some),
+            "delete" => Self::Delete(targets),
+            "kill" => Self::Kill(targets),
             "kill-two" => Self::Kill(two),
             "pause" => Self::Pause(server, random.choice(PAUSES)?),
             "restart" => Self::Restart,
@@ -340,29 +341,29 @@ impl Disturbance {
             "scale-5" => Self::Scale(MAX_SERVERS),
             "apply" => Self::Apply(random.choice([1, SERVERS, MAX_SERVERS])?),
             "lead-last" => Self::LeadLast,
-            "hang-disks" => Self::HangDisks(some, random.choice(HANGS)?),
+            "hang-disks" => Self::HangDisks(targets, random.choice(HANGS)?),
             "hang-leader" => Self::HangLeader(random.choice(HANGS)?),
-            "fill-disks" => Self::FillDisks(some),
+            "fill-disks" => Self::FillDisks(targets),
             "drain" => Self::Drain(server),
             "cut" => Self::Cut(nodes[0], nodes[1]),
             "kill-node" => Self::KillNode(nodes[0]),
             "dead-node" => Self::DeadNode(nodes[0]),
             _ => Self::StopApi,
         };
-        let makes_sense = match disturbance {
+        let is_applicable = match disturbance {
             // The only server has the only copy of the data.
             Self::Wipe(_) | Self::StopAllLoseDisk(_) => replicas > 1,
             Self::UpAndDown => replicas < MAX_SERVERS,
             Self::Scale(count) => count != replicas,
             _ => true,
         };
-        makes_sense.then_some(disturbance)
+        is_applicable.then_some(disturbance)
     }
 
     /// Returns the servers whose disks are affected.
     fn disks(&self, servers: &TestNamespace) -> Vec<usize> {
         match self {
-            Self::HangDisks(some, _) | Self::FillDisks(some) => some.clone(),
+            Self::HangDisks(targets, _) | Self::FillDisks(targets) => targets.clone(),
             Self::HangLeader(_) => vec![servers.leader()],
             _ => Vec::new(),
         }
@@ -378,20 +379,20 @@ impl Disturbance {
     /// Whether this hits a documented limitation of the setup. Without a Role, a scale-down to one
     /// that also replaces server 0 looks like a shutdown of all servers. Only `convene run`
     /// restarts an agent whose disk was full.
-    fn is_unsupported(&self, side: &Side, replicas: usize) -> bool {
-        !side.reads_stateful_set() && *self == Self::Apply(1) && replicas > 1
-            || !side.has_convene_run() && matches!(self, Self::FillDisks(_))
+    fn is_unsupported(&self, setup: &Side, replicas: usize) -> bool {
+        !setup.reads_stateful_set() && *self == Self::Apply(1) && replicas > 1
+            || !setup.has_convene_run() && matches!(self, Self::FillDisks(_))
     }
 
     /// Whether every stopping server gets its grace period and the remaining ones keep a leader.
-    fn is_planned(&self, side: &Side, replicas: usize) -> bool {
+    fn is_planned(&self, setup: &Side, replicas: usize) -> bool {
         match self {
             Self::UpAndDown | Self::Scale(_) | Self::LeadLast => true,
             // Without a Role, servers that stop together with server 0 stay voters.
-            Self::Delete(some) if !side.reads_stateful_set() && some.contains(&0) => {
-                2 * some.len() < replicas
+            Self::Delete(targets) if !setup.reads_stateful_set() && targets.contains(&0) => {
+                2 * targets.len() < replicas
             }
-            Self::Delete(some) => some.len() < replicas,
+            Self::Delete(targets) => targets.len() < replicas,
             Self::Restart | Self::Drain(_) => replicas > 1,
             Self::Apply(count) => replicas > 1 && *count > 1,
             _ => false,
@@ -400,21 +401,21 @@ impl Disturbance {
 
     fn run(&self, servers: &TestNamespace, replicas: usize) {
         match self {
-            Self::Delete(some) => servers.delete(some),
-            Self::Kill(some) => servers.kill(some),
+            Self::Delete(targets) => servers.delete(targets),
+            Self::Kill(targets) => servers.kill(targets),
             Self::Restart => servers.restart(),
-            Self::Wipe(one) => {
+            Self::Wipe(target) => {
                 servers.kubectl(&format!(
                     "delete pvc data-{} --wait=false",
-                    servers.pod(*one)
+                    servers.pod(*target)
                 ));
-                servers.delete(&[*one]);
+                servers.delete(&[*target]);
             }
-            Self::Pause(one, seconds) => pause(servers, *one, *seconds),
-            Self::StopAllLoseDisk(one) => {
+            Self::Pause(target, seconds) => pause(servers, *target, *seconds),
+            Self::StopAllLoseDisk(target) => {
                 servers.scale(0);
                 servers.formed(0);
-                servers.kubectl(&format!("delete pvc data-{}", servers.pod(*one)));
+                servers.kubectl(&format!("delete pvc data-{}", servers.pod(*target)));
                 servers.scale(replicas);
             }
             Self::UpAndDown => {
@@ -433,9 +434,9 @@ impl Disturbance {
             Self::HangDisks(_, seconds) | Self::HangLeader(seconds) => {
                 hang(servers, &self.disks(servers), *seconds);
             }
-            Self::FillDisks(some) => fill(servers, some),
-            Self::Drain(one) => servers.drain(*one, DRAINED),
-            Self::Cut(one, other) => outage(|| partition_nodes(*one, *other)),
+            Self::FillDisks(targets) => fill(servers, targets),
+            Self::Drain(target) => servers.drain(*target, CORDON_DURATION),
+            Self::Cut(node, other) => outage(|| partition_nodes(*node, *other)),
             Self::KillNode(node) => outage(|| cluster(&["kill-node", &node.to_string()])),
             Self::DeadNode(node) => outage(|| power_off_node(*node)),
             Self::StopApi => outage(|| cluster(&["stop", "apiserver"])),
@@ -444,8 +445,8 @@ impl Disturbance {
 }
 
 /// Disrupts part of the test cluster, and repairs it after [`OUTAGE`].
-fn outage(break_it: impl FnOnce()) {
-    break_it();
+fn outage(disrupt: impl FnOnce()) {
+    disrupt();
     sleep(OUTAGE);
     cluster(&["heal"]);
     cluster(&["up"]);

@@ -20,17 +20,21 @@ pub fn run(
 /// Asserts that a schedule loses a write under the weakened `rules`, but not under convene's.
 /// Returns the cluster that convene's rules produce.
 #[track_caller]
-pub fn loses_only_under(rules: StartRules, size: usize, schedule: &[Vec<DiskEvent>]) -> DiskWorld {
+pub fn assert_loses_write_only_under(
+    rules: StartRules,
+    size: usize,
+    schedule: &[Vec<DiskEvent>],
+) -> DiskWorld {
     let lost = run(rules, size, schedule).expect_err("the weakened rules must lose a write");
     assert!(lost.contains("without the acknowledged"), "{lost}");
     run(StartRules::Convene, size, schedule).unwrap()
 }
 
-/// Asserts [`loses_only_under`] for three servers. Under convene's rules, `server` must not have
+/// Asserts [`assert_loses_write_only_under`] for three servers. Under convene's rules, `server` must not have
 /// started, and the cluster must become healthy once all servers are back.
 #[track_caller]
-pub fn waits_unless(rules: StartRules, server: usize, schedule: &[Vec<DiskEvent>]) {
-    let world = loses_only_under(rules, 3, schedule);
+pub fn assert_waits_for_data(rules: StartRules, server: usize, schedule: &[Vec<DiskEvent>]) {
+    let world = assert_loses_write_only_under(rules, 3, schedule);
     assert!(!world.runs(server), "a server started without its data");
     heal_cluster(world).unwrap();
 }
@@ -45,9 +49,9 @@ pub fn search_world(
     search(cases, draws(formed.size()), |draws| {
         let (mut world, mut schedule) = (formed.clone(), Vec::new());
         let played = draws.iter().try_for_each(|draw| {
-            let begun = schedule.len();
+            let first_new = schedule.len();
             schedule.extend(events(&world, draw));
-            world.play(&schedule[begun..])
+            world.play(&schedule[first_new..])
         });
         let failure = played.and_then(|()| check(world)).err()?;
         Some(format!("{failure} after {schedule:?}"))

@@ -1,6 +1,6 @@
 //! Schedules in which the operator copies, restores or moves volumes.
 
-use crate::checks::{heal_cluster, loses_only_under, run, waits_unless};
+use crate::checks::{assert_loses_write_only_under, assert_waits_for_data, heal_cluster, run};
 use crate::raft::ALL_ENTRIES;
 use crate::rules::StartRules;
 use crate::schedule::{elected, replicated, started, written};
@@ -18,7 +18,7 @@ fn copy_on_new_pvc_does_not_vote() {
         vec![DiskEvent::Kill(0)],
         elected(2, &[1]),
     ];
-    waits_unless(StartRules::WithoutCopies, 1, &schedule);
+    assert_waits_for_data(StartRules::WithoutCopies, 1, &schedule);
 }
 
 /// Moved volumes are indistinguishable from volumes restored from an older backup.
@@ -38,7 +38,7 @@ fn two_copies_do_not_outvote_a_current_volume() {
         started(&[0, 1, 2], 3),
         elected(2, &[1]),
     ];
-    let world = loses_only_under(StartRules::WithoutCopies, 3, &then);
+    let world = assert_loses_write_only_under(StartRules::WithoutCopies, 3, &then);
     assert!(!world.runs(1) && !world.runs(2));
 }
 
@@ -63,7 +63,7 @@ fn reappearing_lost_volumes_do_not_outvote_a_current_one() {
         started(&[1, 2], 3),
         elected(2, &[1]),
     ];
-    let world = loses_only_under(StartRules::WithoutCopies, 3, &then);
+    let world = assert_loses_write_only_under(StartRules::WithoutCopies, 3, &then);
     assert!(!world.runs(1) && !world.runs(2));
 }
 
@@ -97,5 +97,5 @@ fn copy_from_before_a_wipe_does_not_vote() {
         vec![DiskEvent::Kill(0)],
         elected(2, &[1]),
     ];
-    waits_unless(StartRules::WithoutNodeIds, 1, &schedule);
+    assert_waits_for_data(StartRules::WithoutNodeIds, 1, &schedule);
 }

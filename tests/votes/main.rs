@@ -4,6 +4,10 @@
 //! schedule is a random sequence of elections, writes, partitions, kills, disk losses and Raft
 //! configuration changes.
 //!
+//! Throughout the models, a server is identified by its StatefulSet ordinal, usually in a variable
+//! named `at` or `server`. A "claim" is a PVC, and "the marker" is the cluster marker: the
+//! ConfigMap in which convene records that a cluster exists.
+//!
 //! Three properties must hold:
 //!
 //! 1. Every leader has all acknowledged writes, no matter how many disks are lost.
@@ -50,7 +54,9 @@ mod search;
 mod stops;
 mod world;
 
-use checks::{heal_cluster, loses_only_under, run, search_world, waits_unless};
+use checks::{
+    assert_loses_write_only_under, assert_waits_for_data, heal_cluster, run, search_world,
+};
 use raft::ALL_ENTRIES;
 use rules::StartRules;
 use schedule::{elected, left, replicated, started, written};
@@ -135,9 +141,9 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
 /// Asserts that a five-server schedule loses a write under the weakened `rules`, but not under
 /// convene's. Server 0 is the leader, and every server except the last has the write.
 #[track_caller]
-fn votes_only_under(rules: StartRules, then: &[Vec<DiskEvent>]) {
+fn assert_five_servers_lose_write_only_under(rules: StartRules, then: &[Vec<DiskEvent>]) {
     let schedule = [elected(0, &[1, 2]), written(0, &[1, 2, 3]), then.concat()];
-    loses_only_under(rules, 5, &schedule);
+    assert_loses_write_only_under(rules, 5, &schedule);
 }
 
 #[test]
@@ -147,19 +153,19 @@ fn empty_servers_do_not_vote_while_data_can_return() {
     let others = || started(&[4, 1, 2, 3], 5);
     let prepared = || started(&[1, 2, 3], 5);
     // Server 0 is down.
-    votes_only_under(
+    assert_five_servers_lose_write_only_under(
         StartRules::VoteWithoutResponses,
         &[lost(), prepared(), others(), elected()],
     );
     // Server 0 is running, but the others can elect server 4 without it.
-    let zero = || started(&[0], 5);
-    votes_only_under(
+    let start_server_0 = || started(&[0], 5);
+    assert_five_servers_lose_write_only_under(
         StartRules::VoteDespiteData,
-        &[lost(), prepared(), zero(), others(), elected()],
+        &[lost(), prepared(), start_server_0(), others(), elected()],
     );
     // The disk of server 0 is not mounted.
     let unmounted = vec![DiskEvent::Unmount(0)];
-    votes_only_under(
+    assert_five_servers_lose_write_only_under(
         StartRules::VoteDespitePvcs,
         &[
             lost(),
@@ -179,7 +185,7 @@ fn uncommitted_removal_does_not_let_an_empty_server_start() {
         vec![DiskEvent::Cut(0, 1), DiskEvent::Cut(0, 2)],
         elected(2, &[1]),
     ];
-    waits_unless(
+    assert_waits_for_data(
         StartRules::AnyPeer,
         1,
         &after_a_loss(DiskEvent::Wipe(1), &then),
@@ -195,7 +201,7 @@ fn empty_server_waits_for_an_unresponsive_peer() {
         elected(2, &[1]),
     ];
     let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
-    waits_unless(StartRules::AllRespondingPeers, 1, &schedule);
+    assert_waits_for_data(StartRules::AllRespondingPeers, 1, &schedule);
 }
 
 #[test]
@@ -207,7 +213,7 @@ fn a_marker_keeps_an_empty_server_from_bootstrapping_while_the_others_are_down()
         elected(2, &[1]),
     ];
     let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
-    waits_unless(StartRules::WithoutMarker, 1, &schedule);
+    assert_waits_for_data(StartRules::WithoutMarker, 1, &schedule);
 }
 
 #[test]
@@ -225,7 +231,7 @@ fn servers_excluded_by_a_recovery_do_not_vote_after_a_power_loss() {
         power_loss,
         elected(1, &[2]),
     ];
-    waits_unless(
+    assert_waits_for_data(
         StartRules::WithoutId,
         1,
         &after_a_loss(DiskEvent::Kill(1), &then),
@@ -273,7 +279,7 @@ fn removed_while_down(removal: &[DiskEvent]) -> Vec<Vec<DiskEvent>> {
 #[test]
 fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
     let schedule = removed_while_down(&[DiskEvent::RecordRemoval(2), DiskEvent::Remove(0, 2)]);
-    waits_unless(StartRules::WithoutRemovals, 2, &schedule);
+    assert_waits_for_data(StartRules::WithoutRemovals, 2, &schedule);
 }
 
 /// This limitation is documented in `docs/limits.md`. The random schedules also include autopilot
@@ -314,7 +320,12 @@ fn a_volume_of_an_earlier_cluster_does_not_vote() {
         vec![DiskEvent::Kill(0)],
         elected(2, &[1]),
     ];
-    heal_cluster(loses_only_under(StartRules::WithoutId, 3, &schedule)).unwrap();
+    heal_cluster(assert_loses_write_only_under(
+        StartRules::WithoutId,
+        3,
+        &schedule,
+    ))
+    .unwrap();
 }
 
 #[test]
@@ -326,5 +337,5 @@ fn api_error_is_not_treated_as_a_missing_marker() {
         elected(2, &[1]),
     ];
     let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
-    waits_unless(StartRules::ErrorMeansNoMarker, 1, &schedule);
+    assert_waits_for_data(StartRules::ErrorMeansNoMarker, 1, &schedule);
 }

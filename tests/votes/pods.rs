@@ -11,10 +11,10 @@
 //! down ([`decisions`]). [`consul`] models elections and autopilot. A server may come back at a new
 //! address, at its previous one, or at another server's. Time advances in seconds.
 //!
-//! The model omits Consul behavior that is the same in both runs. Gossip knows every running agent.
-//! A server that took over another's address receives its requests, but counts only once. An empty
-//! server that finds no cluster starts just as plain Consul would, so property 1 no longer applies
-//! if Raft lists its address. That limitation is documented in `docs/limits.md`.
+//! The model omits Consul behavior that is the same in both runs. Gossip always lists every running
+//! agent. A server that took over another's address receives its requests, but counts only once. An
+//! empty server that finds no cluster starts just as plain Consul would, so property 1 no longer
+//! applies if Raft lists its address. That limitation is documented in `docs/limits.md`.
 
 mod consul;
 mod decisions;
@@ -64,13 +64,13 @@ impl PodSetup {
     }
 
     fn run(self, events: &[PodEvent]) -> PairedRun {
-        let mut sides = PairedRun {
+        let mut paired = PairedRun {
             convene: PodWorld::formed(self.size, self.rules, self.has_acls),
             plain: PodWorld::formed(self.size, PodRules::Plain, self.has_acls),
             schedule: Vec::new(),
         };
-        events.iter().for_each(|event| sides.apply(event));
-        sides
+        events.iter().for_each(|event| paired.apply(event));
+        paired
     }
 
     /// Searches for a schedule that violates a property, and returns it shrunk.
@@ -81,13 +81,13 @@ impl PodSetup {
             size: self.size,
         };
         search(cases, draws, |draws| {
-            let mut sides = self.run(&[]);
+            let mut paired = self.run(&[]);
             for draw in draws {
-                for event in events(&sides.convene, draw) {
-                    sides.apply(&event);
+                for event in events(&paired.convene, draw) {
+                    paired.apply(&event);
                 }
             }
-            fails(&sides).map(|text| format!("{self:?}: {text} after {:?}", sides.schedule))
+            fails(&paired).map(|text| format!("{self:?}: {text} after {:?}", paired.schedule))
         })
     }
 }
@@ -105,14 +105,15 @@ impl PairedRun {
 
 /// Maps a random draw to events.
 fn events(world: &PodWorld, draw: &Draw) -> Vec<PodEvent> {
-    let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
+    let (kind, a, b, subset) = (draw.kind, draw.a, draw.b, draw.subset.clone());
     let all = world.all();
     let at_new_address = PodEvent::Return(a, world.new_address());
+    // The width of each range is the event's weight.
     match kind {
-        0..5 => vec![PodEvent::Elect(a, some)],
+        0..5 => vec![PodEvent::Elect(a, subset)],
         5..7 => vec![PodEvent::Elect(a, all)],
-        7..13 => vec![PodEvent::Write(some)],
-        13..15 => vec![PodEvent::Autopilot(some)],
+        7..13 => vec![PodEvent::Write(subset)],
+        13..15 => vec![PodEvent::Autopilot(subset)],
         15..17 => vec![PodEvent::Pass(1 + b as u64)],
         17..19 => vec![PodEvent::Pass(70)],
         19..21 => vec![PodEvent::Kill(a)],
@@ -120,7 +121,7 @@ fn events(world: &PodWorld, draw: &Draw) -> Vec<PodEvent> {
         22..25 => vec![PodEvent::Wipe(a), at_new_address],
         25..27 => vec![PodEvent::Pause(a)],
         27 => vec![PodEvent::Resume(a)],
-        28 => vec![PodEvent::Delete(some)],
+        28 => vec![PodEvent::Delete(subset)],
         29 => vec![PodEvent::Delete(all), PodEvent::Pass(b as u64)],
         30..32 => vec![PodEvent::Delete(vec![a]), PodEvent::Pass(12)],
         32..35 => vec![at_new_address],
@@ -130,38 +131,41 @@ fn events(world: &PodWorld, draw: &Draw) -> Vec<PodEvent> {
 }
 
 /// Checks property 1, and describes the violation if there is one.
-fn loses_what_plain_consul_keeps(sides: &PairedRun) -> Option<String> {
-    let convene = sides.convene.settled(None);
-    if convene.lost.is_empty() || convene.has_reported_data_lost || convene.has_started_blindly {
+fn find_extra_write_loss(paired: &PairedRun) -> Option<String> {
+    let convene = paired.convene.settled(None);
+    if convene.lost.is_empty()
+        || convene.has_reported_data_lost
+        || convene.has_bootstrapped_at_listed_address
+    {
         return None;
     }
-    let plain = sides.plain.settled(None);
+    let plain = paired.plain.settled(None);
     let lost: Vec<_> = convene.lost.iter().filter(|it| plain.keeps(**it)).collect();
     (!lost.is_empty()).then(|| format!("only convene loses the writes {lost:?}"))
 }
 
 /// Checks property 2, and describes the violation if there is one.
-fn lacks_the_leader_of_plain_consul(sides: &PairedRun) -> Option<String> {
-    let mut sides = sides.clone();
-    sides.convene.end_stops();
-    let size = sides.convene.pods.len();
+fn find_extra_leader_loss(paired: &PairedRun) -> Option<String> {
+    let mut paired = paired.clone();
+    paired.convene.finish_shutdowns();
+    let size = paired.convene.pods.len();
     (0..size).map(Some).chain([None]).find_map(|absent| {
         let is_minority_gone = |later: &PodWorld| {
-            let is_lost = |at: usize| sides.convene.pods[at].is_lost || later.pods[at].is_lost;
+            let is_lost = |at: usize| paired.convene.pods[at].is_lost || later.pods[at].is_lost;
             2 * (0..size)
                 .filter(|at| Some(*at) == absent || is_lost(*at))
                 .count()
                 < size
         };
-        if !is_minority_gone(&sides.convene) {
+        if !is_minority_gone(&paired.convene) {
             return None;
         }
-        let convene = sides.convene.settled(absent);
+        let convene = paired.convene.settled(absent);
         // While servers come back, Consul itself may remove one whose address another has taken.
         if convene.leader().is_some() || !is_minority_gone(&convene) {
             return None;
         }
-        let plain = sides.plain.settled(absent);
+        let plain = paired.plain.settled(absent);
         (plain.leader().is_some() && plain.lost.is_empty())
             .then(|| format!("only plain Consul has a leader, without {absent:?}"))
     })
@@ -170,29 +174,31 @@ fn lacks_the_leader_of_plain_consul(sides: &PairedRun) -> Option<String> {
 #[test]
 fn convene_loses_no_write_that_plain_consul_keeps() {
     for setup in PodSetup::all(PodRules::Convene) {
-        assert_eq!(setup.search(600, loses_what_plain_consul_keeps), None);
+        assert_eq!(setup.search(600, find_extra_write_loss), None);
     }
 }
 
 #[test]
 fn convene_has_a_leader_whenever_plain_consul_has_one() {
     for setup in PodSetup::all(PodRules::Convene) {
-        assert_eq!(setup.search(300, lacks_the_leader_of_plain_consul), None);
+        assert_eq!(setup.search(300, find_extra_leader_loss), None);
     }
 }
 
 #[test]
 fn search_finds_lost_writes_if_a_timeout_or_new_address_grants_a_vote() {
-    for rules in [PodRules::VotesAfterAMinute, PodRules::InheritsBesideALeader] {
-        let found = PodSetup::of(3, rules).search(3000, loses_what_plain_consul_keeps);
+    for rules in [
+        PodRules::VotesAfterAMinute,
+        PodRules::InheritsIdDespiteLeader,
+    ] {
+        let found = PodSetup::of(3, rules).search(3000, find_extra_write_loss);
         assert!(found.is_some(), "{rules:?}");
     }
 }
 
 #[test]
-fn the_search_finds_a_wait_that_plain_consul_does_not_have() {
-    let found =
-        PodSetup::of(3, PodRules::WaitsForAll).search(300, lacks_the_leader_of_plain_consul);
+fn search_finds_unavailability_if_servers_wait_for_all_peers() {
+    let found = PodSetup::of(3, PodRules::WaitsForAll).search(300, find_extra_leader_loss);
     assert!(found.is_some());
 }
 
@@ -207,11 +213,11 @@ fn wiped_server_does_not_elect_a_lagging_one() {
         PodEvent::Pass(100),
         PodEvent::Elect(2, vec![0]),
     ];
-    let loses = |rules| loses_what_plain_consul_keeps(&PodSetup::of(3, rules).run(&schedule));
+    let loses = |rules| find_extra_write_loss(&PodSetup::of(3, rules).run(&schedule));
     assert!(loses(PodRules::VotesAfterAMinute).is_some());
     assert_eq!(loses(PodRules::Convene), None);
-    let sides = PodSetup::of(3, PodRules::Convene).run(&schedule);
-    assert!(sides.convene.settled(None).is_healthy());
+    let paired = PodSetup::of(3, PodRules::Convene).run(&schedule);
+    assert!(paired.convene.settled(None).is_healthy());
 }
 
 /// Returns events that elect `leader` and replicate a write to all servers.
@@ -224,11 +230,11 @@ fn led_by(leader: usize, size: usize) -> Vec<PodEvent> {
 /// terminating up to 2 s apart.
 #[test]
 fn cluster_survives_any_single_disk_loss_after_a_full_shutdown() {
-    for (setup, weaker) in PodSetup::all(PodRules::Convene)
+    for (setup, weakened) in PodSetup::all(PodRules::Convene)
         .into_iter()
         .zip(PodSetup::all(PodRules::AlwaysLeaves))
     {
-        let (size, mut weaker_fails) = (setup.size, false);
+        let (size, mut weakened_fails) = (setup.size, false);
         let servers = || 0..size;
         for (leader, late) in servers().flat_map(|a| servers().map(move |b| (a, b))) {
             for (lost, skew) in servers().flat_map(|lost| [(lost, 0), (lost, 2)]) {
@@ -243,10 +249,10 @@ fn cluster_survives_any_single_disk_loss_after_a_full_shutdown() {
                 let heals =
                     |setup: PodSetup| setup.run(&schedule).convene.settled(None).is_healthy();
                 assert!(heals(setup), "{setup:?} {schedule:?}");
-                weaker_fails = weaker_fails || !heals(weaker);
+                weakened_fails = weakened_fails || !heals(weakened);
             }
         }
-        assert!(weaker_fails, "{weaker:?}");
+        assert!(weakened_fails, "{weakened:?}");
     }
 }
 
@@ -255,15 +261,15 @@ fn cluster_survives_any_single_disk_loss_after_a_full_shutdown() {
 #[test]
 fn full_shutdown_of_three_servers_leaves_all_writes_on_each() {
     for leader in 0..3 {
-        let mut sides = PodSetup::of(3, PodRules::Convene).run(&led_by(leader, 3));
-        sides.apply(&PodEvent::Delete(vec![0, 1, 2]));
+        let mut paired = PodSetup::of(3, PodRules::Convene).run(&led_by(leader, 3));
+        paired.apply(&PodEvent::Delete(vec![0, 1, 2]));
         for _ in 0..10 {
-            sides.apply(&PodEvent::Pass(1));
-            sides.apply(&PodEvent::Write(vec![0, 1, 2]));
+            paired.apply(&PodEvent::Pass(1));
+            paired.apply(&PodEvent::Write(vec![0, 1, 2]));
         }
         let PodWorld {
             pods, acknowledged, ..
-        } = sides.convene;
+        } = paired.convene;
         assert!(acknowledged.len() > 1);
         for pod in pods {
             assert_eq!(
@@ -317,9 +323,9 @@ fn scale_down_keeps_a_leader_even_with_one_replica() {
 fn lost_majority_elects_a_survivor_and_reports_data_lost() {
     for (size, kept) in [(3, 1), (5, 2), (5, 1)] {
         let lost = (kept..size).map(PodEvent::Wipe).collect();
-        let sides =
+        let paired =
             PodSetup::of(size, PodRules::Convene).run(&[led_by(size - 1, size), lost].concat());
-        let [convene, plain] = [sides.convene, sides.plain].map(|side| side.settled(None));
+        let [convene, plain] = [paired.convene, paired.plain].map(|side| side.settled(None));
         assert!(
             convene.is_healthy() && convene.has_reported_data_lost,
             "{size}"

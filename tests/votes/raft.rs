@@ -16,6 +16,7 @@ use std::rc::Rc;
 /// An entry limit that exceeds the length of any log in the model.
 pub const ALL_ENTRIES: usize = 1000;
 
+/// A server in a Raft configuration. [`ip`] maps its `address` to an IP address.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ConfigPeer {
     /// The node ID.
@@ -193,10 +194,10 @@ impl Raft {
     /// Returns the peers that a leader replicates to. A removed peer still receives the entry that
     /// removes it.
     pub fn receivers(&self) -> Vec<ConfigPeer> {
-        let (since, peers) = self.configuration();
+        let (config_index, peers) = self.configuration();
         let mut receivers = peers.to_vec();
-        if since == self.log.len() && since > self.snapshot_length() {
-            let before = self.up_to(since - 1);
+        if config_index == self.log.len() && config_index > self.snapshot_length() {
+            let before = self.up_to(config_index - 1);
             let is_removed = |peer: &&ConfigPeer| self.peer(peer.id).is_none();
             receivers.extend(before.peers().iter().filter(is_removed));
         }
@@ -228,16 +229,16 @@ impl Raft {
             || self.has_voter(id) && self.last_log_position() <= candidate.last_log_position()
     }
 
-    /// Appends up to `most` of the leader's entries, but always installs its whole snapshot.
+    /// Appends up to `max_entries` of the leader's entries, but always installs its whole snapshot.
     /// Returns the resulting match index.
-    fn follow(&mut self, leader: &Self, most: usize) -> usize {
+    fn follow(&mut self, leader: &Self, max_entries: usize) -> usize {
         // Log matching: entries with the same index and term are assumed equal, as are all earlier
         // entries. That can be false after a recovery, or across two clusters.
         let mut common = self.log.len().min(leader.log.len());
         while common > 0 && self.log[common - 1].0 != leader.log[common - 1].0 {
             common -= 1;
         }
-        let sent = (common + most).clamp(leader.snapshot_length(), leader.log.len());
+        let sent = (common + max_entries).clamp(leader.snapshot_length(), leader.log.len());
         if common < leader.snapshot_length().max(self.snapshot_length()) {
             self.log = leader.log[..sent].to_vec();
         } else if common < sent {

@@ -36,27 +36,28 @@ mod properties;
 mod schedule;
 mod trial;
 mod view;
-mod weaker;
+mod weakened;
 mod world;
 
-use crate::search::{SEED, schedules, shortest};
+use crate::search::{SEED, schedules, shrink};
 use events::WorldEvent::{self, *};
 use fastrand::Rng;
 use properties::Violation;
 use schedule::{LostServers, Move};
 use std::collections::BTreeMap;
 use trial::{Limitation, Trial, TrialEnd};
-use weaker::RuleSet;
-use world::{ALL, ClusterOrigin, Harm, Installation, ServerFault, VolumeKind};
+use weakened::RuleSet;
+use world::{ALL, Harm, Installation, LeftoverPvcs, ServerFault, VolumeKind};
 
+/// Three servers on PVCs without convene. Most tests start from this installation.
 const PLAIN: Installation = Installation {
     size: 3,
     storage: VolumeKind::Claim,
-    past: ClusterOrigin::Nothing,
+    leftover_pvcs: LeftoverPvcs::Nothing,
     has_convene: false,
     keeps_addresses: false,
     is_ordered: false,
-    cleans_up: true,
+    removes_dead_servers: true,
     has_connect: true,
     acls_deny: false,
 };
@@ -90,8 +91,8 @@ fn generate(
 }
 
 /// Returns a schedule of the events, followed by a rescue that runs to completion.
-fn rescued(events: &[WorldEvent], names: LostServers) -> Vec<Move> {
-    let rescue = [Move::Begin(0, names), Move::Finish(0)];
+fn rescued(events: &[WorldEvent], lost_servers: LostServers) -> Vec<Move> {
+    let rescue = [Move::Begin(0, lost_servers), Move::Finish(0)];
     events
         .iter()
         .cloned()
@@ -110,7 +111,7 @@ fn rescue_upholds_all_properties() {
             Ok(()) => {}
             Err(TrialEnd::Limitation(limit)) => reached.push(format!("{limit:?}")),
             Err(TrialEnd::Violation(found)) => {
-                let (found, moves) = shortest(found, moves, |moves| {
+                let (found, moves) = shrink(found, moves, |moves| {
                     violation(setup, RuleSet::Production, moves)
                 });
                 panic!("{found:?}\n{setup:?}\n{moves:?}");
@@ -170,7 +171,7 @@ fn assert_only_weakened_rules_fail(
 #[test]
 fn weakened_rules_violate_a_property_in_common_failures() {
     for (rules, expected) in [
-        (RuleSet::ForcesBesideMajority, Violation::Rival),
+        (RuleSet::ForcesDespiteMajority, Violation::Rival),
         (RuleSet::NoFence, Violation::Rival),
         (RuleSet::SkipsUnknownLog, Violation::Destroyed),
         (RuleSet::EmptyIsLost, Violation::Rival),
@@ -192,7 +193,7 @@ fn weakened_rules_violate_a_property_in_rare_failures() {
         (RuleSet::CountsKeys, Violation::Destroyed),
         (
             RuleSet::ReplacesWhileRunning,
-            Violation::Lost(Harm::ClustersMet),
+            Violation::Lost(Harm::CrossClusterReplication),
         ),
         (RuleSet::KeepsClaims, Violation::Rival),
         (RuleSet::RepeatsChanges, Violation::RepeatedRevertedChange),
@@ -254,7 +255,7 @@ fn rescues_common_failures_without_the_lost_flag() {
         ),
         (
             Installation {
-                past: ClusterOrigin::Predecessor,
+                leftover_pvcs: LeftoverPvcs::Predecessor,
                 ..PLAIN
             },
             vec![DeleteClaims(two)],
@@ -311,7 +312,7 @@ fn consul_can_lose_writes_without_a_rescue() {
         (vec![Unmount(ALL.to_vec()), Settle(0)], Harm::NewCluster),
         (
             vec![SplitOff(2), RepairJoinList, Settle(0)],
-            Harm::ClustersMet,
+            Harm::CrossClusterReplication,
         ),
     ] {
         let moves = Vec::from_iter(events.into_iter().map(Move::World));
@@ -340,7 +341,7 @@ fn empty_servers_can_elect_a_server_that_a_rescue_has_started() {
     let (end, _) = run(setup, RuleSet::Production, &moves);
     assert_eq!(
         end,
-        Err(TrialEnd::Limitation(Limitation::StartedBesideEmpty))
+        Err(TrialEnd::Limitation(Limitation::StartedAmongEmptyServers))
     );
 }
 
@@ -413,7 +414,7 @@ fn rescue_cannot_detect_the_cluster_of_a_stopped_server() {
 #[test]
 fn voter_with_stale_configuration_must_be_declared_lost() {
     let setup = Installation {
-        cleans_up: false,
+        removes_dead_servers: false,
         ..PLAIN
     };
     let events = [

@@ -6,7 +6,7 @@ use crate::raft::{self, socket};
 use crate::world::ModelServer;
 use convene::lifecycle::cluster::marker::{Marker, MarkerStatus};
 use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
-use convene::lifecycle::start::decide::{Decision, Rule, Start, StartFacts, decide};
+use convene::lifecycle::start::decide::{Decision, Rule, StartFacts, StartPlan, decide};
 use convene_consul::RaftServer;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -98,7 +98,7 @@ pub fn peers(number: usize, replicas: usize, server: &ModelServer) -> Vec<Peer> 
 }
 
 impl StartRules {
-    pub fn have_marker(self) -> bool {
+    pub fn uses_marker(self) -> bool {
         !matches!(self, Self::None | Self::WithoutMarker)
     }
 
@@ -111,9 +111,9 @@ impl StartRules {
         server: &ModelServer,
         marker: MarkerStatus,
         deleted_claims: BTreeSet<String>,
-        is_lone_copy: bool,
-    ) -> Option<Start> {
-        let start_now = Some(Start {
+        is_copy_among_originals: bool,
+    ) -> Option<StartPlan> {
+        let start_now = Some(StartPlan {
             rule: Rule::Data,
             bootstrap_expect: None,
             archive: false,
@@ -127,17 +127,20 @@ impl StartRules {
             replicas: u32::try_from(replicas).ok(),
             ..Discovery::default()
         };
-        let mut lacks_it = discovery
+        let mut omits_this_server = discovery
             .in_cluster()
             .map(|(_, view)| !view.raft_peers.contains(&socket(number)));
-        let is_enough = match self {
+        let may_start = match self {
             Self::None => true,
             Self::AnyPeer | Self::AllRespondingPeers if !server.disk.is_empty() => true,
             Self::AnyPeer | Self::AllRespondingPeers if !has_queried_all => false,
-            Self::AnyPeer => lacks_it.any(|lacks| lacks),
-            Self::AllRespondingPeers => lacks_it.next()? && lacks_it.all(|lacks| lacks),
+            Self::AnyPeer => omits_this_server.any(|omits| omits),
+            Self::AllRespondingPeers => {
+                omits_this_server.next()? && omits_this_server.all(|omits| omits)
+            }
             _ => {
-                let is_lone_copy = is_lone_copy && self != Self::WithoutCopies;
+                let is_copy_among_originals =
+                    is_copy_among_originals && self != Self::WithoutCopies;
                 let mut volume = server.disk.volume.clone();
                 if self == Self::DistrustsPlainData {
                     volume.state.get_or_insert_default();
@@ -149,7 +152,7 @@ impl StartRules {
                     _ => Duration::from_secs(3600),
                 };
                 return match decide(&StartFacts {
-                    peer_on_old_claim: is_lone_copy.then(|| "another server".to_owned()),
+                    peer_on_old_claim: is_copy_among_originals.then(|| "another server".to_owned()),
                     marker,
                     deleted_claims,
                     waited,
@@ -160,7 +163,7 @@ impl StartRules {
                 };
             }
         };
-        start_now.filter(|_| is_enough)
+        start_now.filter(|_| may_start)
     }
 
     /// Treats the peers that these rules overlook as if they had lost their data.

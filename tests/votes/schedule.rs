@@ -15,17 +15,18 @@ pub fn draws(size: usize) -> DrawBounds {
 
 /// Maps a random draw to an event, or to a sequence of events that usually occur together.
 pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
-    let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
+    let (kind, a, b, subset) = (draw.kind, draw.a, draw.b, draw.subset.clone());
     let (size, all) = (world.size(), world.all());
     let leader = world.leader().filter(|_| draw.is_at_leader).unwrap_or(a);
     let start = |server| started(&[server], size);
+    // The width of each range is the event's weight.
     match kind {
-        0..18 => elected(a, &some),
-        18..20 => vec![DiskEvent::Campaign(a), DiskEvent::RequestVotes(a, some)],
-        20..22 => vec![DiskEvent::RequestVotes(a, some), DiskEvent::Win(a)],
-        22..36 => written(leader, &some),
+        0..18 => elected(a, &subset),
+        18..20 => vec![DiskEvent::Campaign(a), DiskEvent::RequestVotes(a, subset)],
+        20..22 => vec![DiskEvent::RequestVotes(a, subset), DiskEvent::Win(a)],
+        22..36 => written(leader, &subset),
         36..50 => replicated(leader, &[b]),
-        50..54 => vec![DiskEvent::Send(leader, b, some.len())],
+        50..54 => vec![DiskEvent::Send(leader, b, subset.len())],
         54..56 => vec![DiskEvent::Commit(leader)],
         56..58 => vec![DiskEvent::Remove(leader, b)],
         58..62 => [
@@ -39,16 +40,16 @@ pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
         74..77 => vec![DiskEvent::Heal(a, b)],
         77..82 => vec![DiskEvent::Kill(a)],
         82..85 => vec![DiskEvent::Wipe(a)],
-        85..87 => [vec![DiskEvent::Restore(a, some.len(), b == a)], start(a)].concat(),
-        87..90 => vec![DiskEvent::Discover(a, some)],
+        85..87 => [vec![DiskEvent::Restore(a, subset.len(), b == a)], start(a)].concat(),
+        87..90 => vec![DiskEvent::Discover(a, subset)],
         90..94 => vec![DiskEvent::Start(a)],
-        100..103 => vec![DiskEvent::Reinstall(some)],
+        100..103 => vec![DiskEvent::Reinstall(subset)],
         103..106 => [vec![DiskEvent::Recover(a, b == a)], start(a)].concat(),
         106..108 => {
             let recovery = vec![DiskEvent::Reinstall(vec![]), DiskEvent::Recover(a, false)];
             [recovery, start(a), elected(a, &[]), written(a, &[])].concat()
         }
-        108..116 => some
+        108..116 => subset
             .iter()
             .map(|server| DiskEvent::Ready(*server))
             .collect(),
@@ -66,7 +67,7 @@ pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
         147 => [vec![DiskEvent::RestoreAll(b == a)], started(&all, size)].concat(),
         148 => vec![DiskEvent::DeleteMarker],
         149..152 => vec![DiskEvent::Kill(b), DiskEvent::CleanUp(leader, b)],
-        152..154 => vec![DiskEvent::Lose(some)],
+        152..154 => vec![DiskEvent::Lose(subset)],
         // All servers but one lose their disks.
         154 => vec![DiskEvent::Lose(
             all.into_iter().filter(|server| *server != a).collect(),
@@ -76,7 +77,7 @@ pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
         159 => vec![DiskEvent::Move(a)],
         170..172 => vec![DiskEvent::Leave(a)],
         172..174 => vec![DiskEvent::Stop(a)],
-        174 => some.into_iter().map(DiskEvent::Stop).collect(),
+        174 => subset.into_iter().map(DiskEvent::Stop).collect(),
         175 => scaled_down(1 + b, size),
         176..179 => vec![DiskEvent::Interrupt],
         179..181 => vec![DiskEvent::Replace(b)],
@@ -118,6 +119,7 @@ fn joined(leader: usize, server: usize, size: usize) -> Vec<DiskEvent> {
     .concat()
 }
 
+/// Returns the events of `server` campaigning and requesting the votes of the servers `by`.
 pub fn elected(server: usize, by: &[usize]) -> Vec<DiskEvent> {
     vec![
         DiskEvent::Campaign(server),

@@ -13,7 +13,8 @@ pub struct Draw {
     pub b: usize,
     /// Whether a leader event applies to the current leader rather than to server `a`.
     pub is_at_leader: bool,
-    pub some: Vec<usize>,
+    /// A random subset of the servers.
+    pub subset: Vec<usize>,
 }
 
 /// The bounds of a random schedule.
@@ -47,23 +48,23 @@ pub fn search(
         a: a % size,
         b,
         is_at_leader: a >= size,
-        some: (0..size).filter(|at| bits & (1 << at) != 0).collect(),
+        subset: (0..size).filter(|at| bits & (1 << at) != 0).collect(),
     };
     (0..schedules(cases)).find_map(|_| {
         let length = 1 + usize::from(numbers().3) * limits.length / 256;
         let draws: Vec<Draw> = (0..length).map(|_| draw(numbers())).collect();
-        Some(shortest(fails(&draws)?, draws, &fails).0)
+        Some(shrink(fails(&draws)?, draws, &fails).0)
     })
 }
 
-/// Returns the number of schedules to run: `CONVENE_SCHEDULES` if set, otherwise `short`.
-pub fn schedules(short: usize) -> usize {
-    let long = std::env::var("CONVENE_SCHEDULES").ok();
-    long.and_then(|it| it.parse().ok()).unwrap_or(short)
+/// Returns the number of schedules to run: `CONVENE_SCHEDULES` if set, otherwise `default`.
+pub fn schedules(default: usize) -> usize {
+    let configured = std::env::var("CONVENE_SCHEDULES").ok();
+    configured.and_then(|it| it.parse().ok()).unwrap_or(default)
 }
 
 /// Shrinks a failing schedule by dropping every draw that the failure does not depend on.
-pub fn shortest<T: Clone, Failure>(
+pub fn shrink<T: Clone, Failure>(
     mut failure: Failure,
     mut draws: Vec<T>,
     fails: impl Fn(&[T]) -> Option<Failure>,

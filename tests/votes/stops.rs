@@ -1,6 +1,6 @@
 //! Schedules in which servers stop, leave or come back. Each one fails under a weakened rule.
 
-use crate::checks::{heal_cluster, loses_only_under, regains_leader, run};
+use crate::checks::{assert_loses_write_only_under, heal_cluster, regains_leader, run};
 use crate::raft::{ALL_ENTRIES, socket};
 use crate::rules::StartRules;
 use crate::schedule::{elected, replicated, scaled_down, started, written};
@@ -9,7 +9,7 @@ use crate::world::{DiskEvent, DiskWorld};
 /// Asserts that the cluster becomes healthy after a schedule under convene's rules, but not under
 /// the weakened `rules`.
 #[track_caller]
-fn heals_unless(rules: StartRules, size: usize, schedule: &[Vec<DiskEvent>]) {
+fn assert_heals_except_under(rules: StartRules, size: usize, schedule: &[Vec<DiskEvent>]) {
     heal_cluster(run(rules, size, schedule).unwrap())
         .expect_err("the weakened rules must prevent recovery");
     heal_cluster(run(StartRules::Convene, size, schedule).unwrap()).unwrap();
@@ -29,7 +29,7 @@ fn failed_leave_keeps_the_marker_entries() {
         started(&[0], 3),
         elected(0, &[]),
     ];
-    heal_cluster(loses_only_under(
+    heal_cluster(assert_loses_write_only_under(
         StartRules::DropsMarkerEntries,
         3,
         &schedule,
@@ -46,13 +46,13 @@ fn cluster_recovers_after_unconfirmed_leaves() {
         [0, 1, 2].map(DiskEvent::Leave).to_vec(),
         [0, 1, 2].map(DiskEvent::Stop).to_vec(),
     ];
-    heals_unless(StartRules::AssumesRemoval, 3, &schedule);
+    assert_heals_except_under(StartRules::AssumesRemoval, 3, &schedule);
 }
 
 /// All PVCs are new and only one volume was restored. The start order must not matter.
 #[test]
 fn cluster_recovers_from_one_restored_volume() {
-    let only = |restored: usize| {
+    let restore_only = |restored: usize| {
         let events = [
             elected(0, &[1, 2]),
             written(0, &[1, 2]),
@@ -65,16 +65,16 @@ fn cluster_recovers_from_one_restored_volume() {
         ];
         events.concat()
     };
-    let after = |restored: usize, first: usize, rules| {
+    let heal_after_start = |restored: usize, first: usize, rules| {
         let order: Vec<usize> = (first..first + 3).map(|server| server % 3).collect();
-        let schedule = [only(restored), started(&order, 3)];
+        let schedule = [restore_only(restored), started(&order, 3)];
         heal_cluster(run(rules, 3, &schedule).unwrap())
     };
     // The first server bootstraps and votes for the restored one, which then re-adds it.
-    let replaced = |restored: usize, first: usize| {
+    let assert_regains_leader = |restored: usize, first: usize| {
         let last = 3 - restored - first;
         let schedule = [
-            only(restored),
+            restore_only(restored),
             started(&[first, restored], 3),
             elected(restored, &[first]),
             written(restored, &[first]),
@@ -88,14 +88,14 @@ fn cluster_recovers_from_one_restored_volume() {
         assert_eq!(regains_leader(world, None), Ok(true), "{restored} {first}");
     };
     for restored in 0..3 {
-        replaced(restored, (restored + 1) % 3);
-        replaced(restored, (restored + 2) % 3);
+        assert_regains_leader(restored, (restored + 1) % 3);
+        assert_regains_leader(restored, (restored + 2) % 3);
     }
     let mut fails = false;
     for restored in 0..3 {
         for first in 0..3 {
-            after(restored, first, StartRules::Convene).unwrap();
-            fails |= after(restored, first, StartRules::ForgetsClaims).is_err();
+            heal_after_start(restored, first, StartRules::Convene).unwrap();
+            fails |= heal_after_start(restored, first, StartRules::ForgetsClaims).is_err();
         }
     }
     assert!(fails, "the weakened rules never failed");
@@ -117,7 +117,7 @@ fn recreated_marker_outlives_the_pvc_of_its_writer() {
         started(&[0, 2, 1], 3),
         elected(1, &[2]),
     ];
-    loses_only_under(StartRules::ForgetsClaims, 3, &schedule);
+    assert_loses_write_only_under(StartRules::ForgetsClaims, 3, &schedule);
 }
 
 /// convene is removed, two disks are replaced under plain Consul, and convene is added back.
@@ -138,7 +138,7 @@ fn data_written_by_plain_consul_is_not_stale() {
             DiskEvent::Kill(1),
         ],
     ];
-    heals_unless(StartRules::DistrustsPlainData, 3, &schedule);
+    assert_heals_except_under(StartRules::DistrustsPlainData, 3, &schedule);
 }
 
 /// One cluster spans two StatefulSets that are scaled to 0 simultaneously. The servers of each
@@ -162,9 +162,11 @@ fn stateful_sets_that_stop_together_keep_their_votes() {
         }
         world
     };
-    let returns = |world: &DiskWorld| {
+    let tolerates_one_absent_server = |world: &DiskWorld| {
         (0..5).all(|absent| regains_leader(world.clone(), Some(absent)).unwrap())
     };
-    assert!(returns(&stopped(StartRules::Convene)));
-    assert!(!returns(&stopped(StartRules::LeavesAnyway)));
+    assert!(tolerates_one_absent_server(&stopped(StartRules::Convene)));
+    assert!(!tolerates_one_absent_server(&stopped(
+        StartRules::LeavesAnyway
+    )));
 }

@@ -135,7 +135,7 @@ pub struct DiskWorld {
     /// the last one.
     pub marker: Option<Marker>,
     /// A counter for generating unique PVC UIDs and node IDs.
-    names: usize,
+    name_counter: usize,
     /// The node ID that each server last started with. The Raft configuration lists it even while
     /// the disk is missing.
     node_ids: Vec<String>,
@@ -144,6 +144,7 @@ pub struct DiskWorld {
     /// The loss limit: how many servers a schedule may have lost at the same time.
     losses: usize,
     pub servers: Vec<ModelServer>,
+    /// The pairs of servers that are partitioned from each other, lower ordinal first.
     cut: BTreeSet<(usize, usize)>,
     /// The servers that lost their disk or were removed. Each stays in the set until it is a voter
     /// again and has every committed entry.
@@ -155,7 +156,7 @@ pub struct DiskWorld {
     pub replicas: usize,
     api_fails: bool,
     /// Whether the next ledger update is interrupted between its two writes.
-    interrupts: bool,
+    interrupts_next_update: bool,
     /// Whether a leader may lack acknowledged writes, as with plain Consul.
     pub allows_lost_writes: bool,
     /// Every acknowledged write, with its term.
@@ -234,8 +235,8 @@ impl DiskWorld {
         let servers = (0..size).map(server).collect();
         Self {
             rules,
-            marker: Some(marker).filter(|_| rules.have_marker()),
-            names: size,
+            marker: Some(marker).filter(|_| rules.uses_marker()),
+            name_counter: size,
             node_ids: (0..size).map(node_id).collect(),
             last_recovery: None,
             losses,
@@ -246,7 +247,7 @@ impl DiskWorld {
             voters: (0..size).collect(),
             replicas: size,
             api_fails: false,
-            interrupts: false,
+            interrupts_next_update: false,
             allows_lost_writes: false,
             acknowledged: BTreeMap::new(),
             writes: 0,
@@ -275,7 +276,7 @@ impl DiskWorld {
                 self.writes += 1;
                 self.append(*at, Entry::Write(self.writes));
             }
-            DiskEvent::Send(from, to, most) => self.replicate(*from, *to, *most),
+            DiskEvent::Send(from, to, max_entries) => self.replicate(*from, *to, *max_entries),
             DiskEvent::Commit(at) => self.acknowledge(*at),
             DiskEvent::Remove(at, server) | DiskEvent::CleanUp(at, server) => {
                 self.remove(*at, *server)
@@ -332,7 +333,7 @@ impl DiskWorld {
             }
             DiskEvent::Leave(server) => self.request_leave(*server),
             DiskEvent::Stop(server) => self.stop(*server),
-            DiskEvent::Interrupt => self.interrupts = true,
+            DiskEvent::Interrupt => self.interrupts_next_update = true,
             DiskEvent::Replace(server) => self.replace_without_convene(*server),
             DiskEvent::DeleteMarker => self.delete_marker(),
             DiskEvent::Reinstall(lost) => {
@@ -340,7 +341,7 @@ impl DiskWorld {
                 self.lose_claims(lost);
             }
             DiskEvent::Lose(lost) => self.lose_claims(lost),
-            DiskEvent::Unmount(server) if self.knows_claim(*server) => {
+            DiskEvent::Unmount(server) if self.has_recorded_claim(*server) => {
                 let disk = std::mem::take(&mut self.servers[*server].disk);
                 self.lose(*server, ModelDisk::default());
                 self.servers[*server].unmounted.get_or_insert(disk);
@@ -498,7 +499,7 @@ impl DiskWorld {
         }
         self.cancel_recovery_if_void(number);
         self.record_loss(number);
-        let is_lone_copy = self.is_lone_copy(number);
+        let is_copy_among_originals = self.is_copy_among_originals(number);
         let (server, marker) = (&self.servers[number], self.marker_status());
         let start = self.rules.start(
             number,
@@ -506,7 +507,7 @@ impl DiskWorld {
             server,
             marker,
             self.deleted_claims(number),
-            is_lone_copy,
+            is_copy_among_originals,
         );
         // Discard the responses, so that the server queries its peers again before the next
         // decision.
@@ -515,7 +516,7 @@ impl DiskWorld {
         }
         let Some(start) = start else { return };
         let needs_marker = start.archive || self.servers[number].disk.is_empty();
-        let is_unreadable = self.api_fails && self.rules.have_marker();
+        let is_unreadable = self.api_fails && self.rules.uses_marker();
         if needs_marker && is_unreadable && self.rules != StartRules::ErrorMeansNoMarker
             || !self.record_start(number, start)
         {

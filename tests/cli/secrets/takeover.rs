@@ -1,7 +1,9 @@
 //! Tests how `convene secrets` adopts existing state: Secrets created by the earlier `secure.sh`
 //! script or by the user, and Consul's configuration.
 
-use crate::common::secrets::{CA_SECRET, CERTIFICATE, Cluster, SERVER, TRUSTED};
+use crate::common::secrets::{
+    CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
+};
 use convene_controllers::secrets::authority::is_valid_for;
 use serde_json::{Map, Value};
 use std::fs;
@@ -22,13 +24,13 @@ pub const NAMES: [&str; 5] = [
 
 /// Whether a client that trusts the ConfigMap `consul-ca` accepts the servers' certificate for
 /// these names, `days` from now.
-pub fn is_valid(cluster: &Cluster, names: &[&str], days: u64) -> bool {
+pub fn is_valid(cluster: &SecretsHarness, names: &[&str], days: u64) -> bool {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let time = SystemTime::now() + Duration::from_secs(days * 86400);
-    let certificate = cluster.value(CERTIFICATE, "tls.crt");
+    let certificate = cluster.value(SERVER_TLS_SECRET, "tls.crt");
     is_valid_for(
         &certificate,
-        &cluster.value(TRUSTED, "ca.pem"),
+        &cluster.value(CA_BUNDLE, "ca.pem"),
         &names,
         time,
     )
@@ -41,21 +43,21 @@ fn unreadable_ca_key_is_never_replaced() {
         "no key",
         "-----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY-----\n",
     ] {
-        let mut cluster = Cluster::new();
+        let mut cluster = SecretsHarness::new();
         let objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
-        for name in [CA_SECRET, TRUSTED] {
+        for name in [CA_SECRET, CA_BUNDLE] {
             cluster.kubernetes.apply(name, objects[name].clone());
         }
         cluster.write(CA_SECRET, "tls.key", key);
-        let before = [CA_SECRET, TRUSTED].map(|name| cluster.kubernetes.get(name));
+        let before = [CA_SECRET, CA_BUNDLE].map(|name| cluster.kubernetes.get(name));
         cluster.start_secrets();
         assert_eq!(cluster.secrets.wait_for_exit(), 78, "{key}");
         assert!(cluster.secrets.logged("SecretUnusable").is_some());
         assert_eq!(
-            [CA_SECRET, TRUSTED].map(|name| cluster.kubernetes.get(name)),
+            [CA_SECRET, CA_BUNDLE].map(|name| cluster.kubernetes.get(name)),
             before
         );
-        assert_eq!(cluster.kubernetes.get(CERTIFICATE), Value::Null);
+        assert_eq!(cluster.kubernetes.get(SERVER_TLS_SECRET), Value::Null);
     }
 }
 
@@ -98,10 +100,10 @@ fn certificate_sans_follow_consuls_config() {
             "server.b.consul",
         ),
     ] {
-        let mut cluster = Cluster::new();
+        let mut cluster = SecretsHarness::new();
         fs::write(cluster.path("config").join(file), text).unwrap();
         cluster.start_secrets();
-        cluster.until_value(CERTIFICATE, "tls.crt");
+        cluster.until_value(SERVER_TLS_SECRET, "tls.crt");
         assert!(is_valid(&cluster, &[name, "localhost"], 0), "{text}");
         assert!(!is_valid(&cluster, &["server.c.consul"], 0));
         // The Helm chart passes more config in an environment variable.
@@ -113,7 +115,7 @@ fn certificate_sans_follow_consuls_config() {
             is_valid(&cluster, &["server.helm.x"], 0).then_some(())
         });
     }
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     fs::write(cluster.path("config/server.hcl"), "datacenter = {").unwrap();
     cluster.start_secrets();
     assert_eq!(cluster.secrets.wait_for_exit(), 64);
@@ -121,23 +123,23 @@ fn certificate_sans_follow_consuls_config() {
 
 #[test]
 fn gossip_secret_without_a_key_blocks_only_a_new_cluster() {
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     cluster.write("secrets/consul-gossip", "key", "a2V5");
     cluster.start_secrets();
     assert_eq!(cluster.secrets.wait_for_exit(), 78);
-    assert_eq!(cluster.kubernetes.get(SERVER), Value::Null);
+    assert_eq!(cluster.kubernetes.get(SERVER_TOKEN_SECRET), Value::Null);
 
-    cluster.write(SERVER, "token.hcl", "");
+    cluster.write(SERVER_TOKEN_SECRET, "token.hcl", "");
     cluster.start_secrets();
-    cluster.until_value(CERTIFICATE, "tls.crt");
+    cluster.until_value(SERVER_TLS_SECRET, "tls.crt");
     assert!(cluster.secrets.logged("SecretUnusable").is_some());
 }
 
 #[test]
 fn certificate_covers_all_service_and_pod_names() {
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     cluster.start_secrets();
-    cluster.until_value(CERTIFICATE, "tls.crt");
+    cluster.until_value(SERVER_TLS_SECRET, "tls.crt");
     let names = [
         "consul-server.demo.svc",
         "consul-server-4.demo",
@@ -152,7 +154,7 @@ fn certificate_covers_all_service_and_pod_names() {
 #[test]
 #[ignore = "needs openssl"]
 fn ca_with_name_constraints_still_signs() {
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 999 \
         -keyout tls.key -out tls.crt -subj /CN=own -addext 'nameConstraints=excluded;DNS:service.consul'";
     let mut shell = std::process::Command::new("sh");
@@ -165,6 +167,6 @@ fn ca_with_name_constraints_still_signs() {
         );
     }
     cluster.start_secrets();
-    cluster.until_value(CERTIFICATE, "tls.crt");
+    cluster.until_value(SERVER_TLS_SECRET, "tls.crt");
     assert!(is_valid(&cluster, &NAMES, 0));
 }

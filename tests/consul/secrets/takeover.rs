@@ -2,7 +2,9 @@
 //! script or by the user, and Consul's configuration.
 
 use crate::cli::secrets::takeover::{NAMES, SCRIPT_SECRETS, is_valid};
-use crate::common::secrets::{CA_SECRET, CERTIFICATE, Cluster, SERVER, TRUSTED};
+use crate::common::secrets::{
+    CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
+};
 use serde_json::{Map, Value};
 use support::command::consul_binary;
 use support::wait::until;
@@ -11,12 +13,12 @@ use support::wait::until;
 #[ignore = "needs consul"]
 fn secrets_created_by_the_script_are_kept() {
     let consul = consul_binary();
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     let objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
     for (name, object) in &objects {
         cluster.kubernetes.apply(name, object.clone());
     }
-    let all = |cluster: &Cluster| -> Vec<Value> {
+    let all = |cluster: &SecretsHarness| -> Vec<Value> {
         objects
             .keys()
             .map(|name| cluster.kubernetes.get(name))
@@ -34,15 +36,15 @@ fn secrets_created_by_the_script_are_kept() {
     assert_eq!(all(&cluster), before);
 
     // The script's CA signs the next certificate.
-    let old = cluster.value(CERTIFICATE, "tls.crt");
-    cluster.kubernetes.delete(CERTIFICATE);
+    let old = cluster.value(SERVER_TLS_SECRET, "tls.crt");
+    cluster.kubernetes.delete(SERVER_TLS_SECRET);
     until("a new certificate", || {
-        let new = cluster.value(CERTIFICATE, "tls.crt");
+        let new = cluster.value(SERVER_TLS_SECRET, "tls.crt");
         (!new.is_empty() && new != old).then_some(())
     });
     assert!(is_valid(&cluster, &NAMES, 364) && !is_valid(&cluster, &NAMES, 366));
-    let ca = &objects[TRUSTED]["data"]["ca.pem"];
-    assert_eq!(cluster.kubernetes.get(TRUSTED)["data"]["ca.pem"], *ca);
+    let ca = &objects[CA_BUNDLE]["data"]["ca.pem"];
+    assert_eq!(cluster.kubernetes.get(CA_BUNDLE)["data"]["ca.pem"], *ca);
 }
 
 #[test]
@@ -52,10 +54,10 @@ fn user_provided_secret_causes_no_extra_tokens() {
     let management = "6b1e3c2a-0000-4000-8000-00000000000a";
     let agent = "6b1e3c2a-0000-4000-8000-00000000000b";
     for (settings, tokens) in [("", 5), (&*format!(", agent = {agent:?}"), 6)] {
-        let mut cluster = Cluster::new();
+        let mut cluster = SecretsHarness::new();
         let user_config =
             format!("acl {{ tokens {{ initial_management = {management:?}{settings} }} }}");
-        cluster.write(SERVER, "token.hcl", &user_config);
+        cluster.write(SERVER_TOKEN_SECRET, "token.hcl", &user_config);
         cluster.start(&consul);
         for _ in 0..3 {
             cluster.until_reconciled();
@@ -64,7 +66,7 @@ fn user_provided_secret_causes_no_extra_tokens() {
             // Consul itself creates the anonymous token.
             assert_eq!(all.as_array().unwrap().len(), tokens, "{all:#}");
         }
-        assert_eq!(cluster.value(SERVER, "token.hcl"), user_config);
+        assert_eq!(cluster.value(SERVER_TOKEN_SECRET, "token.hcl"), user_config);
     }
 }
 
@@ -72,7 +74,7 @@ fn user_provided_secret_causes_no_extra_tokens() {
 #[ignore = "needs consul"]
 fn client_certificate_is_presented_if_the_api_requires_one() {
     let consul = consul_binary();
-    let mut cluster = Cluster::new();
+    let mut cluster = SecretsHarness::new();
     cluster.requires_client_cert = true;
     cluster.start(&consul);
     cluster.until_reconciled();
@@ -80,7 +82,7 @@ fn client_certificate_is_presented_if_the_api_requires_one() {
 
     // With Secrets from another CA, convene does not trust the running server.
     cluster.secrets.kill();
-    for name in [CA_SECRET, TRUSTED, CERTIFICATE] {
+    for name in [CA_SECRET, CA_BUNDLE, SERVER_TLS_SECRET] {
         cluster.kubernetes.delete(name);
     }
     cluster.start_secrets();

@@ -5,12 +5,13 @@ use serde_json::json;
 use std::fs;
 use support::command::variable;
 use support::namespace::SERVERS;
-use support::namespace::manual::block;
+use support::namespace::doc_commands::block;
 use support::whole_state::Acls;
 
 /// The labels of the old servers.
-const OLD: &str = "app.kubernetes.io/instance=consul";
+const OLD_SERVERS: &str = "app.kubernetes.io/instance=consul";
 
+/// Returns the migration guide's shell block that contains `text`.
 fn commands(text: &str) -> String {
     block("bitnami.md", "From Bitnami's chart", text)
 }
@@ -19,7 +20,7 @@ fn commands(text: &str) -> String {
 fn migration_from_bitnami_keeps_all_data() {
     let mut life = Lifecycle::new(json!({}));
     install_old_release(&life);
-    life.servers.selector = OLD.to_owned();
+    life.servers.selector = OLD_SERVERS.to_owned();
     life.servers.wait_for_voters(3);
     life.state = life.servers.store_whole_state(Acls::Off);
 

@@ -4,7 +4,7 @@
 use super::{Disruption, Lifecycle};
 use serde_json::json;
 use support::namespace::SERVERS;
-use support::namespace::manual::block;
+use support::namespace::doc_commands::block;
 use support::whole_state::Acls;
 
 #[test]

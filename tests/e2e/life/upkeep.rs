@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
-use support::namespace::manual::block;
+use support::namespace::doc_commands::block;
 use support::namespace::{SERVERS, TestNamespace, consul_upgrade};
 use support::whole_state::Acls;
 
@@ -37,6 +37,7 @@ fn secure_cluster_survives_maintenance_and_restores_from_backups() {
         Disruption::BriefPause,
         renew_certificate,
     );
+    // February 29, which in effect disables scheduled backups once the values are applied.
     life.values["backup"]["schedule"] = json!("0 0 29 2 *");
     life.step("a backup each minute", Disruption::BriefPause, |life| {
         let count = || {
@@ -89,7 +90,7 @@ fn secure_cluster_survives_maintenance_and_restores_from_backups() {
     );
     // No leader has recreated the stolen token.
     assert_eq!(
-        [&stolen, &current].map(|token| life.status_of(token)),
+        [&stolen, &current].map(|token| life.token_status(token)),
         [403, 200]
     );
 }
@@ -189,9 +190,11 @@ fn keys(life: &Lifecycle, prefix: &str) -> Vec<Value> {
 fn restore_some_keys(life: &Lifecycle) {
     let servers = &life.servers;
     servers.request_any(Method::DELETE, "/v1/kv/app/last", "");
-    let some = block("backups.md", "Restore a backup", "KEYS=");
-    servers.run_script(&some, &[]).unwrap_err();
-    servers.run_script(&some, &[("KEYS", "app/")]).unwrap();
+    let restore_keys = block("backups.md", "Restore a backup", "KEYS=");
+    servers.run_script(&restore_keys, &[]).unwrap_err();
+    servers
+        .run_script(&restore_keys, &[("KEYS", "app/")])
+        .unwrap();
     servers.kubectl("wait job/restore --for=condition=Complete --timeout=5m");
     assert_eq!(keys(life, "app/"), ["app/last", "app/late"]);
 }
@@ -208,19 +211,19 @@ fn lose_volumes(life: &Lifecycle) {
 /// Installs new servers with new Secrets, and manually restores a snapshot of the old cluster.
 fn lose_secrets(life: &Lifecycle) {
     let servers = &life.servers;
-    let by_hand = |text| servers.run_block("backups.md", "A snapshot by hand", text, &[]);
-    by_hand("snapshot save");
+    let run_manual_step = |text| servers.run_block("backups.md", "A snapshot by hand", text, &[]);
+    run_manual_step("snapshot save");
     servers.sh("helm uninstall consul --wait");
     servers.kubectl(&format!(
         "delete pvc -l app.kubernetes.io/name=consul,{SERVERS}"
     ));
     servers.kubectl("delete secret,configmap -l app.kubernetes.io/managed-by=consul-secure");
     life.install();
-    by_hand("snapshot restore");
+    run_manual_step("snapshot restore");
     for name in TOKENS {
-        servers.wait_for(name, || life.status_of(&token(life, name)) == 200);
+        servers.wait_for(name, || life.token_status(&token(life, name)) == 200);
     }
-    by_hand("deregister");
+    run_manual_step("deregister");
     assert_newest_backup(life);
 }
 

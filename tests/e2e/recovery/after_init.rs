@@ -1,26 +1,32 @@
 //! Tests recovery with `convene init`, where no convene process is running when the agent applies
 //! `peers.json`.
 
-use super::{BOTH, lose_two_disks_and_recover_by_hand, recover_with, scale, secure};
+use super::{
+    BOTH_PEERS_LOST, lose_two_disks_and_recover_by_hand, recover_with, scale, secure_cluster,
+};
 use reqwest::Method;
 use std::collections::BTreeSet;
 use std::fs;
 use support::namespace::TestNamespace;
-use support::namespace::manual::block;
+use support::namespace::doc_commands::block;
 use support::whole_state::{Acls, WholeState};
 
 const COMPONENTS: &[&str] = &["secure", "init-container"];
 
 #[test]
 fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
-    let (servers, before, state) = secure(COMPONENTS);
+    let (servers, before, state) = secure_cluster(COMPONENTS);
     lose_two_disks_and_recover_by_hand(&servers, &before, "");
     servers.assert_whole(&state);
 
     // Consul drops only entries that are not yet in a snapshot.
     let state = store_again(&servers);
     scale(&servers, 0);
-    let recovered = recover_with(&servers, &["consul-for-recovery"], &[BOTH, "--yes"]);
+    let recovered = recover_with(
+        &servers,
+        &["consul-for-recovery"],
+        &[BOTH_PEERS_LOST, "--yes"],
+    );
     assert_eq!(recovered, (0, vec![]));
     scale(&servers, 3);
     servers.formed(3);
@@ -30,7 +36,10 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
 
     let state = store_again(&servers);
     scale(&servers, 0);
-    assert_eq!(recover_with(&servers, &[], &[BOTH, "--yes"]), (0, vec![]));
+    assert_eq!(
+        recover_with(&servers, &[], &[BOTH_PEERS_LOST, "--yes"]),
+        (0, vec![])
+    );
     scale(&servers, 3);
     servers.formed(3);
     assert_eq!(warnings().len(), 1);
@@ -59,11 +68,11 @@ fn store_again(servers: &TestNamespace) -> WholeState {
 
 #[test]
 fn split_brain_is_resolved_with_the_data_of_either_cluster() {
-    let (servers, _, _) = secure(COMPONENTS);
+    let (servers, _, _) = secure_cluster(COMPONENTS);
     let token = servers.secret("consul-management-acl", "token").unwrap();
     let save = block("recovery.md", "The servers have different data", "SERVERS");
     let all = ("SERVERS", "consul-server-0 consul-server-1 consul-server-2");
-    let sums = || -> Result<BTreeSet<String>, String> {
+    let checksums = || -> Result<BTreeSet<String>, String> {
         let script = format!("{{ {save} }} 2>&1");
         let printed = servers.run_script(&script, &[all, ("CONSUL_HTTP_TOKEN", &token)])?;
         let lines = printed.lines().filter(|line| line.starts_with("sum of "));
@@ -87,14 +96,18 @@ fn split_brain_is_resolved_with_the_data_of_either_cluster() {
                 .exists()
         );
     }
-    let same = servers.until("equal sums", || sums().ok().filter(|sums| sums.len() == 1));
+    let same = servers.until("equal sums", || {
+        checksums().ok().filter(|checksums| checksums.len() == 1)
+    });
     servers.request_any(Method::PUT, "/v1/kv/first", "x");
     servers.until("another sum", || {
-        sums().ok().filter(|sums| sums.len() == 1 && *sums != same)
+        checksums()
+            .ok()
+            .filter(|checksums| checksums.len() == 1 && *checksums != same)
     });
 
     let state = split_off_the_last_server(&servers);
-    assert_eq!(servers.retry("both sums", sums).len(), 2);
+    assert_eq!(servers.retry("both sums", checksums).len(), 2);
     let snapshot = fs::metadata(servers.directory.path().join("consul-server-2.snap"));
     assert!(snapshot.unwrap().len() > 0);
     let variables = [("LOST", "consul-server-2"), ("CONSUL_HTTP_TOKEN", &token)];

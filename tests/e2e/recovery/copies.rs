@@ -1,6 +1,6 @@
 //! Tests volumes that were moved to new PVCs or copied to another namespace.
 
-use super::{recover, scale, secure};
+use super::{recover, scale, secure_cluster};
 use serde_json::json;
 use std::path::Path;
 use support::command::variable;
@@ -8,19 +8,21 @@ use support::namespace::TestNamespace;
 
 #[test]
 fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
-    let (servers, before, state) = secure(&["secure"]);
+    let (servers, before, state) = secure_cluster(&["secure"]);
     let archive = |number: usize| servers.directory.path().join(format!("{number}.tar.gz"));
     let move_volumes = |numbers: &[usize]| {
         // A server detects a copied volume from the PVC UIDs that it has recorded.
-        servers.wait_for("the claims of all servers", || knows_all_claims(&servers));
+        servers.wait_for("all servers to record the PVC UIDs", || {
+            all_pvc_uids_are_recorded(&servers)
+        });
         scale(&servers, 0);
         for &number in numbers {
             // Compress, because `kubectl exec` can truncate large output. Consul's log file is
             // mostly empty.
             let save = format!("tar cz -C /data . >{}", archive(number).display());
-            on_claim(&servers, number, &save);
+            run_on_pvc(&servers, number, &save);
             servers.kubectl(&format!("delete pvc data-consul-server-{number}"));
-            create_claim(&servers, number, &archive(number));
+            create_pvc(&servers, number, &archive(number));
         }
         scale(&servers, 3);
     };
@@ -38,10 +40,11 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     servers.assert_whole(&state);
 
     let copy = TestNamespace::new(&["secure"]);
-    (0..2).for_each(|number| create_claim(&copy, number, &archive(number)));
-    let none = json!([{"op": "replace", "path": "/spec/replicas", "value": 0}]);
-    let none = json!([{"target": {"kind": "StatefulSet"}, "patch": none.to_string()}]);
-    copy.apply("server", none);
+    (0..2).for_each(|number| create_pvc(&copy, number, &archive(number)));
+    let zero_replicas = json!([{"op": "replace", "path": "/spec/replicas", "value": 0}]);
+    let zero_replicas =
+        json!([{"target": {"kind": "StatefulSet"}, "patch": zero_replicas.to_string()}]);
+    copy.apply("server", zero_replicas);
     assert_eq!(recover(&copy, &["--adopt", "--yes"]), (0, vec![]));
     copy.run_commands("recovery.md", "Adopt a copied volume")
         .unwrap();
@@ -50,7 +53,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     assert_eq!(servers.formed(3)[..2], before[..2]);
 }
 
-fn knows_all_claims(servers: &TestNamespace) -> bool {
+fn all_pvc_uids_are_recorded(servers: &TestNamespace) -> bool {
     let claims = servers.get("pvc");
     (0..3).all(|number| {
         let file = "/consul/data/convene/state.json";
@@ -72,14 +75,14 @@ fn until_logged(servers: &TestNamespace, server: &str, reason: &str) {
 }
 
 /// Creates a server's PVC and fills it from an archive.
-fn create_claim(servers: &TestNamespace, number: usize, archive: &Path) {
+fn create_pvc(servers: &TestNamespace, number: usize, archive: &Path) {
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": format!("data-consul-server-{number}")},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     });
     servers.apply_manifest(&claim.to_string());
-    on_claim(
+    run_on_pvc(
         servers,
         number,
         &format!("tar xz -C /data <{}", archive.display()),
@@ -87,7 +90,7 @@ fn create_claim(servers: &TestNamespace, number: usize, archive: &Path) {
 }
 
 /// Runs a command in a Pod that mounts a server's PVC at `/data`.
-fn on_claim(servers: &TestNamespace, number: usize, command: &str) {
+fn run_on_pvc(servers: &TestNamespace, number: usize, command: &str) {
     let claim = json!({"claimName": format!("data-consul-server-{number}")});
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "copy"},

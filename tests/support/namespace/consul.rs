@@ -85,8 +85,8 @@ impl TestNamespace {
     /// Returns the value at a JSON pointer in each server's `/v1/agent/self`.
     #[track_caller]
     pub fn of_each_agent(&self, pointer: &str) -> Vec<Value> {
-        let about = |ip| self.until(pointer, || self.agent(ip).get("/v1/agent/self"));
-        let agents = self.addresses().into_iter().map(about);
+        let agent_self = |ip| self.until(pointer, || self.agent(ip).get("/v1/agent/self"));
+        let agents = self.addresses().into_iter().map(agent_self);
         agents
             .map(|agent| agent.pointer(pointer).expect(pointer).clone())
             .collect()
@@ -104,11 +104,12 @@ impl TestNamespace {
                 .collect();
             let voters = views.first().cloned().unwrap_or_default();
             let agree = views.len() == count && views.iter().all(|view| *view == voters);
-            (agree && voters.len() == count && self.are_at_own_addresses(&voters)).then_some(voters)
+            (agree && voters.len() == count && self.voters_have_current_addresses(&voters))
+                .then_some(voters)
         })
     }
 
-    fn are_at_own_addresses(&self, voters: &[ListedVoter]) -> bool {
+    fn voters_have_current_addresses(&self, voters: &[ListedVoter]) -> bool {
         let objects = [self.pods(&self.selector), self.list::<Service>("")].concat();
         let has = |object: &Value, ip: IpAddr| {
             let mut load_balancers = items(&object["status"]["loadBalancer"]["ingress"]);
@@ -131,7 +132,7 @@ impl TestNamespace {
     /// Makes the server with this ordinal the leader.
     #[track_caller]
     pub fn make_leader(&self, ordinal: usize) {
-        self.wait_for("another leader", || {
+        self.wait_for("the leadership transfer", || {
             if self.leader() == ordinal {
                 return true;
             }
@@ -150,7 +151,7 @@ impl TestNamespace {
     /// Stores one object of each kind; see [`WholeState`].
     #[track_caller]
     pub fn store_whole_state(&self, acls: Acls) -> WholeState {
-        self.until("the whole state", || {
+        self.until("the test data to be stored", || {
             WholeState::store(acls, self.agents().first()?)
         })
     }

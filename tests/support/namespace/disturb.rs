@@ -1,7 +1,7 @@
 //! Disrupts servers on Kubernetes. None of these functions waits for the servers to recover.
 //!
 //! Network partitions and node failures go through the program that manages the test cluster (see
-//! [`cluster`]). Its commands `cluster heal` and `cluster up` undo them.
+//! [`cluster`]). Its `heal` and `up` subcommands undo them.
 
 use super::TestNamespace;
 use crate::command::cluster;

@@ -1,6 +1,6 @@
 //! Models Raft and autopilot as far as they depend on node IDs and addresses. Elections are atomic.
 
-use super::world::{Phase, Pod, PodWorld};
+use super::world::{Pod, PodPhase, PodWorld};
 use crate::raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 
 /// Seconds of downtime after which autopilot may remove a server.
@@ -26,8 +26,8 @@ impl RaftCluster for PodWorld {
 
     fn node_mut(&mut self, at: usize) -> Option<&mut RaftNode> {
         match &mut self.pods[at].phase {
-            Phase::Running(node) => Some(node),
-            Phase::Away(_) | Phase::Preparing(_) => None,
+            PodPhase::Running(node) => Some(node),
+            PodPhase::Absent(_) | PodPhase::Preparing(_) => None,
         }
     }
 
@@ -53,8 +53,8 @@ impl PodWorld {
         };
         self.elect(candidate, &supporters);
         let raft = &self.pods[candidate].raft;
-        let lacks = self.acknowledged.iter().filter(|write| !raft.has(**write));
-        self.lost.extend(lacks);
+        let missing = self.acknowledged.iter().filter(|write| !raft.has(**write));
+        self.lost.extend(missing);
         self.replicate(candidate, reached);
     }
 
@@ -83,9 +83,12 @@ impl PodWorld {
         }
         self.acknowledged.extend(raft.writes());
         // A lagging server may not have learned yet that a lost server is a voter again.
-        let all_know = (self.pods.iter()).all(|pod| pod.is_lost || pod.raft.log == raft.log);
+        let all_caught_up = (self.pods.iter()).all(|pod| pod.is_lost || pod.raft.log == raft.log);
         for pod in &mut self.pods {
-            if all_know && pod.raft.log == raft.log && pod.id.is_some_and(|id| raft.has_voter(id)) {
+            if all_caught_up
+                && pod.raft.log == raft.log
+                && pod.id.is_some_and(|id| raft.has_voter(id))
+            {
                 pod.is_lost = pod.has_left;
             }
         }
@@ -125,8 +128,10 @@ impl PodWorld {
         };
         let has_failed = |peer: &ConfigPeer| match owner(peer).phase {
             _ if owner(peer).id != Some(peer.id) => true,
-            Phase::Away(since) | Phase::Preparing(since) => self.now >= since + FAILED_AFTER,
-            Phase::Running(_) => false,
+            PodPhase::Absent(since) | PodPhase::Preparing(since) => {
+                self.now >= since + FAILED_AFTER
+            }
+            PodPhase::Running(_) => false,
         };
         let may_remove = |id| id != own_id && (!raft.has_voter(id) || raft.voters().count() > 2);
         let is_dead = |peer: &&ConfigPeer| has_failed(peer) && may_remove(peer.id);

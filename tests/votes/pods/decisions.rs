@@ -1,14 +1,14 @@
 //! Starts and stops servers by calling convene's production code. The model only supplies the
 //! observations and executes the resulting steps.
 
-use super::world::{GRACE_PERIOD, Phase, PodRules, PodWorld, Stage, Stop};
+use super::world::{GRACE_PERIOD, PodPhase, PodRules, PodShutdown, PodWorld, ShutdownStage};
 use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
 use crate::raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
 use convene::lifecycle::cluster::ledger::{Ledger, VolumeRecord};
 use convene::lifecycle::cluster::marker::MarkerStatus;
 use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
 use convene::lifecycle::start::decide::{
-    Decision, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
+    Decision, Identity, Rule, StartFacts, StartPlan, decide, inherited_node_id,
 };
 use convene::lifecycle::stop::cause::ShutdownMode;
 use convene::lifecycle::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
@@ -27,7 +27,7 @@ impl PodWorld {
     /// Starts the agent of a server that is preparing, if the rules allow it.
     pub fn prepare(&mut self, server: usize) {
         let pod = &self.pods[server];
-        let (Phase::Preparing(since), false) = (&pod.phase, pod.is_paused) else {
+        let (PodPhase::Preparing(since), false) = (&pod.phase, pod.is_paused) else {
             return;
         };
         if self.rules == PodRules::Plain {
@@ -39,12 +39,12 @@ impl PodWorld {
         let is_listed_here = discovery
             .in_cluster()
             .any(|(_, view)| view.raft_peers.contains(&socket(pod.address)));
-        let is_led = discovery.leader().is_some();
+        let has_leader = discovery.leader().is_some();
         match (self.decide(server, &discovery, waited), self.rules) {
             (_, PodRules::WaitsForAll) if discovery.peers.len() + 1 < self.pods.len() => {}
             (Decision::Start(start), _) => self.start(server, start, &discovery),
             (_, PodRules::VotesAfterAMinute) if waited >= 60 => self.start_agent(server, listed),
-            (_, PodRules::InheritsBesideALeader) if is_led && !is_listed_here => {
+            (_, PodRules::InheritsIdDespiteLeader) if has_leader && !is_listed_here => {
                 self.start_agent(server, listed);
             }
             (Decision::RemovePredecessor { .. }, _) => {
@@ -81,7 +81,7 @@ impl PodWorld {
         })
     }
 
-    fn start(&mut self, server: usize, start: Start, discovery: &Discovery) {
+    fn start(&mut self, server: usize, start: StartPlan, discovery: &Discovery) {
         let mut ledger = Ledger {
             server: &name(server),
             claim: None,
@@ -95,7 +95,7 @@ impl PodWorld {
             .pods
             .iter()
             .any(|pod| pod.raft.peer_at(address).is_some());
-        self.has_started_blindly |= start.rule == Rule::Bootstrap && is_listed;
+        self.has_bootstrapped_at_listed_address |= start.rule == Rule::Bootstrap && is_listed;
         self.has_reported_data_lost |= start.rule == Rule::Vote;
         self.start_agent(server, ledger.volume.node_id);
     }
@@ -108,7 +108,7 @@ impl PodWorld {
             self.owners.push(server);
             self.owners.len() - 1
         });
-        (pod.phase, pod.has_left) = (Phase::Running(RaftNode::new(id)), false);
+        (pod.phase, pod.has_left) = (PodPhase::Running(RaftNode::new(id)), false);
     }
 
     fn remove_predecessor(&mut self, server: usize) {
@@ -136,7 +136,7 @@ impl PodWorld {
     fn query(&self, server: usize) -> Peer {
         let pod = &self.pods[server];
         let status = match pod.agent() {
-            _ if pod.is_paused => PeerStatus::Unknown("is silent".to_owned()),
+            _ if pod.is_paused => PeerStatus::Unknown("is unresponsive".to_owned()),
             None if pod.id.is_none() => PeerStatus::Empty,
             None => PeerStatus::Starting,
             Some(_) if pod.raft.is_empty() => PeerStatus::Uninitialized,
@@ -152,11 +152,11 @@ impl PodWorld {
         let raft = self.raft(server);
         let listed = |peer: &RaftPeer| peer.listed_as(&name(self.owners[peer.id]));
         // Until its first Raft contact, an agent reports only addresses.
-        let tells = agent.has_contact && !self.has_acls;
+        let reports_servers = agent.has_contact && !self.has_acls;
         PeerView {
             leader: agent.leader.map(|at| socket(self.pods[at].address)),
             raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
-            servers: tells.then(|| raft.peers().iter().map(listed).collect()),
+            servers: reports_servers.then(|| raft.peers().iter().map(listed).collect()),
             log_end: Some(raft.last_log_position()),
         }
     }
@@ -183,28 +183,28 @@ impl PodWorld {
             is_expected_back: true,
             ..ShutdownParams::default()
         };
-        self.pods[server].stop = Some(Stop {
+        self.pods[server].stop = Some(PodShutdown {
             begun: self.now,
-            stage: Stage::Deciding(ShutdownProgress::new(request, Duration::ZERO).into()),
+            stage: ShutdownStage::Deciding(ShutdownProgress::new(request, Duration::ZERO).into()),
         });
         self.continue_stop(server);
     }
 
     /// Advances a server's shutdown by one second.
     pub fn continue_stop(&mut self, server: usize) {
-        let Some(Stop { begun, stage }) = self.pods[server].stop.clone() else {
+        let Some(PodShutdown { begun, stage }) = self.pods[server].stop.clone() else {
             return;
         };
         let waited = self.now - begun;
         let next = match stage {
             _ if waited >= GRACE_PERIOD => None,
             _ if self.pods[server].is_paused => Some(stage),
-            Stage::Deciding(facts) => self.run_rules(server, facts, waited),
-            Stage::Ending => None,
-            Stage::Leaving(since) => self.leave(server, since),
+            ShutdownStage::Deciding(facts) => self.run_rules(server, facts, waited),
+            ShutdownStage::Exiting => None,
+            ShutdownStage::Leaving(since) => self.leave(server, since),
         };
         match next {
-            Some(stage) => self.pods[server].stop = Some(Stop { begun, stage }),
+            Some(stage) => self.pods[server].stop = Some(PodShutdown { begun, stage }),
             None => self.kill(server),
         }
     }
@@ -215,12 +215,12 @@ impl PodWorld {
         server: usize,
         mut facts: Box<ShutdownProgress>,
         waited: u64,
-    ) -> Option<Stage> {
+    ) -> Option<ShutdownStage> {
         let now = Duration::from_secs(waited);
         loop {
             facts.record(self.observe(server), now);
             match next_step(&facts) {
-                ShutdownStep::Wait => return Some(Stage::Deciding(facts)),
+                ShutdownStep::Wait => return Some(ShutdownStage::Deciding(facts)),
                 ShutdownStep::TransferLeadership(choice) => {
                     match choice {
                         NextLeader::LowerOrdinal => self.transfer_with_token(server, 0..server),
@@ -232,13 +232,13 @@ impl PodWorld {
                     let lock = self.take_lock(server, facts.overdue_holder());
                     facts.record_lock(lock, now);
                     if facts.lock.finished_at().is_none() {
-                        return Some(Stage::Deciding(facts));
+                        return Some(ShutdownStage::Deciding(facts));
                     }
                 }
                 ShutdownStep::KeepVote(why) => facts.keep_vote_reason = Some(why),
                 ShutdownStep::YieldToOtherLeaves => {
                     facts.yielding_since.get_or_insert(now);
-                    return Some(Stage::Deciding(facts));
+                    return Some(ShutdownStage::Deciding(facts));
                 }
                 ShutdownStep::Finish(Verdict::Leave) => {
                     self.pods[server].is_lost = true;
@@ -248,7 +248,7 @@ impl PodWorld {
                     let has_turn = facts.lock.is_taken() && facts.observed.cluster.allows_restart();
                     self.has_restart_broken_quorum |= has_turn && !self.has_quorum_without(server);
                     self.transfer_with_token(server, (0..self.pods.len()).rev());
-                    return has_turn.then_some(Stage::Ending);
+                    return has_turn.then_some(ShutdownStage::Exiting);
                 }
                 ShutdownStep::Finish(Verdict::Stay(StayReason::FirstOrdinalDown)) => {
                     self.transfer_with_token(server, 0..self.pods.len());
@@ -270,7 +270,7 @@ impl PodWorld {
             .lock
             .filter(|at| self.pods[*at].stop.is_some() || !self.is_caught_up(*at));
         if let Some(holder) = holder.filter(|_| self.rules != PodRules::ChartWithoutLock)
-            && (self.is_ending(holder) || !may_take(Some(&name(holder)), &name(server), overdue))
+            && (self.is_exiting(holder) || !may_take(Some(&name(holder)), &name(server), overdue))
         {
             return LockResult::HeldBy(name(holder));
         }
@@ -278,11 +278,11 @@ impl PodWorld {
         LockResult::Taken
     }
 
-    fn is_ending(&self, server: usize) -> bool {
+    fn is_exiting(&self, server: usize) -> bool {
         matches!(
             self.pods[server].stop,
-            Some(Stop {
-                stage: Stage::Ending,
+            Some(PodShutdown {
+                stage: ShutdownStage::Exiting,
                 ..
             })
         )
@@ -296,17 +296,19 @@ impl PodWorld {
 
     fn has_quorum_without(&self, server: usize) -> bool {
         let rest = (0..self.size())
-            .filter(|at| *at != server && self.is_caught_up(*at) && !self.is_ending(*at));
+            .filter(|at| *at != server && self.is_caught_up(*at) && !self.is_exiting(*at));
         is_majority(rest.count(), self.size())
     }
 
-    fn leave(&mut self, server: usize, since: u64) -> Option<Stage> {
+    fn leave(&mut self, server: usize, since: u64) -> Option<ShutdownStage> {
         // On a leave, Consul transfers leadership itself, which needs no token. It may pick a
         // server that is also leaving.
         self.transfer_leadership(server, (0..self.pods.len()).rev());
         let pod = &mut self.pods[server];
         pod.has_left = self.now >= since + WAN_LEAVE;
-        pod.raft.peer(pod.id?).map(|_| Stage::Leaving(since))
+        pod.raft
+            .peer(pod.id?)
+            .map(|_| ShutdownStage::Leaving(since))
     }
 
     /// A leadership transfer by convene. It fails with ACLs, because convene has no token.
@@ -354,7 +356,7 @@ impl PodWorld {
         Observation {
             cluster,
             siblings: self.siblings(server),
-            pending_leave: if stops.any(|stop| matches!(stop.stage, Stage::Leaving(_))) {
+            pending_leave: if stops.any(|stop| matches!(stop.stage, ShutdownStage::Leaving(_))) {
                 PendingLeave::InProgress
             } else if self.has_acls {
                 PendingLeave::Unknown

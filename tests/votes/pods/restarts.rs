@@ -11,7 +11,7 @@ use crate::search::{Draw, DrawBounds, search};
 
 fn event(world: &PodWorld, draw: &Draw) -> PodEvent {
     match draw.kind {
-        0..3 => PodEvent::Delete(draw.some.clone()),
+        0..3 => PodEvent::Delete(draw.subset.clone()),
         3..6 => PodEvent::Pass(1 + 4 * draw.b as u64),
         6..8 => PodEvent::Return(draw.a, draw.a),
         8 => PodEvent::Stall(draw.a),
@@ -51,8 +51,8 @@ fn allowed_restart_never_breaks_quorum() {
 
 #[test]
 fn search_finds_quorum_loss_without_the_lock_or_log_positions() {
-    for weaker in [PodRules::ChartWithoutLock, PodRules::ChartWithoutLogs] {
-        assert!(lost_quorum(3, weaker).is_some(), "{weaker:?}");
+    for weakened in [PodRules::ChartWithoutLock, PodRules::ChartWithoutLogs] {
+        assert!(lost_quorum(3, weakened).is_some(), "{weakened:?}");
     }
 }
 

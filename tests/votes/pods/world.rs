@@ -1,4 +1,4 @@
-//! The Pods and their events. An [`PodEvent`] whose preconditions do not hold is a no-op.
+//! The Pods and their events. A [`PodEvent`] whose preconditions do not hold is a no-op.
 
 use crate::raft::{ConfigPeer, Raft, RaftCluster, RaftNode};
 use convene::lifecycle::stop::progress::ShutdownProgress;
@@ -20,7 +20,7 @@ pub enum PodRules {
     VotesAfterAMinute,
     /// If there is a leader, an empty server at a new address starts with its predecessor's node
     /// ID.
-    InheritsBesideALeader,
+    InheritsIdDespiteLeader,
     /// A server waits until all other servers have a Pod.
     WaitsForAll,
     /// The server with the lowest ordinal leaves like any other.
@@ -67,9 +67,9 @@ pub enum PodEvent {
 }
 
 #[derive(Debug, Clone)]
-pub enum Phase {
+pub enum PodPhase {
     /// There has been no Pod since this time.
-    Away(u64),
+    Absent(u64),
     /// convene has been preparing the start since this time.
     Preparing(u64),
     Running(RaftNode),
@@ -77,16 +77,17 @@ pub enum Phase {
 
 /// The shutdown state of a server whose Pod was deleted.
 #[derive(Debug, Clone)]
-pub struct Stop {
+pub struct PodShutdown {
     pub begun: u64,
-    pub stage: Stage,
+    pub stage: ShutdownStage,
 }
 
 #[derive(Debug, Clone)]
-pub enum Stage {
+pub enum ShutdownStage {
     Deciding(Box<ShutdownProgress>),
-    /// Its turn has come, and it leaves its Service.
-    Ending,
+    /// The rules have allowed the restart. The server is being removed from its Service, and exits
+    /// one second later.
+    Exiting,
     /// The agent started leaving the WAN pool at this time.
     Leaving(u64),
 }
@@ -98,8 +99,8 @@ pub struct Pod {
     /// The node ID on the disk. `None` until an agent has run with this disk.
     pub id: Option<usize>,
     pub raft: Raft,
-    pub phase: Phase,
-    pub stop: Option<Stop>,
+    pub phase: PodPhase,
+    pub stop: Option<PodShutdown>,
     pub is_paused: bool,
     pub is_stalled: bool,
     /// Whether gossip lists the most recent agent as left.
@@ -125,7 +126,7 @@ pub struct PodWorld {
     pub lost: BTreeSet<usize>,
     pub has_reported_data_lost: bool,
     /// Whether an empty server found no cluster and started at an address that Raft lists.
-    pub has_started_blindly: bool,
+    pub has_bootstrapped_at_listed_address: bool,
     /// The server that last took the restart lock.
     pub lock: Option<usize>,
     /// Whether a restart that the rules allowed broke quorum.
@@ -135,13 +136,13 @@ pub struct PodWorld {
 impl Pod {
     pub fn agent(&self) -> Option<&RaftNode> {
         match &self.phase {
-            Phase::Running(agent) => Some(agent),
-            Phase::Away(_) | Phase::Preparing(_) => None,
+            PodPhase::Running(agent) => Some(agent),
+            PodPhase::Absent(_) | PodPhase::Preparing(_) => None,
         }
     }
 
     pub fn exists(&self) -> bool {
-        !matches!(self.phase, Phase::Away(_))
+        !matches!(self.phase, PodPhase::Absent(_))
     }
 
     /// Whether the agent is running and responsive.
@@ -160,7 +161,7 @@ impl PodWorld {
             address: id,
             id: Some(id),
             raft: raft.clone(),
-            phase: Phase::Running(RaftNode::new(id)),
+            phase: PodPhase::Running(RaftNode::new(id)),
             stop: None,
             is_paused: false,
             is_stalled: false,
@@ -178,7 +179,7 @@ impl PodWorld {
             acknowledged: BTreeSet::new(),
             lost: BTreeSet::new(),
             has_reported_data_lost: false,
-            has_started_blindly: false,
+            has_bootstrapped_at_listed_address: false,
             lock: None,
             has_restart_broken_quorum: false,
         };
@@ -221,7 +222,7 @@ impl PodWorld {
             PodEvent::Return(server, address) => {
                 self.addresses = self.addresses.max(address + 1);
                 self.pods[*server].address = *address;
-                self.pods[*server].phase = Phase::Preparing(self.now);
+                self.pods[*server].phase = PodPhase::Preparing(self.now);
                 self.prepare(*server);
             }
         }
@@ -230,17 +231,18 @@ impl PodWorld {
     pub fn kill(&mut self, server: usize) {
         let pod = &mut self.pods[server];
         if pod.exists() {
-            (pod.phase, pod.stop, pod.is_paused) = (Phase::Away(self.now), None, false);
+            (pod.phase, pod.stop, pod.is_paused) = (PodPhase::Absent(self.now), None, false);
         }
     }
 
     /// Advances time and runs autopilot. Unless a server is shutting down, only the first few
     /// seconds are simulated individually.
     fn pass(&mut self, seconds: u64) {
-        let (calm, end) = (self.now + 8, self.now + seconds);
+        let (fine_steps_until, end) = (self.now + 8, self.now + seconds);
         while self.now < end {
-            let is_busy = self.now < calm || self.pods.iter().any(|pod| pod.stop.is_some());
-            self.now = if is_busy { self.now + 1 } else { end };
+            let is_fine_grained =
+                self.now < fine_steps_until || self.pods.iter().any(|pod| pod.stop.is_some());
+            self.now = if is_fine_grained { self.now + 1 } else { end };
             self.expire_leaders();
             self.autopilot(&self.all());
             // In reverse order, the others see that server 0 has stopped only a second later.
@@ -251,7 +253,7 @@ impl PodWorld {
         }
     }
 
-    pub fn end_stops(&mut self) {
+    pub fn finish_shutdowns(&mut self) {
         while self.pods.iter().any(|pod| pod.stop.is_some()) {
             self.pass(1);
         }
@@ -266,7 +268,7 @@ impl PodWorld {
     }
 
     fn settle(&mut self, absent: Option<usize>) {
-        self.end_stops();
+        self.finish_shutdowns();
         absent.into_iter().for_each(|server| self.kill(server));
         for server in self.all().into_iter().filter(|at| Some(*at) != absent) {
             self.pods[server].is_paused = false;

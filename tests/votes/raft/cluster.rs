@@ -25,7 +25,7 @@ pub trait RaftCluster {
 
     fn leader_state(&self, at: usize) -> Option<&LeaderState> {
         match &self.node(at)?.role {
-            NodeRole::Leader(lead) => Some(lead),
+            NodeRole::Leader(leadership) => Some(leadership),
             NodeRole::Follower | NodeRole::Candidate(_) => None,
         }
     }
@@ -146,8 +146,8 @@ pub trait RaftCluster {
         raft.log.push((raft.term, entry));
     }
 
-    /// Sends up to `most` entries to `peer`. Returns whether the peer accepted them.
-    fn send(&mut self, leader: usize, peer: &ConfigPeer, most: usize) -> bool {
+    /// Sends up to `max_entries` entries to `peer`. Returns whether the peer accepted them.
+    fn send(&mut self, leader: usize, peer: &ConfigPeer, max_entries: usize) -> bool {
         let Some(to) = self.route(leader, peer) else {
             return false;
         };
@@ -162,7 +162,7 @@ pub trait RaftCluster {
         let raft = std::mem::take(self.raft_mut(leader));
         observe_term(self, to, raft.term);
         running_node(self, to).follow(Some(leader));
-        let sent = self.raft_mut(to).follow(&raft, most);
+        let sent = self.raft_mut(to).follow(&raft, max_entries);
         *self.raft_mut(leader) = raft;
         let matched = leader_state_mut(self, leader)
             .matched
@@ -175,14 +175,14 @@ pub trait RaftCluster {
     /// Commits up to the latest entry of the leader's term that a majority has. Returns the new
     /// commit index if it advanced.
     fn commit(&mut self, leader: usize) -> Option<usize> {
-        let (id, lead, raft) = (
+        let (id, leadership, raft) = (
             self.node(leader)?.id,
             self.leader_state(leader)?,
             self.raft(leader),
         );
-        let mut open = lead.term_start.max(lead.committed + 1)..=raft.log.len();
-        let committed = open.rfind(|length| {
-            raft.has_majority(|peer| peer.id == id || lead.matched(peer.id) >= *length)
+        let mut uncommitted = leadership.term_start.max(leadership.committed + 1)..=raft.log.len();
+        let committed = uncommitted.rfind(|length| {
+            raft.has_majority(|peer| peer.id == id || leadership.matched(peer.id) >= *length)
         })?;
         leader_state_mut(self, leader).committed = committed;
         Some(committed)
@@ -190,14 +190,16 @@ pub trait RaftCluster {
 
     fn has_committed_all(&self, leader: usize) -> bool {
         self.leader_state(leader)
-            .is_some_and(|lead| lead.committed == self.raft(leader).log.len())
+            .is_some_and(|leadership| leadership.committed == self.raft(leader).log.len())
     }
 
     /// Appends a configuration change, and returns whether it did. The leader must first have
     /// committed the previous change and an entry of its own term, and it never removes itself.
     fn change(&mut self, leader: usize, change: ConfigChange) -> bool {
-        let (since, peers) = self.raft(leader).configuration();
-        let may_change = |lead: &LeaderState| lead.committed >= since.max(lead.term_start);
+        let (config_index, peers) = self.raft(leader).configuration();
+        let may_change = |leadership: &LeaderState| {
+            leadership.committed >= config_index.max(leadership.term_start)
+        };
         if !self.leader_state(leader).is_some_and(may_change) {
             return false;
         }
@@ -224,7 +226,7 @@ fn running_node(cluster: &mut (impl RaftCluster + ?Sized), at: usize) -> &mut Ra
 
 fn leader_state_mut(cluster: &mut (impl RaftCluster + ?Sized), at: usize) -> &mut LeaderState {
     match &mut running_node(cluster, at).role {
-        NodeRole::Leader(lead) => lead,
+        NodeRole::Leader(leadership) => leadership,
         role => panic!("server {at} is a {role:?}"),
     }
 }

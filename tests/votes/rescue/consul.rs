@@ -32,7 +32,7 @@ impl RaftCluster for RescueWorld {
         }
         let mut found = None;
         for (at, server) in self.servers.iter().enumerate() {
-            if server.disk.id == peer.id && self.knows(from, at) {
+            if server.disk.id == peer.id && self.shares_gossip_pool(from, at) {
                 found = Some(at);
                 break;
             }
@@ -51,10 +51,12 @@ impl RescueWorld {
 
     /// Returns the live members of this server's gossip pool, including itself.
     pub fn pool(&self, at: usize) -> Vec<usize> {
-        (0..SERVERS).filter(|it| self.knows(at, *it)).collect()
+        (0..SERVERS)
+            .filter(|it| self.shares_gossip_pool(at, *it))
+            .collect()
     }
 
-    fn knows(&self, at: usize, other: usize) -> bool {
+    fn shares_gossip_pool(&self, at: usize, other: usize) -> bool {
         match (&self.servers[at].agent, &self.servers[other].agent) {
             (Some(own), Some(other)) => own.pool == other.pool,
             _ => false,
@@ -65,7 +67,7 @@ impl RescueWorld {
         let Some(SimAgent { pool, .. }) = self.servers[other].agent else {
             return;
         };
-        if self.knows(at, other) {
+        if self.shares_gossip_pool(at, other) {
             return;
         }
         for member in self.pool(at) {
@@ -210,7 +212,7 @@ impl RescueWorld {
                 continue;
             };
             if !self.raft(at).is_empty() && self.disk(at).cluster != cluster {
-                self.harm.get_or_insert(Harm::ClustersMet);
+                self.harm.get_or_insert(Harm::CrossClusterReplication);
             } else if self.send(leader, &peer, ALL_ENTRIES) {
                 let disk = &mut self.servers[at].disk;
                 (disk.cluster, disk.recoveries, disk.is_given_up) = (cluster, recoveries, false);
@@ -220,7 +222,7 @@ impl RescueWorld {
         let is_committed = self.has_committed_all(leader);
         // The leader steps down if it saw a higher term.
         self.changes += u32::from(!self.leads(leader));
-        self.forget_unmounted();
+        self.discard_unmounted_disks();
         self.expire_leaders();
         is_committed
     }
@@ -237,7 +239,7 @@ impl RescueWorld {
         let member = |at: &usize| self.peer(*at, self.leader_of(*at) == Some(leader));
         let is_dead = |peer: &&ConfigPeer| pool.iter().all(|at| self.disk(*at).id != peer.id);
         let dead = raft.peers().iter().find(is_dead);
-        let clean_up = dead.filter(|_| self.setup.cleans_up);
+        let clean_up = dead.filter(|_| self.setup.removes_dead_servers);
         (pool.iter().find_map(|at| raft.reconcile(member(at))))
             .or(clean_up.map(|peer| ConfigChange::Remove(peer.id)))
     }

@@ -8,6 +8,7 @@ pub struct SimDisk {
     /// The node ID. Zero before the first start.
     pub id: usize,
     pub first_start: i64,
+    /// Whether a rescue has moved earlier Raft data aside on this disk.
     pub has_set_aside: bool,
     /// The gossip members persisted on disk, as pairs of ordinal and address.
     pub members: BTreeSet<(usize, usize)>,

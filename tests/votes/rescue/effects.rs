@@ -48,7 +48,7 @@ impl RescueWorld {
                 let mut numbers = self.revision_numbers.iter();
                 self.set_revision(*numbers.find(|(_, it)| *it == revision).unwrap().0);
                 for at in servers.iter().map(|it| ordinal(it)) {
-                    if !self.servers[at].is_out_of_reach() {
+                    if !self.servers[at].is_node_unreachable() {
                         self.delete_pod(at);
                     }
                 }

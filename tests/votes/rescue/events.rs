@@ -5,18 +5,20 @@ use super::world::{RescueWorld, SERVERS, ServerFault, VolumeKind};
 use crate::raft::{ConfigChange, RaftCluster};
 
 /// The duration of an event, in seconds.
-const EVENT: i64 = 10;
+const EVENT_SECONDS: i64 = 10;
 /// The duration of a reboot in seconds. Only a reboot unmounts a disk.
-const REBOOT: i64 = 120;
+const REBOOT_SECONDS: i64 = 120;
 
 /// An external event. The numbers are server ordinals.
 #[derive(Debug, Clone)]
 pub enum WorldEvent {
     /// An application writes, and for now only these followers receive the entry.
     Write(Vec<usize>),
+    /// This server stands for election.
     Elect(usize),
     /// Each leader makes one Raft configuration change.
     Autopilot,
+    /// Missing Pods are created, and stopped containers start.
     Kubelet,
     /// The cluster runs until it is stable. This server is the first candidate.
     Settle(usize),
@@ -27,12 +29,16 @@ pub enum WorldEvent {
     Leave(usize),
     /// The PVCs are deleted along with their Pods.
     DeleteClaims(Vec<usize>),
+    /// The disks are erased, but their PVCs remain.
     Wipe(Vec<usize>),
+    /// The disks are unmounted, which leaves empty data directories.
     Unmount(Vec<usize>),
+    /// The Raft data is corrupted, so the agents cannot start.
     Damage(Vec<usize>),
     Inject(ServerFault, Vec<usize>),
     /// The faults clear, and the disks are remounted.
     Heal(Vec<usize>),
+    /// `retry_join` stops finding the servers, unless convene manages it.
     BreakJoinList,
     RepairJoinList,
     Scale(usize),
@@ -54,30 +60,36 @@ pub enum WorldEvent {
 
 impl RescueWorld {
     pub fn apply(&mut self, event: &WorldEvent) {
-        self.now += EVENT;
+        self.now += EVENT_SECONDS;
         match event {
             WorldEvent::Write(to) => self.write(to),
             WorldEvent::Elect(at) => self.hold_election(*at),
             WorldEvent::Autopilot => (0..SERVERS).for_each(|at| _ = self.autopilot(at)),
             WorldEvent::Kubelet => self.kubelet(),
             WorldEvent::Settle(first) => self.settle(*first),
-            WorldEvent::Restart(all) => self.each(all, |world, at| world.servers[at].stop()),
-            WorldEvent::DeletePods(all) => self.each(all, Self::delete_pod),
-            WorldEvent::Leave(at) => self.each(&[*at], Self::leave),
-            WorldEvent::DeleteClaims(all) => self.each(all, Self::delete_claim),
-            WorldEvent::Wipe(all) => self.each(all, Self::wipe),
-            WorldEvent::Unmount(all) => self.each(all, Self::unmount),
-            WorldEvent::Damage(all) => self.each(all, Self::damage),
-            WorldEvent::Inject(fault, all) => self.each(all, |world, at| world.inject(at, *fault)),
-            WorldEvent::Heal(all) => all.iter().for_each(|at| self.heal(*at)),
+            WorldEvent::Restart(servers) => {
+                self.for_each_reachable(servers, |world, at| world.servers[at].stop())
+            }
+            WorldEvent::DeletePods(servers) => self.for_each_reachable(servers, Self::delete_pod),
+            WorldEvent::Leave(at) => self.for_each_reachable(&[*at], Self::leave),
+            WorldEvent::DeleteClaims(servers) => {
+                self.for_each_reachable(servers, Self::delete_claim)
+            }
+            WorldEvent::Wipe(servers) => self.for_each_reachable(servers, Self::wipe),
+            WorldEvent::Unmount(servers) => self.for_each_reachable(servers, Self::unmount),
+            WorldEvent::Damage(servers) => self.for_each_reachable(servers, Self::damage),
+            WorldEvent::Inject(fault, servers) => {
+                self.for_each_reachable(servers, |world, at| world.inject(at, *fault))
+            }
+            WorldEvent::Heal(servers) => servers.iter().for_each(|at| self.heal(*at)),
             WorldEvent::BreakJoinList => self.has_join_list = self.setup.has_convene,
             WorldEvent::RepairJoinList => self.repair_join_list(),
             WorldEvent::Scale(replicas) => self.scale_manually(*replicas),
             WorldEvent::BadRollout => self.roll_out(false),
             WorldEvent::GoodRollout => self.roll_out(true),
-            WorldEvent::SplitOff(at) => self.each(&[*at], Self::split_off),
-            WorldEvent::Backup(all) => self.each(all, Self::back_up),
-            WorldEvent::Restore(all) => self.each(all, Self::restore),
+            WorldEvent::SplitOff(at) => self.for_each_reachable(&[*at], Self::split_off),
+            WorldEvent::Backup(servers) => self.for_each_reachable(servers, Self::back_up),
+            WorldEvent::Restore(servers) => self.for_each_reachable(servers, Self::restore),
             WorldEvent::SelfHeal => self.self_heals = true,
             WorldEvent::ExpectOne => self.bootstraps_alone = true,
         }
@@ -86,9 +98,9 @@ impl RescueWorld {
 
     /// Applies `change` to each server that has a reachable Pod. Writes destroyed by it are not
     /// attributed to the rescue.
-    fn each(&mut self, servers: &[usize], change: impl Fn(&mut Self, usize)) {
+    fn for_each_reachable(&mut self, servers: &[usize], change: impl Fn(&mut Self, usize)) {
         for &at in servers {
-            if self.servers[at].pod.is_some() && !self.servers[at].is_out_of_reach() {
+            if self.servers[at].pod.is_some() && !self.servers[at].is_node_unreachable() {
                 change(self, at);
             }
         }
@@ -131,7 +143,7 @@ impl RescueWorld {
         {
             server.unmounted = Some(std::mem::take(&mut server.disk));
             server.stop();
-            self.now += REBOOT;
+            self.now += REBOOT_SECONDS;
         }
     }
 
@@ -161,7 +173,7 @@ impl RescueWorld {
             (self.replicas..replicas).any(|at| self.servers[at].pvc_created_at.is_some());
         let hangs = self.servers[replicas..]
             .iter()
-            .any(|it| it.is_out_of_reach());
+            .any(|it| it.is_node_unreachable());
         if self.setup.storage == VolumeKind::Claim && !starts_old && !hangs {
             self.scale(replicas);
             self.expect = self.expect.max(replicas);
@@ -173,7 +185,7 @@ impl RescueWorld {
         if revisions.current != revisions.newest
             || self.replicas == 0
             || self.setup.storage == VolumeKind::EmptyDir
-            || self.servers.iter().any(|it| it.is_out_of_reach())
+            || self.servers.iter().any(|it| it.is_node_unreachable())
         {
             return;
         }

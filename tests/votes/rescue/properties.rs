@@ -43,12 +43,12 @@ pub struct Forecast {
     /// The damage that occurs along the way, if any.
     pub harm: Option<Harm>,
     /// Whether a write succeeds after the faults clear, and after the restart.
-    works: [bool; 2],
+    accepts_writes: [bool; 2],
 }
 
 impl Forecast {
     pub fn is_worse_than(self, other: Self) -> bool {
-        let fails = (0..2).any(|it| other.works[it] && !self.works[it]);
+        let fails = (0..2).any(|it| other.accepts_writes[it] && !self.accepts_writes[it]);
         other.harm.is_none() && (self.harm.is_some() || fails)
     }
 }
@@ -68,7 +68,7 @@ impl RescueWorld {
         world.give_up(given_up);
         world.repair_join_list();
         world.settle(SERVERS - 1);
-        let healed = world.works();
+        let healed = world.accepts_writes();
         for at in 0..SERVERS {
             if world.setup.storage == VolumeKind::EmptyDir {
                 world.servers[at].stop();
@@ -77,10 +77,10 @@ impl RescueWorld {
             }
         }
         world.settle(1);
-        let works = [healed, world.works()];
+        let accepts_writes = [healed, world.accepts_writes()];
         Forecast {
             harm: world.harm,
-            works,
+            accepts_writes,
         }
     }
 
@@ -94,7 +94,7 @@ impl RescueWorld {
     }
 
     /// Attempts a write, and returns whether it was acknowledged.
-    fn works(&mut self) -> bool {
+    fn accepts_writes(&mut self) -> bool {
         let before = self.acknowledged.len();
         self.write(ALL);
         self.acknowledged.len() > before
@@ -156,7 +156,7 @@ impl RescueWorld {
         (0..self.replicas).all(|at| {
             let server = &self.servers[at];
             let votes = self.setup.acls_deny || raft.has_voter(server.disk.id);
-            server.lacks_node() || self.leader_of(at) == Some(leader) && votes
+            server.is_unschedulable() || self.leader_of(at) == Some(leader) && votes
         })
     }
 
@@ -166,8 +166,9 @@ impl RescueWorld {
     }
 
     /// Whether a majority of the servers have data but are unscheduled.
-    pub fn lacks_nodes(&self) -> bool {
-        let unseen = (self.servers.iter()).filter(|it| it.lacks_node() && it.disk.is_usable());
+    pub fn is_majority_unschedulable(&self) -> bool {
+        let unseen =
+            (self.servers.iter()).filter(|it| it.is_unschedulable() && it.disk.is_usable());
         2 * unseen.count() > self.replicas
     }
 

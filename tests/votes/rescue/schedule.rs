@@ -2,7 +2,7 @@
 //! events.
 
 use super::events::WorldEvent;
-use super::world::{ALL, ClusterOrigin, Installation, SERVERS, ServerFault, VolumeKind};
+use super::world::{ALL, Installation, LeftoverPvcs, SERVERS, ServerFault, VolumeKind};
 use fastrand::Rng;
 
 const FAULTS: [ServerFault; 10] = [
@@ -55,22 +55,22 @@ pub fn setup(random: &mut Rng) -> Installation {
         1 if !has_convene => VolumeKind::HostPath,
         _ => VolumeKind::Claim,
     };
-    let past = match random.u8(..6) {
+    let leftover_pvcs = match random.u8(..6) {
         _ if size == SERVERS || storage != VolumeKind::Claim || has_convene => {
-            ClusterOrigin::Nothing
+            LeftoverPvcs::Nothing
         }
-        0 => ClusterOrigin::Shrunk,
-        1 => ClusterOrigin::Predecessor,
-        _ => ClusterOrigin::Nothing,
+        0 => LeftoverPvcs::Shrunk,
+        1 => LeftoverPvcs::Predecessor,
+        _ => LeftoverPvcs::Nothing,
     };
     Installation {
         size,
         storage,
-        past,
+        leftover_pvcs,
         has_convene,
         keeps_addresses: has_convene || random.u8(..5) == 0,
         is_ordered: !has_convene && random.u8(..5) == 0,
-        cleans_up: random.bool(),
+        removes_dead_servers: random.bool(),
         has_connect: random.bool(),
         acls_deny: random.u8(..5) == 0,
     }
@@ -87,27 +87,27 @@ pub fn moves(random: &mut Rng, Installation { size, .. }: Installation) -> Vec<M
     if random.u8(..4) > 0 {
         moves.push(Move::World(WorldEvent::Kubelet));
     }
-    moves.push(Move::Begin(0, names(random, size)));
+    moves.push(Move::Begin(0, lost_servers(random, size)));
     for _ in 0..random.usize(..12) {
         let terminal = usize::from(random.u8(..6) == 0);
         moves.push(match random.u8(..20) {
             0..8 => Move::Round(terminal),
             8 => Move::Fail(terminal),
             9 => Move::Finish(terminal),
-            10 => Move::Begin(random.usize(..2), names(random, size)),
+            10 => Move::Begin(random.usize(..2), lost_servers(random, size)),
             11 => Move::World(failure_event(random, size)),
-            12 | 13 => Move::World(WorldEvent::Heal(some(random, size))),
+            12 | 13 => Move::World(WorldEvent::Heal(subset(random, size))),
             14 => Move::World(WorldEvent::Kubelet),
             _ => Move::World(routine_event(random, size)),
         });
     }
     moves.push(Move::Finish(0));
-    moves.push(Move::World(WorldEvent::Write(some(random, size))));
+    moves.push(Move::World(WorldEvent::Write(subset(random, size))));
     moves
 }
 
 /// Picks one server, or about half of them.
-fn some(random: &mut Rng, size: usize) -> Vec<usize> {
+fn subset(random: &mut Rng, size: usize) -> Vec<usize> {
     if random.u8(..3) == 0 {
         return vec![random.usize(..size)];
     }
@@ -119,30 +119,30 @@ fn some(random: &mut Rng, size: usize) -> Vec<usize> {
     servers
 }
 
-fn names(random: &mut Rng, size: usize) -> LostServers {
+fn lost_servers(random: &mut Rng, size: usize) -> LostServers {
     match random.u8(..8) {
         0..4 => LostServers::Nobody,
         4..7 => LostServers::Broken,
-        _ => LostServers::These(some(random, size)),
+        _ => LostServers::These(subset(random, size)),
     }
 }
 
 fn routine_event(random: &mut Rng, size: usize) -> WorldEvent {
     match random.u8(..16) {
-        0..5 => WorldEvent::Write(some(random, size)),
+        0..5 => WorldEvent::Write(subset(random, size)),
         5 => WorldEvent::Write(ALL.to_vec()),
         6 => WorldEvent::Elect(random.usize(..size)),
         7 => WorldEvent::Autopilot,
         8 => WorldEvent::Kubelet,
         9..13 => WorldEvent::Settle(random.usize(..size)),
         13 => WorldEvent::Restart(ALL.to_vec()),
-        14 => WorldEvent::Heal(some(random, size)),
+        14 => WorldEvent::Heal(subset(random, size)),
         _ => WorldEvent::RepairJoinList,
     }
 }
 
 fn failure_event(random: &mut Rng, size: usize) -> WorldEvent {
-    let servers = some(random, size);
+    let servers = subset(random, size);
     match random.u8(..32) {
         0..7 => WorldEvent::DeleteClaims(servers),
         7 | 8 => WorldEvent::Wipe(servers),
@@ -164,8 +164,8 @@ fn failure_event(random: &mut Rng, size: usize) -> WorldEvent {
 /// declares unmounted disks lost or chooses between two clusters, or a controller reverts steps.
 pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
     let (size, all) = (setup.size, ALL.to_vec());
-    let servers = some(random, size);
-    let (mut events, names) = match random.u8(..4) {
+    let servers = subset(random, size);
+    let (mut events, lost_servers) = match random.u8(..4) {
         0 => {
             let mut events = vec![WorldEvent::Backup(all.clone())];
             events.extend((0..random.usize(1..4)).map(|_| routine_event(random, size)));
@@ -184,7 +184,7 @@ pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
         2 => {
             let stray = random.usize(..size);
             let others = (0..size).filter(|at| *at != stray).collect();
-            let names = [
+            let lost_servers = [
                 LostServers::Nobody,
                 LostServers::These(vec![stray]),
                 LostServers::These(others),
@@ -195,7 +195,7 @@ pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
                 WorldEvent::Settle(random.usize(..size)),
             ];
             events.extend(vec![WorldEvent::Write(all); random.usize(..3)]);
-            (events, random.choice(names).unwrap())
+            (events, random.choice(lost_servers).unwrap())
         }
         _ => {
             let changes = [
@@ -213,7 +213,7 @@ pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
     }
     events.push(WorldEvent::Kubelet);
     let mut moves = Vec::from_iter(events.into_iter().map(Move::World));
-    moves.push(Move::Begin(0, names));
+    moves.push(Move::Begin(0, lost_servers));
     for _ in 0..random.usize(..5) {
         moves.push(match random.u8(..6) {
             0 => Move::Fail(0),

@@ -6,7 +6,7 @@ use super::events::WorldEvent;
 use super::properties::Violation;
 use super::schedule::{LostServers, Move};
 use super::view::{NAMES, ordinal, time};
-use super::weaker::RuleSet;
+use super::weakened::RuleSet;
 use super::world::{ALL, Harm, Installation, RescueWorld, SERVERS, ServerFault};
 use crate::raft::RaftCluster;
 use convene_tools::rescue::{
@@ -38,7 +38,7 @@ pub enum Limitation {
     HiddenCluster,
     /// The rescue merely started a server, as Kubernetes or an operator would. Empty servers then
     /// elected it despite its stale data, or bootstrapped a new cluster with it.
-    StartedBesideEmpty,
+    StartedAmongEmptyServers,
     /// See [`Harm::GivenUpServerWon`]. Servers can only be fenced one at a time.
     ReturnedBeforeFence,
     /// The forced leader lacks writes that exist only on PVCs beyond the replica count. They are
@@ -67,6 +67,7 @@ struct RunningRescue {
     is_reverted: bool,
 }
 
+/// One run of a schedule: the modeled cluster, and the rescues in progress.
 pub struct Trial {
     pub world: RescueWorld,
     rules: RuleSet,
@@ -91,7 +92,7 @@ impl Trial {
         for next in moves {
             match next {
                 Move::World(event) => self.apply_event(event)?,
-                Move::Begin(terminal, names) => self.begin(*terminal, names),
+                Move::Begin(terminal, lost_servers) => self.begin(*terminal, lost_servers),
                 Move::Round(terminal) => _ = self.round(*terminal, true)?,
                 Move::Fail(terminal) => _ = self.round(*terminal, false)?,
                 Move::Finish(terminal) => _ = self.finish(*terminal)?,
@@ -107,7 +108,7 @@ impl Trial {
         self.apply_event(&WorldEvent::Heal(ALL.to_vec()))?;
         self.apply_event(&WorldEvent::Settle(2))?;
         if !self.world.is_healthy() && self.world.must_be_rescued() {
-            self.rescue_with_all_names()?;
+            self.rescue_with_all_lost_servers_listed()?;
         }
         self.apply_event(&WorldEvent::Write(ALL.to_vec()))?;
         self.apply_event(&WorldEvent::Restart(ALL.to_vec()))?;
@@ -115,7 +116,7 @@ impl Trial {
     }
 
     /// Checks property 4.
-    fn rescue_with_all_names(&mut self) -> Result<(), TrialEnd> {
+    fn rescue_with_all_lost_servers_listed(&mut self) -> Result<(), TrialEnd> {
         if self.rescue_without(&[])? {
             return Ok(());
         }
@@ -170,10 +171,10 @@ impl Trial {
         })
     }
 
-    fn begin(&mut self, terminal: usize, names: &LostServers) {
+    fn begin(&mut self, terminal: usize, lost_servers: &LostServers) {
         let given_up = Vec::from_iter((0..SERVERS).filter(|at| {
             let server = &self.world.servers[*at];
-            let is_named = match names {
+            let is_named = match lost_servers {
                 LostServers::Nobody => false,
                 LostServers::Broken => {
                     !server.disk.is_usable()
@@ -187,7 +188,7 @@ impl Trial {
             };
             is_named
                 && (*at < self.world.replicas || server.pvc_created_at.is_some())
-                && (server.unmounted.is_none() || matches!(names, LostServers::Empty))
+                && (server.unmounted.is_none() || matches!(lost_servers, LostServers::Empty))
                 && server.fault != Some(ServerFault::KubeletOff)
         }));
         for at in &given_up {
@@ -246,7 +247,7 @@ impl Trial {
         let next = self.rules.next(&view, &rescue.request, &history);
         match next {
             RescueDecision::Do(step) => {
-                let is_done = succeeds && self.take(&step, &mut rescue)?;
+                let is_done = succeeds && self.run_step(&step, &mut rescue)?;
                 let failed = (!is_done).then(|| ActionError {
                     message: String::new(),
                     kind: ActionErrorKind::Other,
@@ -262,7 +263,9 @@ impl Trial {
             }
             RescueDecision::Healthy if !self.world.leads_with_all_writes() => {
                 return Err(
-                    if self.world.has_unobserved_cluster() && !self.world.lacks_nodes() {
+                    if self.world.has_unobserved_cluster()
+                        && !self.world.is_majority_unschedulable()
+                    {
                         TrialEnd::Limitation(Limitation::HiddenCluster)
                     } else {
                         TrialEnd::Violation(Violation::FalselyHealthy)
@@ -284,13 +287,17 @@ impl Trial {
     }
 
     /// Executes a step and checks properties 5 and 6. Returns whether its commands succeed.
-    fn take(&mut self, step: &RescueStep, rescue: &mut RunningRescue) -> Result<bool, TrialEnd> {
+    fn run_step(
+        &mut self,
+        step: &RescueStep,
+        rescue: &mut RunningRescue,
+    ) -> Result<bool, TrialEnd> {
         if rescue.is_reverted {
             return Err(TrialEnd::Violation(Violation::RepeatedRevertedChange));
         }
         let has_unsaved = (0..SERVERS).any(|at| {
             let server = &self.world.servers[at];
-            let can_be_read = server.agent.is_some() && !server.is_out_of_reach();
+            let can_be_read = server.agent.is_some() && !server.is_node_unreachable();
             can_be_read && rescue.saved[at].is_none() && !rescue.emptied.contains(&at)
         });
         if has_unsaved && !matches!(step.action, Action::Save(_) | Action::NewToken) {
@@ -395,11 +402,11 @@ impl Trial {
             Action::RollBack { .. } | Action::RemoveFile { .. } | Action::Scale(_)
         );
         Err(match after.harm {
-            Some(Harm::ClustersMet) if only_starts && hides_a_cluster => {
+            Some(Harm::CrossClusterReplication) if only_starts && hides_a_cluster => {
                 TrialEnd::Limitation(Limitation::HiddenCluster)
             }
             Some(Harm::EmptyServerVoted | Harm::NewCluster) if only_starts => {
-                TrialEnd::Limitation(Limitation::StartedBesideEmpty)
+                TrialEnd::Limitation(Limitation::StartedAmongEmptyServers)
             }
             _ => TrialEnd::Violation(Violation::Worse),
         })

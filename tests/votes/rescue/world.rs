@@ -15,7 +15,7 @@ const DAY: i64 = 86_400;
 pub struct Installation {
     pub size: usize,
     pub storage: VolumeKind,
-    pub past: ClusterOrigin,
+    pub leftover_pvcs: LeftoverPvcs,
     pub has_convene: bool,
     /// Whether a replacement Pod keeps its predecessor's address.
     pub keeps_addresses: bool,
@@ -23,8 +23,8 @@ pub struct Installation {
     /// leader.
     pub is_ordered: bool,
     /// Whether autopilot removes failed servers.
-    pub cleans_up: bool,
-    /// Whether the cluster has an ID.
+    pub removes_dead_servers: bool,
+    /// Whether Connect is enabled. Its CA's trust domain serves as the cluster ID.
     pub has_connect: bool,
     /// Whether ACLs deny everything that they can.
     pub acls_deny: bool,
@@ -39,7 +39,7 @@ pub enum VolumeKind {
 
 /// The origin of any PVCs beyond the replica count.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum ClusterOrigin {
+pub enum LeftoverPvcs {
     Nothing,
     /// The cluster had two more servers, and was scaled down using `peers.json`.
     Shrunk,
@@ -62,6 +62,7 @@ pub enum ServerFault {
     KubeletOff,
     /// The agent works, but the rescue's requests to it time out.
     Slow,
+    /// The server can neither send nor receive Raft requests.
     PortClosed,
 }
 
@@ -97,7 +98,7 @@ pub enum Harm {
     /// Empty servers bootstrapped a new cluster although a disk has data.
     NewCluster,
     /// A leader replicated its log to a server of another cluster.
-    ClustersMet,
+    CrossClusterReplication,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -133,7 +134,7 @@ pub struct Revisions {
 #[derive(Debug, Clone)]
 pub struct RescueWorld {
     pub setup: Installation,
-    /// In seconds.
+    /// The simulated time in seconds.
     pub now: i64,
     pub replicas: usize,
     pub expect: usize,
@@ -154,10 +155,11 @@ pub struct RescueWorld {
     /// The acknowledged writes that must be preserved.
     pub acknowledged: Vec<Write>,
     pub harm: Option<Harm>,
-    /// The cluster of [`ClusterOrigin::Predecessor`].
+    /// The cluster of [`LeftoverPvcs::Predecessor`].
     pub predecessor: Option<usize>,
     /// Incremented whenever a server starts, or a log or term changes.
     pub changes: u32,
+    /// The last value that [`Self::number`] returned.
     numbers: usize,
 }
 
@@ -166,14 +168,14 @@ impl SimServer {
         self.pod.map_or(0, |pod| pod.address)
     }
 
-    pub fn is_out_of_reach(&self) -> bool {
+    pub fn is_node_unreachable(&self) -> bool {
         matches!(
             self.fault,
             Some(ServerFault::NodeOff | ServerFault::KubeletOff)
         )
     }
 
-    pub fn lacks_node(&self) -> bool {
+    pub fn is_unschedulable(&self) -> bool {
         matches!(
             self.fault,
             Some(ServerFault::AntiAffinity | ServerFault::Pending)
@@ -221,8 +223,8 @@ impl RescueWorld {
             changes: 0,
             numbers: 10,
         };
-        if setup.past != ClusterOrigin::Nothing {
-            world.make_past();
+        if setup.leftover_pvcs != LeftoverPvcs::Nothing {
+            world.create_leftover_pvcs();
         }
         world.install();
         world
@@ -235,7 +237,7 @@ impl RescueWorld {
         self.now += DAY;
     }
 
-    fn make_past(&mut self) {
+    fn create_leftover_pvcs(&mut self) {
         let size = self.setup.size;
         (self.replicas, self.expect) = (size + 2, size + 2);
         self.install();
@@ -243,13 +245,13 @@ impl RescueWorld {
         self.scale(size);
         self.expect = size;
         for at in 0..size {
-            if at == 0 && self.setup.past == ClusterOrigin::Shrunk {
+            if at == 0 && self.setup.leftover_pvcs == LeftoverPvcs::Shrunk {
                 self.write_peers_json(at);
             } else {
                 self.delete_claim(at);
             }
         }
-        if self.setup.past == ClusterOrigin::Predecessor {
+        if self.setup.leftover_pvcs == LeftoverPvcs::Predecessor {
             self.predecessor = Some(self.disk(size).cluster);
             self.acknowledged.clear();
         }
@@ -270,7 +272,7 @@ impl RescueWorld {
 
     /// Discards the unmounted disk of a server that has joined with an empty directory. Remounting
     /// it would roll the server back, which Raft cannot tolerate.
-    pub fn forget_unmounted(&mut self) {
+    pub fn discard_unmounted_disks(&mut self) {
         for at in 0..SERVERS {
             if !self.raft(at).is_empty() && self.servers[at].unmounted.take().is_some() {
                 self.give_up(&[]);

@@ -54,19 +54,19 @@ impl DiskWorld {
         // Check only writes up to this leader's term. Votes can arrive late, so the leader of a
         // later term may already have acknowledged more. The stale leader may lack those, because
         // it cannot commit anything.
-        let lacks: Vec<_> = (self.acknowledged.iter())
+        let missing: Vec<_> = (self.acknowledged.iter())
             .filter(|(write, acknowledged_in)| **acknowledged_in <= term && !raft.has(**write))
             .map(|(write, _)| write)
             .collect();
-        if lacks.is_empty() || self.allows_lost_writes {
+        if missing.is_empty() || self.allows_lost_writes {
             return Ok(());
         }
         Err(format!(
-            "server {leader} leads in term {term} without the acknowledged {lacks:?}"
+            "server {leader} leads in term {term} without the acknowledged {missing:?}"
         ))
     }
 
-    pub(super) fn replicate(&mut self, leader: usize, to: usize, most: usize) {
+    pub(super) fn replicate(&mut self, leader: usize, to: usize, max_entries: usize) {
         let receivers = self.raft(leader).receivers();
         let Some(peer) = receivers.iter().find(|peer| peer.id == to) else {
             return;
@@ -75,13 +75,13 @@ impl DiskWorld {
         // that the only server with data survives the second or so that replication takes.
         let marker = self.marker.as_ref();
         let votes = marker.is_some_and(|marker| marker.started_to_vote(&name(to)));
-        self.send(leader, peer, if votes { ALL_ENTRIES } else { most });
+        self.send(leader, peer, if votes { ALL_ENTRIES } else { max_entries });
     }
 
     /// Commits and acknowledges writes. A lost server that has all of them no longer counts as
     /// lost.
     pub(super) fn acknowledge(&mut self, leader: usize) {
-        if !self.leads(leader) || !self.confirm_first(leader) {
+        if !self.leads(leader) || !self.write_marker_before_first_commit(leader) {
             return;
         }
         let Some(length) = self.commit(leader) else {
@@ -118,11 +118,11 @@ impl DiskWorld {
 
     /// Adds a running server as a non-voter or, with `votes`, promotes it if it has caught up.
     pub(super) fn admit(&mut self, leader: usize, server: usize, votes: bool) {
-        let Some(lead) = self.leader_state(leader) else {
+        let Some(leadership) = self.leader_state(leader) else {
             return;
         };
         let member = ConfigPeer {
-            votes: lead.matched(server) >= lead.committed,
+            votes: leadership.matched(server) >= leadership.committed,
             ..ConfigPeer::voter(server)
         };
         if let Some(ConfigChange::Set(peer)) = self.raft(leader).reconcile(member)

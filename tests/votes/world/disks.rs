@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 impl DiskWorld {
     /// Gives a server a new PVC. Kubernetes then removes the old one from the marker's owners.
     pub(super) fn replace_claim(&mut self, server: usize) {
-        self.names += 1;
-        let old = std::mem::replace(&mut self.servers[server].claim, self.names);
+        self.name_counter += 1;
+        let old = std::mem::replace(&mut self.servers[server].claim, self.name_counter);
         let marker = self.marker.take().map(|mut marker| {
             marker.owners.retain(|known| *known != owner(server, old));
             marker
@@ -37,7 +37,7 @@ impl DiskWorld {
 
     /// Erases a server's disk but keeps its PVC.
     pub(super) fn wipe(&mut self, server: usize) {
-        let looks_new = !self.servers[server].disk.is_empty() && !self.knows_claim(server);
+        let looks_new = !self.servers[server].disk.is_empty() && !self.has_recorded_claim(server);
         self.lose(server, ModelDisk::default());
         if looks_new {
             self.forget_lost_writes();
@@ -57,12 +57,12 @@ impl DiskWorld {
 
     /// Whether convene has recorded that a server's data is on its current PVC. Otherwise a wiped
     /// disk is indistinguishable from a new one.
-    pub(super) fn knows_claim(&self, server: usize) -> bool {
+    pub(super) fn has_recorded_claim(&self, server: usize) -> bool {
         self.servers[server].disk.is_on(self.servers[server].claim)
     }
 
     /// Whether a disk is a copy on a new PVC while another server still has its original PVC.
-    pub(super) fn is_lone_copy(&self, server: usize) -> bool {
+    pub(super) fn is_copy_among_originals(&self, server: usize) -> bool {
         let ModelServer { disk, claim, .. } = &self.servers[server];
         let Some(state) = &disk.volume.state else {
             return false;

@@ -9,7 +9,7 @@ use convene::lifecycle::cluster::ledger::{Ledger, ReadyView, VolumeRecord, Write
 use convene::lifecycle::cluster::marker::{Marker, MarkerStatus};
 use convene::lifecycle::cluster::pending_recovery::cancellation_reason;
 use convene::lifecycle::peers::{Discovery, PeerStatus};
-use convene::lifecycle::start::decide::Start;
+use convene::lifecycle::start::decide::StartPlan;
 use convene::lifecycle::view::{ClusterView, ServerStatus};
 use convene::volume::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -32,13 +32,13 @@ pub(super) fn is_stale(marker: Option<&Marker>, server: usize, disk: &ModelDisk)
 
 impl DiskWorld {
     pub(super) fn new_name(&mut self, kind: &str) -> String {
-        self.names += 1;
-        format!("{kind}-{}", self.names)
+        self.name_counter += 1;
+        format!("{kind}-{}", self.name_counter)
     }
 
     pub(super) fn marker_status(&self) -> MarkerStatus {
         match self.rules {
-            rules if !rules.have_marker() => MarkerStatus::Unused,
+            rules if !rules.uses_marker() => MarkerStatus::Unused,
             _ if self.api_fails => MarkerStatus::Unreadable("the API fails".to_owned()),
             _ => MarkerStatus::Present(self.marker.clone().unwrap_or_default()),
         }
@@ -59,7 +59,7 @@ impl DiskWorld {
         };
         let first = change(&mut ledger);
         let Ledger { marker, volume, .. } = ledger;
-        let is_killed = std::mem::take(&mut self.interrupts);
+        let is_killed = std::mem::take(&mut self.interrupts_next_update);
         if let MarkerStatus::Present(marker) = marker
             && (first == WriteFirst::Marker || !is_killed)
         {
@@ -152,7 +152,7 @@ impl DiskWorld {
     }
 
     /// Records an agent start in the ledger. Returns false if the server was killed in the process.
-    pub(super) fn record_start(&mut self, number: usize, start: Start) -> bool {
+    pub(super) fn record_start(&mut self, number: usize, start: StartPlan) -> bool {
         let new = self.new_name("id");
         let starting = agent_start(start, new.clone(), Some(new), self.new_name("cluster"));
         self.record(number, |ledger| ledger.start(&starting))
@@ -163,10 +163,13 @@ impl DiskWorld {
         let Some(at) = self.leader() else {
             return false;
         };
-        let lead = self.leader_state(at).unwrap();
+        let leadership = self.leader_state(at).unwrap();
         let is_reached = at == server
-            || self.leader_of(server) == Some(at) && lead.matched(server) >= lead.term_start;
-        lead.committed >= lead.term_start && is_reached && self.raft(at).has_voter(server)
+            || self.leader_of(server) == Some(at)
+                && leadership.matched(server) >= leadership.term_start;
+        leadership.committed >= leadership.term_start
+            && is_reached
+            && self.raft(at).has_voter(server)
     }
 
     pub(super) fn record_ready(&mut self, server: usize) {
@@ -188,8 +191,8 @@ impl DiskWorld {
     }
 
     /// Writes the marker before a cluster's first commit. Returns false if that fails.
-    pub(super) fn confirm_first(&mut self, leader: usize) -> bool {
-        !self.rules.have_marker()
+    pub(super) fn write_marker_before_first_commit(&mut self, leader: usize) -> bool {
+        !self.rules.uses_marker()
             || self.marker.as_ref().is_some_and(|marker| marker.formed)
             || self.mark_ready(leader)
     }
@@ -209,7 +212,9 @@ impl DiskWorld {
         let raft = self.raft(server);
         let (since, _) = raft.configuration();
         self.leader_of(server).is_some_and(|leader| {
-            let committed = self.leader_state(leader).map_or(0, |lead| lead.committed);
+            let committed = self
+                .leader_state(leader)
+                .map_or(0, |leadership| leadership.committed);
             since <= committed && self.raft(leader).log.starts_with(&raft.log[..since])
         })
     }
@@ -253,11 +258,12 @@ impl DiskWorld {
         if !self.runs(server) {
             return;
         }
-        let lists_it = |at: usize| self.raft(at).peer(server).is_some();
+        let lists_server = |at: usize| self.raft(at).peer(server).is_some();
         let mut others = (0..self.servers.len()).filter(|other| self.reaches(server, *other));
-        let is_removed =
-            others.any(|other| other != server && !lists_it(other) && !self.raft(other).is_empty());
-        let has_left = self.servers[server].has_requested_leave && is_removed && !lists_it(server);
+        let is_removed = others
+            .any(|other| other != server && !lists_server(other) && !self.raft(other).is_empty());
+        let has_left =
+            self.servers[server].has_requested_leave && is_removed && !lists_server(server);
         let returns = server < self.replicas;
         if has_left || self.rules == StartRules::DropsMarkerEntries && !returns {
             self.record(server, |ledger| ledger.left(returns));
@@ -283,7 +289,7 @@ impl DiskWorld {
         };
         // Data without a state file was written by plain Consul and is assumed not to be a copy.
         let has_own_claim =
-            self.servers[server].disk.volume.state.is_none() || self.knows_claim(server);
+            self.servers[server].disk.volume.state.is_none() || self.has_recorded_claim(server);
         !raft.is_empty()
             && !self.api_fails
             && server < self.replicas

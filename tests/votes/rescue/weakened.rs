@@ -16,12 +16,16 @@ use convene_tools::rescue::{
 pub enum RuleSet {
     Production,
     /// Without a leader, forces the newest server regardless of the others' data.
-    ForcesBesideMajority,
+    ForcesDespiteMajority,
+    /// Forces a leader without first fencing the other servers' data.
     NoFence,
     /// Treats an unresponsive server as present without comparing its log.
     SkipsUnknownLog,
+    /// Treats an empty data directory as a deleted PVC, although the disk may only be unmounted.
     EmptyIsLost,
+    /// Scales up to start every PVC beyond the replica count.
     StartsEveryClaim,
+    /// Rolls back a rollout that has already completed.
     UndoesEndedRollout,
     /// Saves data before replacing it, but not before a join or a start.
     SavesLate,
@@ -61,7 +65,7 @@ impl RuleSet {
         for server in &mut view.servers {
             let at = server.ordinal as usize;
             match self {
-                Self::ForcesBesideMajority
+                Self::ForcesDespiteMajority
                     if !has_leader && server.has_data() && best != Some(server.ordinal) =>
                 {
                     (server.agent, server.state) = (Known::default(), PodState::Missing);

@@ -9,20 +9,20 @@ use support::writer::Writes;
 
 pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum time span of one terminal column.
-const MIN_COLUMN: Duration = Duration::from_millis(500);
+const MIN_COLUMN_DURATION: Duration = Duration::from_millis(500);
 /// The shortest pause that the SVG shows. On a busy host, many writes take a few hundred
 /// milliseconds.
 const VISIBLE_PAUSE: Duration = Duration::from_millis(200);
 /// The fallback if the terminal width is unknown.
 const DEFAULT_WIDTH: usize = 80;
 /// The width of the column of cluster names.
-const MARGIN: usize = 20;
+const NAME_WIDTH: usize = 20;
 /// The SVG's height, and the left offset and width of its plot area.
 const HEIGHT: u32 = 366;
 const LEFT: f64 = 190.0;
 const WIDTH: f64 = 660.0;
 /// The height of one voter in the SVG.
-const VOTER: usize = 18;
+const VOTER_HEIGHT: usize = 18;
 
 /// The timeline of the restarts.
 pub struct Timeline<'a> {
@@ -72,18 +72,22 @@ impl<'a> Timeline<'a> {
     fn line(&self, cluster: &DemoCluster) -> String {
         let begun = self.begun;
         let elapsed = begun.elapsed();
-        let columns = self.width.saturating_sub(MARGIN + 1).max(1);
-        let mut column = MIN_COLUMN;
+        let columns = self.width.saturating_sub(NAME_WIDTH + 1).max(1);
+        let mut column = MIN_COLUMN_DURATION;
         while elapsed.div_duration_f64(column) > columns as f64 {
             column *= 2;
         }
         let (writes, stops) = (cluster.writer.writes(), cluster.stops());
-        let mut line = format!("{:<MARGIN$}", cluster.name);
+        let mut line = format!("{:<NAME_WIDTH$}", cluster.name);
         let mut from = begun;
         while from + column <= begun + elapsed {
-            let is_now = |at: &Instant| (from..from + column).contains(at);
-            let stopped = stops.iter().find(|(_, at)| is_now(at));
-            let has_write = writes.acknowledged.iter().rev().any(|(at, _)| is_now(at));
+            let is_in_column = |at: &Instant| (from..from + column).contains(at);
+            let stopped = stops.iter().find(|(_, at)| is_in_column(at));
+            let has_write = writes
+                .acknowledged
+                .iter()
+                .rev()
+                .any(|(at, _)| is_in_column(at));
             match (stopped, has_write) {
                 (Some((number, _)), _) => _ = write!(line, "{number}"),
                 (None, true) => line.push(match voters_at(&writes, from + column) {
@@ -119,7 +123,7 @@ impl<'a> Timeline<'a> {
         }
         let y = HEIGHT - 18;
         svg + &format!(
-            "<text x='{LEFT}' y='{y}'>Green: writes succeed. Red: no write does. Height: servers that vote. ↓1: server 1 restarts.</text>\n</svg>\n"
+            "<text x='{LEFT}' y='{y}'>Green: writes succeed. Red: writes fail. Height: number of voters. ↓1: server 1 restarts.</text>\n</svg>\n"
         )
     }
 
@@ -136,12 +140,12 @@ impl<'a> Timeline<'a> {
                 to - from
             ));
         };
-        rectangle(Duration::ZERO, end, 3 * VOTER, "fill='#2da44e'");
+        rectangle(Duration::ZERO, end, 3 * VOTER_HEIGHT, "fill='#2da44e'");
         let writes = cluster.writer.writes().clone();
         for (from, pause) in writes.pauses() {
             if pause >= VISIBLE_PAUSE {
                 let from = from.duration_since(begun);
-                rectangle(from, from + pause, 3 * VOTER, "fill='#cf222e'");
+                rectangle(from, from + pause, 3 * VOTER_HEIGHT, "fill='#cf222e'");
             }
         }
         // Gray out one unit of height for each missing voter.
@@ -156,11 +160,16 @@ impl<'a> Timeline<'a> {
             let missing = 3_usize.saturating_sub(voters_at(&writes, *from));
             if missing > 0 {
                 let from = from.duration_since(begun);
-                rectangle(from, to, missing * VOTER, "fill='#eaeef2'");
+                rectangle(from, to, missing * VOTER_HEIGHT, "fill='#eaeef2'");
             }
         }
         let restarted = cluster.restarted.wait().duration_since(begun);
-        rectangle(restarted, end, 3 * VOTER, "fill='white' opacity='0.65'");
+        rectangle(
+            restarted,
+            end,
+            3 * VOTER_HEIGHT,
+            "fill='white' opacity='0.65'",
+        );
         for (number, at) in &*cluster.stops() {
             let (x, y) = (x(at.duration_since(begun), end), y - 6);
             add(format!(

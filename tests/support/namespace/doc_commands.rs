@@ -76,9 +76,9 @@ impl TestNamespace {
         // Some scripts start local agents on fixed ports.
         static PORTS: Mutex<()> = Mutex::new(());
         let _ports = script.contains("consul agent").then(|| PORTS.lock());
-        let settings = self.directory.path().join("kubeconfig");
-        if !settings.exists() {
-            std::fs::copy(std::env::var_os("KUBECONFIG").unwrap(), &settings).unwrap();
+        let kubeconfig = self.directory.path().join("kubeconfig");
+        if !kubeconfig.exists() {
+            std::fs::copy(std::env::var_os("KUBECONFIG").unwrap(), &kubeconfig).unwrap();
             let mut kubectl = Command::new("kubectl");
             kubectl.args([
                 "config",
@@ -87,7 +87,7 @@ impl TestNamespace {
                 "--namespace",
                 &self.namespace,
             ]);
-            run(kubectl.env("KUBECONFIG", &settings))?;
+            run(kubectl.env("KUBECONFIG", &kubeconfig))?;
         }
         let convene = convene();
         if script.contains("./convene rescue") {
@@ -97,7 +97,7 @@ impl TestNamespace {
         run(Command::new("bash")
             .args(["-exc", script])
             .current_dir(&self.directory)
-            .env("KUBECONFIG", &settings)
+            .env("KUBECONFIG", &kubeconfig)
             .env(
                 "PATH",
                 format!("{}:{path}", convene.parent().unwrap().display()),
