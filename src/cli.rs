@@ -2,14 +2,14 @@
 //! variable. An empty variable is treated as unset.
 
 mod help;
-mod mistake;
 #[cfg(feature = "controllers")]
 pub mod secrets;
 #[cfg(feature = "tools")]
 pub mod tools;
+mod usage_error;
 
 pub use help::example;
-pub use mistake::UsageError;
+pub use usage_error::UsageError;
 
 use crate::lifecycle::monitor::observer::Probe;
 use crate::lifecycle::run::probes::ProbePort;
@@ -40,7 +40,8 @@ Other environment variables:
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
-    /// Log format; auto: JSON if the agent logs JSON (log_json), otherwise plain text
+    /// Log format: auto, json or plain. With auto, convene logs JSON if the agent does (log_json),
+    /// and plain text otherwise
     #[arg(
         long,
         env = "CONVENE_LOG_FORMAT",
@@ -78,12 +79,13 @@ pub enum Command {
     Discover(DiscoverArgs),
     /// Register a node's Pods as services in Consul
     ///
-    /// Runs in a container alongside the agent, and is configured by Pod annotations.
+    /// Runs in a container alongside a client agent, and is configured by Pod annotations.
     #[cfg(feature = "controllers")]
     Sync(DataDirArg),
     /// Create and renew certificates, keys and tokens
     ///
-    /// Runs in a container alongside the servers, and stores them in Kubernetes Secrets.
+    /// Runs as a Deployment in the servers' namespace, and stores the credentials in Kubernetes
+    /// Secrets.
     #[cfg(feature = "controllers")]
     Secrets(secrets::SecretsArgs),
     /// Diagnose a Consul cluster and suggest fixes
@@ -104,9 +106,10 @@ pub enum Command {
     Rescue(tools::RescueArgs),
     /// Recover from quorum loss using this server's data
     ///
-    /// Run it manually on the server whose data you want to keep.
+    /// Run it manually on the server whose data you want to keep. Without --yes, only prints what
+    /// it would do.
     Recover(RecoverArgs),
-    /// Copy this binary into a volume of the agent's container
+    /// Copy this binary into a volume shared with the agent's container
     Install {
         /// The destination directory, which must exist
         directory: PathBuf,
@@ -130,9 +133,9 @@ pub struct RunArgs {
     /// leave` as its preStop hook
     #[arg(long, env = "CONVENE_EXEC")]
     pub exec: bool,
-    /// Serve HTTP probes on this port: /ready, /live and /joined (same as `check`), /serving for a
-    /// server's readiness probe, and /metrics for Prometheus. Add an address, as in 127.0.0.1:8510,
-    /// to listen only there
+    /// Serve HTTP probes and metrics on this port. /ready, /live and /joined run the checks of
+    /// `convene check`, /serving is for a server's readiness probe, and /metrics is for Prometheus.
+    /// To listen on one address only, add it, as in 127.0.0.1:8510
     #[arg(
         long,
         env = "CONVENE_PROBE_PORT",
@@ -141,7 +144,7 @@ pub struct RunArgs {
     )]
     pub probe_port: Option<ProbePort>,
     /// Kill a leader's agent if its disk has completed no write for this long, so that the other
-    /// servers elect a new leader; 0 disables this. All servers need the same --probe-port
+    /// servers elect a new leader; 0 disables this. Requires the same --probe-port on all servers
     #[arg(
         long,
         env = "CONVENE_DISK_TIMEOUT",
@@ -150,9 +153,9 @@ pub struct RunArgs {
         value_parser = duration
     )]
     pub disk_timeout: Duration,
-    /// If false, only log what auto-repair would do, instead of killing or restarting an unhealthy
-    /// agent, transferring its leadership, or marking another Pod as not ready. The Pod annotation
-    /// convene.dev/auto-repair overrides this flag
+    /// Whether convene may kill or restart an unhealthy agent, transfer its leadership, or mark an
+    /// unreachable server's Pod as not ready. If false, convene only logs what it would do. The Pod
+    /// annotation convene.dev/auto-repair overrides this flag
     #[arg(
         long,
         env = "CONVENE_AUTO_REPAIR",
@@ -178,8 +181,8 @@ pub struct InitArgs {
     /// Whether `--expect` is on the command line, and not only in the environment.
     #[arg(skip)]
     pub has_expect_flag: bool,
-    /// The agent's command. In the agent's own container, add
-    /// -config-file=DATA_DIR/convene/agent.json to the same command
+    /// The agent's command. The agent's container must run the same command, followed by
+    /// -config-file=DATA_DIR/convene/agent.json
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
@@ -201,8 +204,9 @@ pub struct LeaveArgs {
 
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// ready: the server is a healthy voter, or the client has joined; live: the agent responds, or
-    /// is starting or stopping; joined: the agent reports a leader
+    /// The check to run. `ready` passes if a server is a healthy voter, or a client has joined the
+    /// cluster. `live` passes if the agent responds, or is starting or stopping. `joined` passes if
+    /// the agent reports a leader
     pub what: Probe,
     #[command(flatten)]
     pub data_dir: DataDirArg,
@@ -260,6 +264,7 @@ pub enum Audience {
     /// The command runs as a container or hook, and writes structured logs and a termination
     /// message.
     Container,
+    /// A user runs the command and reads its output in a terminal.
     User,
 }
 
@@ -288,7 +293,7 @@ fn subcommand(arguments: &[OsString]) -> Option<String> {
 /// and `--version` as an error.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let command = command().bin_name(program(&arguments));
+    let command = command().bin_name(display_name(&arguments));
     let matches = command.try_get_matches_from(arguments)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     if let (Command::Init(args), Some((_, init))) = (&mut cli.command, matches.subcommand()) {
@@ -298,7 +303,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap:
 }
 
 /// Returns the command name to show in help and error messages.
-fn program(arguments: &[OsString]) -> &'static str {
+fn display_name(arguments: &[OsString]) -> &'static str {
     match arguments.first() {
         Some(path) if Path::new(path).ends_with("kubectl-convene") => "kubectl convene",
         _ => "convene",
@@ -331,7 +336,7 @@ pub fn command() -> clap::Command {
         .mut_args(prepare)
         .mut_subcommands(|command| command.mut_args(prepare));
     // `main` prints the help if the subcommand is missing, even if the environment sets a flag.
-    help::complete(command).arg_required_else_help(false)
+    help::customize(command).arg_required_else_help(false)
 }
 
 /// Returns the `CONVENE_…` environment variables that match no flag and are probably misspelled.

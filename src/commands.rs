@@ -98,7 +98,7 @@ fn log_config_warnings(config: &Config) {
 }
 
 /// Loads the config and persisted state of an agent that another process started.
-fn started(args: &DataDirArg) -> Result<(Config, Option<PersistedState>), Failure> {
+fn load_started_agent(args: &DataDirArg) -> Result<(Config, Option<PersistedState>), Failure> {
     let (data_dir, running) = find_agent(args);
     let data = DataDir::open(&data_dir).map_err(|error| match args.data_dir {
         Some(_) => error.into(),
@@ -112,7 +112,7 @@ fn started(args: &DataDirArg) -> Result<(Config, Option<PersistedState>), Failur
 /// Explains why no data directory was found. `error` is from opening the agent's `data_dir` or, if
 /// that is unknown, the default of Consul's image.
 fn data_dir_not_found(running: Option<&AgentCommand>, error: volume::Error) -> Failure {
-    let why = match running {
+    let prefix = match running {
         Some(agent) if agent.config.text("data_dir").is_some() => return error.into(),
         Some(agent) => format!(
             "an agent is running here, but its data directory is unknown: {}. Run this command as \
@@ -121,7 +121,7 @@ fn data_dir_not_found(running: Option<&AgentCommand>, error: volume::Error) -> F
         ),
         None => "could not identify a single running agent:".to_owned(),
     };
-    let message = format!("{why} set --data-dir to the agent's data directory");
+    let message = format!("{prefix} set --data-dir to the agent's data directory");
     Failure::new(Reason::DataDirUnusable, message)
 }
 

@@ -8,8 +8,8 @@
 //! | 2 | Does not allow `null` for a name, port or list. | May have two IDs. Preserves format 3's `claims` and `addresses`, but does not update them. |
 //! | 3 | Same as format 2. | The current format. |
 //!
-//! Any other field that an earlier version did not write is treated as unknown, which the rules
-//! handle.
+//! Any other field that an earlier version did not write is read as unknown, and the code that uses
+//! the field must handle that case.
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -56,6 +56,7 @@ pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
             *value = unknown;
         }
     }
+    // Earlier versions stored these two lists, so keep writing them in case of a rollback.
     if let Some(Value::Object(recovery)) = stored.get_mut("recovery") {
         recovery.extend(["earlier_ids", "left_out"].map(|field| (field.to_owned(), json!([]))));
     }
@@ -64,6 +65,8 @@ pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
 
 /// Converts a stored marker's data to the current keys.
 pub fn read_marker(mut stored: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    // An older version preserves `claims` and `addresses` without updating them, so they may be
+    // stale if it was the last writer.
     if stored
         .get(FORMAT)
         .is_none_or(|format| format != MARKER_FORMAT)

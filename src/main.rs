@@ -99,13 +99,13 @@ fn handle_parse_error(error: clap::Error, arguments: &[OsString], audience: Audi
             Code::Usage.into()
         }
         _ => {
-            let mistake = UsageError::new(error, arguments);
-            let failure = Failure::new(Reason::InvalidConfiguration, mistake.one_line());
+            let usage_error = UsageError::new(error, arguments);
+            let failure = Failure::new(Reason::InvalidConfiguration, usage_error.one_line());
             // With an explicit log format, log collectors expect one line per message.
             let format = std::env::var("CONVENE_LOG_FORMAT").unwrap_or_default();
             match format.to_ascii_lowercase().as_str() {
                 "json" | "plain" => print_error(&failure),
-                _ => drop(writeln!(anstream::stderr(), "{}", mistake.text())),
+                _ => drop(writeln!(anstream::stderr(), "{}", usage_error.text())),
             }
             exit_code_for(&failure, audience)
         }

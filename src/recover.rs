@@ -92,13 +92,13 @@ pub async fn recover(
     let snapshot =
         LogSnapshot::stage(context, &protection, &log, &this.node_id, &this.raft_peers).await?;
     // Check again: peers may have come back while the snapshots were being taken.
-    let later = gather_facts(context, stopped).await?;
-    let results = preconditions(&later);
+    let fresh_facts = gather_facts(context, stopped).await?;
+    let results = preconditions(&fresh_facts);
     if !all_met(&results) {
         return Ok(print_preconditions(&results, &print));
     }
     let needs_snapshot = matches!(protection, ReplayProtection::SnapshotBy(_));
-    if later.this.log_end != this.log_end
+    if fresh_facts.this.log_end != this.log_end
         && (needs_snapshot || replay::read(context)?.would_crash())
     {
         print(
@@ -131,9 +131,10 @@ pub async fn recover(
     Ok(true)
 }
 
-/// Whether a previous run already prepared the recovery and the agent has exited. The preconditions
-/// cannot be checked again, because only that agent may have known the peers' names. Always false
-/// if a cluster marker is in use, since the marker may still need updating.
+/// Whether an earlier `convene recover` already prepared the recovery and the agent has exited. The
+/// preconditions cannot be checked again, because the peers' names may have been known only to the
+/// agent that exited. Always false if a cluster marker is in use, since the marker may still need
+/// updating.
 async fn is_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, Failure> {
     let volume = read_volume(&context.data)?;
     let mut views = facts.discovery.in_cluster();

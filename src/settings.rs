@@ -61,6 +61,7 @@ pub struct Identity<'a> {
     pub stateful_set: Option<&'a str>,
 }
 
+/// The config of one agent, and of convene's handling of it.
 #[derive(Clone)]
 pub struct Config {
     pub role: Role,
@@ -71,7 +72,8 @@ pub struct Config {
     /// The Pod's namespace; `None` outside of Kubernetes.
     pub namespace: Option<String>,
     pub ordinal: Option<Ordinal>,
-    /// The addresses that the agent may use: see [`Config::uses_ipv6`].
+    /// The IP addresses that the agent may use. They also select its IP family: see
+    /// [`Config::uses_ipv6`].
     pub pod_ips: Vec<IpAddr>,
     /// The IPv6 address of a dual-stack Pod, which peers may get from DNS.
     pub dual_stack_ipv6: Option<IpAddr>,
@@ -84,6 +86,7 @@ pub struct Config {
     /// Whether the agent may have more settings than `agent`, for example in files that only its
     /// own container can read.
     pub has_unread_files: bool,
+    /// Where to discover the other servers.
     pub sources: Vec<Source>,
     /// Whether `retry_join` has an entry that only Consul can resolve, so that discovery may miss
     /// servers.
@@ -97,14 +100,15 @@ pub struct Config {
     pub nameservers: Vec<SocketAddr>,
     pub dns: Dns,
     pub data_dir: PathBuf,
+    /// Whether to create `data_dir` if it does not exist.
     pub create_data_dir: bool,
-    /// Whether a wrapper starts Consul, possibly as another user.
-    pub has_wrapper: bool,
+    /// Whether another program, such as `su-exec`, starts Consul, possibly as another user.
+    pub is_started_indirectly: bool,
     pub container: Container,
     /// What to do with a volume that belongs to another server.
     pub adopt_volume: Option<AdoptVolume>,
-    /// Set if the running agent does not use what `convene init` prepared.
-    pub init_mistake: Option<Failure>,
+    /// The problem to report if the running agent does not use what `convene init` prepared.
+    pub init_mismatch: Option<Failure>,
     /// Warnings about settings that could not be read or detected.
     pub warnings: Vec<String>,
 }
@@ -134,7 +138,7 @@ impl Config {
             || config.namespace.is_none()
             || is_on_volume(&config.data_dir);
         config.has_unread_files = !command.read_errors.is_empty();
-        config.has_wrapper = command.has_wrapper;
+        config.is_started_indirectly = command.is_started_indirectly;
         config.adopt_volume = args.adopt_volume;
         config
     }
@@ -169,7 +173,7 @@ impl Config {
         let given_ips = pod_ips(&mut warnings);
         // Outside of Kubernetes, Consul chooses among this host's addresses.
         let consul_selects_address = given_ips.is_none() && namespace.is_none();
-        let (pod_ips, second_ip) = match given_ips {
+        let (pod_ips, dual_stack_ipv6) = match given_ips {
             Some(given) => (given, None),
             None if consul_selects_address => (bound_ips(&agent), None),
             None => {
@@ -187,14 +191,14 @@ impl Config {
             advertise => advertise,
         };
         let has_stateful_set = role == Role::Server && ordinal.is_some();
-        let (sources, left_to_consul) = sources(&args.discover, &agent, has_stateful_set);
+        let (sources, has_unresolved_joins) = sources(&args.discover, &agent, has_stateful_set);
         warnings.extend(
             sources
                 .iter()
                 .filter_map(Source::warning)
                 .map(str::to_owned),
         );
-        if left_to_consul {
+        if has_unresolved_joins {
             warnings.push(
                 "only Consul can resolve one of the entries of retry_join, so convene may miss \
                  servers: set --discover, so that convene finds them too"
@@ -209,21 +213,21 @@ impl Config {
             ordinal,
             advertise,
             sources,
-            has_unresolved_joins: left_to_consul,
+            has_unresolved_joins,
             expect: expect(&agent),
             agent_client: agent_client(&agent),
             pod_ips,
-            dual_stack_ipv6: second_ip,
+            dual_stack_ipv6,
             server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
             serf_port: agent.port("ports.serf_lan").unwrap_or(SERF_PORT),
             nameservers: args.nameserver.clone(),
             dns,
             data_dir: agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
             create_data_dir: false,
-            has_wrapper: false,
+            is_started_indirectly: false,
             container: Container::Agent,
             adopt_volume: None,
-            init_mistake: None,
+            init_mismatch: None,
             has_unread_files: false,
             overrides: AgentConfig::default(),
             agent,
@@ -276,7 +280,7 @@ impl Config {
     /// The name of the bootstrap token Secret of HashiCorp's Helm chart, if convene may need it. A
     /// Job in the chart creates it once there is a leader. The chart names the StatefulSet
     /// `<release>-server`.
-    pub fn chart_secret(&self) -> Option<String> {
+    pub fn bootstrap_token_secret(&self) -> Option<String> {
         let has_acls = self.agent.boolean("acl.enabled");
         let may_need =
             self.agent_client.token.is_none() && has_acls.unwrap_or(self.has_unread_files);
@@ -288,11 +292,11 @@ impl Config {
     /// Whether the agent leaves the cluster on this signal. Always false on Kubernetes, where
     /// convene overrides the user's settings and makes that decision.
     pub fn leaves_on(&self, signal: Signal) -> bool {
-        let is = |key: &str, value: bool| self.agent.boolean(key) == Some(value);
+        let is_set_to = |key: &str, value: bool| self.agent.boolean(key) == Some(value);
         self.namespace.is_none()
             && match signal {
-                Signal::SIGINT => is("skip_leave_on_interrupt", false),
-                _ => is("leave_on_terminate", true),
+                Signal::SIGINT => is_set_to("skip_leave_on_interrupt", false),
+                _ => is_set_to("leave_on_terminate", true),
             }
     }
 
@@ -354,10 +358,10 @@ fn sources(given: &[Source], agent: &AgentConfig, has_stateful_set: bool) -> (Ve
     }
     let joins = agent.joins().into_iter().map(Source::from_retry_join);
     let joins: Vec<_> = joins.collect();
-    let left_to_consul = joins.contains(&None);
-    let own = has_stateful_set.then_some(Source::StatefulSet);
-    let sources = own.into_iter().chain(joins.into_iter().flatten());
-    (sources.collect(), left_to_consul)
+    let has_unresolved_joins = joins.contains(&None);
+    let stateful_set = has_stateful_set.then_some(Source::StatefulSet);
+    let sources = stateful_set.into_iter().chain(joins.into_iter().flatten());
+    (sources.collect(), has_unresolved_joins)
 }
 
 /// The namespace of the Pod in which convene runs. `None` outside of Kubernetes.

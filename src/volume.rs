@@ -27,9 +27,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const DIRECTORY: &str = "convene";
-/// The agent's node ID. Consul normally creates this file. convene writes it if you set `node_id`,
-/// for clients in Kubernetes, and for an empty server that has a cluster marker or takes over a
-/// vote.
+/// The agent's node ID. Consul normally creates this file. convene writes it in three cases: if you
+/// set `node_id`, for a client on Kubernetes, and for an empty server that uses a cluster marker or
+/// starts as a voter in place of a server whose data was lost.
 pub const NODE_ID: &str = "node-id";
 /// The settings that convene adds to the agent's configuration: see [the agent's
 /// configuration](agent.md#the-agents-configuration).
@@ -45,11 +45,11 @@ pub const PEERS_JSON: &str = "raft/peers.json";
 /// A file that Consul 1.22.6 needs to recover a cluster. Without it, Consul deletes `peers.json`
 /// and recovers nothing.
 pub const PEERS_INFO: &str = "raft/peers.info";
-/// The `peers.json` of a recovery that was cancelled.
+/// The `peers.json` of a cancelled recovery, renamed so that Consul ignores it.
 pub const CANCELLED_PEERS_JSON: &str = "raft/peers.json.void";
 /// A temporary copy of the Raft data, from which `convene recover` creates a snapshot.
 pub const LOG_COPY: &str = "convene/log-copy";
-/// Locked while a convene process prepares or supervises the agent.
+/// A lock file, which a convene process holds while it prepares or supervises the agent.
 const LOCK: &str = "convene/lock";
 /// Create this file to start a waiting server anyway: see [a Pod waits](../runbook.md#a-pod-waits).
 /// It applies to one start, and convene then deletes it.
@@ -57,10 +57,11 @@ pub const START_NOW: &str = "convene/start-now";
 /// Records whether the server has applied its Raft log since the agent last started. The server is
 /// not ready until it has.
 pub const LOG_APPLIED: &str = "convene/log-applied.json";
-/// `convene run` writes and fsyncs this file every second to detect a hung disk on a server.
+/// A file that `convene run` writes and fsyncs every second on a server, to detect a hung disk.
 const DISK_CHECK: &str = "convene/disk-check";
-/// Consul data that the server no longer uses, in one directory per move or copy. Your own files in
-/// the data directory are never moved here. Delete these directories when you no longer need them.
+/// Consul data that convene has moved aside or backed up, in one timestamped directory each time.
+/// Your own files in the data directory are never moved here. convene never deletes these
+/// directories, so delete them when you no longer need them.
 const ARCHIVE: &str = "convene/archive";
 
 /// The entries of the data directory that hold Consul's state, in the order in which they are
@@ -114,6 +115,7 @@ pub struct Capacity {
     pub size: u64,
 }
 
+/// The agent's data directory. Methods take paths relative to it.
 #[derive(Debug, Clone)]
 pub struct DataDir {
     pub path: PathBuf,
@@ -147,9 +149,10 @@ impl DataDir {
             .map_or_else(StateFile::Damaged, |state| StateFile::Read(state.into())))
     }
 
-    pub fn state_is_recent(&self, time: Duration) -> bool {
+    /// Whether the state file was written or touched within the last `max_age`.
+    pub fn state_is_recent(&self, max_age: Duration) -> bool {
         let written = fs::metadata(self.path.join(STATE)).and_then(|file| file.modified());
-        written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age < time))
+        written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age < max_age))
     }
 
     pub fn write_state(&self, state: &PersistedState) -> Result<(), Error> {
@@ -191,7 +194,7 @@ impl DataDir {
             .any(|name| name != "lost+found"))
     }
 
-    /// `None` if the file system reports no size.
+    /// Returns the volume's free space and size. `None` if the file system reports no size.
     pub fn capacity(&self) -> Option<Capacity> {
         let found = statvfs(&self.path)
             .ok()
@@ -216,7 +219,8 @@ impl DataDir {
         file.sync_data()
     }
 
-    /// The snapshots that Consul has started since `start`. `None` if they cannot be listed.
+    /// Returns the snapshots, complete or not, that Consul began writing after `start`. `None` if
+    /// they cannot be listed.
     pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<SnapshotFile>> {
         let mut snapshots: Vec<_> = fs::read_dir(self.path.join("raft/snapshots"))
             .ok()?
@@ -435,6 +439,8 @@ impl DataDir {
         let Ok(data) = fs::metadata(&self.path) else {
             return;
         };
+        // Everyone may read, and may enter a directory. The write bits, and for a directory the
+        // setgid bit, come from the data directory.
         let mode = if file.metadata().is_ok_and(|file| file.is_dir()) {
             0o555 | data.mode() & 0o2222
         } else {
@@ -444,6 +450,7 @@ impl DataDir {
         let _ = fchown(file, Some(data.uid()), Some(data.gid()));
     }
 
+    /// Returns a closure for `map_err` that adds the action and the path to an I/O error.
     fn error(&self, action: &'static str, name: &str) -> impl Fn(io::Error) -> Error {
         let path = if name.is_empty() {
             self.path.clone()

@@ -49,7 +49,7 @@ const GROUPS: [(&str, &[(&str, &str)]); 3] = [
 ];
 
 /// Groups the subcommand list, and appends an example to each subcommand's help.
-pub(super) fn complete(command: Command) -> Command {
+pub(super) fn customize(command: Command) -> Command {
     let template = template(&command);
     command.help_template(template).mut_subcommands(add_example)
 }
@@ -98,7 +98,7 @@ mod tests {
     use crate::cli;
 
     #[test]
-    fn each_command_has_one_short_line_and_an_example_that_works() {
+    fn every_subcommand_has_a_short_summary_and_a_valid_example() {
         let mut all = cli::command();
         let list = all.render_help().to_string();
         for command in cli::command().get_subcommands_mut() {

@@ -82,10 +82,12 @@ pub struct RescueArgs {
         value_delimiter = ','
     )]
     pub lost: Vec<String>,
-    /// Allow steps that lose writes: those only on lost disks, and those that most servers lack
+    /// Allow steps that lose writes: the writes that exist only on lost disks, and those that most
+    /// servers lack
     #[arg(long, env = "CONVENE_LOSE_WRITES")]
     pub lose_writes: bool,
-    /// If there are two clusters, discard the one known to be smaller in every kind of data
+    /// If the servers form two clusters, allow discarding the one that is known to be smaller in
+    /// every kind of data
     #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER")]
     pub lose_smaller_cluster: bool,
     /// If ACLs deny a step and CONSUL_HTTP_TOKEN is not set, create a new management token

@@ -1,12 +1,13 @@
 //! `convene check ready|live|joined`, used as an exec probe. Prints the result and its reason on
 //! one line, and exits with 0 if the check passes or 1 if it fails.
 //!
-//! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock
-//! and records readiness (`lifecycle::cluster::confirm`), after each start and then every five
-//! minutes. If a server reports no leader, `check ready` joins it to its peers
-//! (`lifecycle::rejoin`) and logs any wiring mistake (`lifecycle::wiring`).
+//! If Consul runs without `convene run`, `check ready` also does some of the supervisor's work.
+//! When it passes, it releases the restart lock and records that the server is ready
+//! (`lifecycle::cluster::confirm`), after each start and then every five minutes. When a server
+//! reports no leader, it joins that server to its peers (`lifecycle::rejoin`) and logs any
+//! misconfiguration that keeps them apart (`lifecycle::wiring`).
 
-use super::started;
+use super::load_started_agent;
 use crate::cli::CheckArgs;
 use crate::lifecycle::cluster::confirm::confirm_ready;
 use crate::lifecycle::context::Context;
@@ -39,11 +40,11 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
-    let begun = Instant::now();
-    let (mut config, state) = started(&args.data_dir)?;
+    let start_time = Instant::now();
+    let (mut config, state) = load_started_agent(&args.data_dir)?;
     // With ACLs, Consul reports voter status only to requests that carry a token.
     if args.what == Probe::Ready
-        && config.chart_secret().is_some()
+        && config.bootstrap_token_secret().is_some()
         && let Ok(Ok(context)) = timeout(TOKEN_TIMEOUT, Context::new(config.clone())).await
     {
         config.agent_client = context.config.agent_client;
@@ -52,12 +53,12 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let advertise = state.as_ref().and_then(|state| state.advertise);
     observer.state().address.record_current(advertise);
     observer.refresh(args.what).await;
-    match answer(args.what, &observer).await {
+    match evaluate_probe(args.what, &observer).await {
         Ok(line) => {
             print_line!("{line}");
             if observer.state().voter.is_verified() {
                 // After a failure or timeout, the next probe retries.
-                confirm(config, state.unwrap_or_default(), begun)
+                record_readiness(config, state.unwrap_or_default(), start_time)
                     .await
                     .unwrap_or_else(|_| warn!("{CONFIRM_TIMED_OUT}"));
             }
@@ -66,23 +67,23 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         Err(failure) if failure.reason == Reason::AgentNotLocal => Err(failure),
         Err(failure) => {
             print_line!("{}: {failure}", failure.reason);
-            if let Some(mistake) = &config.init_mistake {
-                warn!(reason = %mistake.reason, "{mistake}");
+            if let Some(mismatch) = &config.init_mismatch {
+                warn!(reason = %mismatch.reason, "{mismatch}");
             }
             if args.what == Probe::Ready
                 && failure.reason == Reason::NoLeader
                 && state.is_some_and(|state| state.server && state.discovery.is_some())
             {
-                let _ = timeout_at(begun + TIMEOUT, rejoin(config)).await;
+                let _ = timeout_at(start_time + TIMEOUT, rejoin(config)).await;
             }
-            Ok(Code::No.into())
+            Ok(Code::Negative.into())
         }
     }
 }
 
-/// Evaluates a probe. Each check is a new process, so it uses the volume for the history that
-/// `convene run` keeps in memory.
-async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure> {
+/// Evaluates a probe. `convene run` keeps earlier results in memory, but each `convene check` is a
+/// new process, so it reads that history from the volume.
+async fn evaluate_probe(what: Probe, observer: &AgentObserver) -> Result<String, Failure> {
     if what != Probe::Ready {
         return observer.evaluate(what);
     }
@@ -90,17 +91,17 @@ async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure
         return observer.evaluate(what);
     };
     let local = observer.local();
-    let vote_unknown = observer.state().voter.check_error().cloned();
-    if let Some(failure) = vote_unknown
+    let voter_check_error = observer.state().voter.check_error().cloned();
+    if let Some(failure) = voter_check_error
         && catch_up::has_passed_before(&local, &data)
     {
-        let line = format!("ready: as at an earlier check ({failure})");
+        let line = format!("ready: based on an earlier check ({failure})");
         observer.state().voter.restore_success(line);
     }
     let line = observer.evaluate(what)?;
     let leader = observer.state().agent.leader_status().leader();
     if let Some(leader) = leader
-        && is_left_behind(&local, leader, &data).await
+        && is_log_stalled(&local, leader, &data).await
     {
         return Err(not_storing(&DiskView::default()));
     }
@@ -109,17 +110,18 @@ async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure
 
 /// Whether the Raft log is stalled behind the leader's. The modification time of Consul's files
 /// shows how long it has not advanced.
-async fn is_left_behind(local: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
-    let is_still = || {
+async fn is_log_stalled(local: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
+    let has_no_recent_write = || {
         let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
         age.is_some_and(|age| age >= UNREADY_AFTER)
     };
-    if !is_still() {
+    if !has_no_recent_write() {
         return false;
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
-    let leaders = port::report(&local.agent, leader, port::RESPONSE_TIMEOUT).await;
-    if local.report().await.and_then(|own| own.last_log) >= leaders.and_then(|it| it.last_log) {
+    let leader_report = port::report(&local.agent, leader, port::RESPONSE_TIMEOUT).await;
+    if local.report().await.and_then(|own| own.last_log) >= leader_report.and_then(|it| it.last_log)
+    {
         return false;
     }
     let view = local
@@ -130,9 +132,10 @@ async fn is_left_behind(local: &LocalAgent, leader: SocketAddr, data: &DataDir) 
     }
     // An idle cluster may have just received a write, so allow time for replication.
     sleep(REPLICATION_TIMEOUT).await;
-    is_still()
+    has_no_recent_write()
 }
 
+/// Joins a server that has no leader to its running peers, and logs what may keep them apart.
 async fn rejoin(config: Config) {
     let Ok(context) = Context::new(config).await else {
         return;
@@ -154,16 +157,20 @@ async fn rejoin(config: Config) {
 }
 
 /// Releases the restart lock and records that the server is ready, within the time budget of the
-/// probe that started at `begun`. After a failure, the next probe starts over.
-async fn confirm(config: Config, state: PersistedState, begun: Instant) -> Result<(), Elapsed> {
+/// probe that started at `start_time`. After a failure, the next probe starts over.
+async fn record_readiness(
+    config: Config,
+    state: PersistedState,
+    start_time: Instant,
+) -> Result<(), Elapsed> {
     let is_recent =
         DataDir::open(&config.data_dir).is_ok_and(|data| data.state_is_recent(CONFIRM_INTERVAL));
     // A ready server has a leader, so a pending `convene recover` must be cancelled immediately.
-    let is_done = state.in_cluster && !state.restarting && state.recovery.is_none();
-    if config.role == Role::Client || is_done && is_recent {
+    let is_recorded = state.in_cluster && !state.restarting && state.recovery.is_none();
+    if config.role == Role::Client || is_recorded && is_recent {
         return Ok(());
     }
-    let Ok(context) = timeout_at(begun + TIMEOUT, Context::new(config)).await? else {
+    let Ok(context) = timeout_at(start_time + TIMEOUT, Context::new(config)).await? else {
         return Ok(());
     };
     // `convene run` holds this lock and records readiness itself.
@@ -171,17 +178,17 @@ async fn confirm(config: Config, state: PersistedState, begun: Instant) -> Resul
         return Ok(());
     };
     let own_pod = context.kube.get::<Pod>(&context.config.pod_name);
-    let budget = match timeout_at(begun + TIMEOUT, own_pod).await? {
+    let budget = match timeout_at(start_time + TIMEOUT, own_pod).await? {
         Ok(Some(own)) if !pod::is_terminating(&own) => time_budget(&own),
         // Without RBAC permissions there is no restart lock.
         Err(error) if error.is_forbidden() => TIMEOUT,
         // A terminating Pod stays ready while `convene leave` runs, and must keep the restart lock.
         _ => return Ok(()),
     };
-    match timeout_at(begun + budget, confirm_ready(&context)).await? {
+    match timeout_at(start_time + budget, confirm_ready(&context)).await? {
         Ok(()) => context.data.touch_state(),
         Err(error) => warn!(
-            "could not record yet that the server is ready: {}; the next probe tries again",
+            "could not record that the server is ready: {}; the next probe retries",
             error_chain(&error)
         ),
     }

@@ -1,6 +1,6 @@
 //! `convene discover`: prints the other servers as a table or as JSON, and exits with 1 if there
-//! are none. Alongside a running agent, it also reports wiring mistakes, which `convene doctor`
-//! parses.
+//! are none. Alongside a running agent, it also reports misconfigurations that keep the agent from
+//! joining them (`lifecycle::wiring`). `convene doctor` parses these reports.
 
 use super::{find_agent, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
@@ -25,13 +25,13 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let service = peers::service_addresses(&config, &kube, &config.pod_name)
         .await
         .unwrap_or_default();
-    let own = config
+    let own_addresses = config
         .own_addresses()
         .into_iter()
         .chain(service.addresses)
         .collect();
-    let mut found = peers::discover(&config, &kube, &own).await;
-    let mut problems = Vec::from_iter(config.init_mistake.clone());
+    let mut found = peers::discover(&config, &kube, &own_addresses).await;
+    let mut problems = Vec::from_iter(config.init_mismatch.clone());
     // Diagnose the agent only if discovery used the agent's own settings from the state file, which
     // `--discover` would override.
     if let Some(state) = state.filter(|state| state.discovery.is_some())
@@ -60,24 +60,24 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
                 .iter()
                 .map(|it| json!({"reason": it.reason.to_string(), "message": it.message}))
                 .collect();
-            let all = json!({
+            let report = json!({
                 "peers": peers,
                 "failures": found.failures,
                 "hints": hints,
                 "problems": problems,
             });
-            print_line!("{all:#}");
+            print_line!("{report:#}");
         }
     }
     let code = if found.peers.is_empty() {
-        Code::No
+        Code::Negative
     } else {
-        Code::Done
+        Code::Success
     };
     Ok(code.into())
 }
 
-/// Looks for wiring mistakes in the setup of the agent that runs here.
+/// Looks for misconfigurations that keep the local agent from joining the cluster.
 async fn diagnose_agent(
     config: &Config,
     kube: &KubeApi,

@@ -28,9 +28,9 @@ pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
         Output::Json => print_line!("{:#}", show::report_json(&view, &report)),
     }
     let code = if report.findings.is_empty() {
-        Code::Done
+        Code::Success
     } else {
-        Code::No
+        Code::Negative
     };
     Ok(code.into())
 }

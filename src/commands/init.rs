@@ -30,15 +30,15 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     variables::warn_for_init_container(&command);
     // Config files that are mounted only in the agent's container cannot be read here. That is
     // acceptable if the flags and the readable files set `server` and `data_dir`.
-    let is_known = ["server", "data_dir"]
+    let has_required_keys = ["server", "data_dir"]
         .iter()
         .all(|key| command.config.get(key).is_some());
-    if !command.persists_data || !command.read_errors.is_empty() && !is_known {
-        let unclear = command.read_errors.join("; ");
-        let why = if unclear.is_empty() {
+    if !command.persists_data || !command.read_errors.is_empty() && !has_required_keys {
+        let read_errors = command.read_errors.join("; ");
+        let why = if read_errors.is_empty() {
             "with -dev, Consul keeps no data"
         } else {
-            &unclear
+            &read_errors
         };
         return Err(Failure::new(
             Reason::InvalidConfiguration,
@@ -62,8 +62,11 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         if let Some(pod) = read_this_pod(&context).await {
             add_bootstrap_flag_of_pod(&mut context, &pod);
             variables::warn_for_pod(&pod);
-            if let Some(mistake) = pod.spec.as_ref().and_then(check_pod) {
-                context.events.warn(mistake.reason, &mistake.message).await;
+            if let Some(mismatch) = pod.spec.as_ref().and_then(check_pod) {
+                context
+                    .events
+                    .warn(mismatch.reason, &mismatch.message)
+                    .await;
             }
         }
         let _prepared = prepare(&context).await?;

@@ -59,11 +59,19 @@ fn read_stdin() -> Result<Vec<u8>, Error> {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which is what PowerShell writes.
 fn decode(bytes: Vec<u8>) -> Option<String> {
-    let unit = match bytes.get(..2) {
+    let decode_unit = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
         Some([0xfe, 0xff]) => u16::from_be_bytes,
         _ => return String::from_utf8(bytes).ok(),
     };
     let (pairs, _) = bytes.as_chunks();
-    String::from_utf16(&pairs.iter().skip(1).copied().map(unit).collect::<Vec<_>>()).ok()
+    String::from_utf16(
+        &pairs
+            .iter()
+            .skip(1)
+            .copied()
+            .map(decode_unit)
+            .collect::<Vec<_>>(),
+    )
+    .ok()
 }

@@ -2,7 +2,7 @@
 //! precondition, with the fix for any that fail. Exits with 1 if a precondition fails, and with 0
 //! if the cluster was recovered, needs no recovery, or could be recovered with `--yes`.
 
-use super::started;
+use super::load_started_agent;
 use crate::cli::RecoverArgs;
 use crate::lifecycle::context::Context;
 use crate::recover::{accept_move, adopt, recover as recover_cluster};
@@ -13,8 +13,8 @@ use std::process::ExitCode;
 
 pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     let print = |line: String| print_line!("{line}");
-    let (config, state) = started(&args.data_dir)?;
-    let done = if args.adopt {
+    let (config, state) = load_started_agent(&args.data_dir)?;
+    let succeeded = if args.adopt {
         // Keep the ports and certificates of the volume's original server, but use this server's
         // name and namespace, and discard the original addresses.
         let own = Config::for_started_agent(None, None, &config.data_dir);
@@ -31,6 +31,10 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     } else {
         recover_cluster(&Context::new(config).await?, &args.stopped, args.yes, print).await?
     };
-    let code = if done { Code::Done } else { Code::No };
+    let code = if succeeded {
+        Code::Success
+    } else {
+        Code::Negative
+    };
     Ok(code.into())
 }

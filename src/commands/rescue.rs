@@ -16,18 +16,18 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         let message = format!("--restore: {}: {error}", file.display());
         return Err(Failure::new(Reason::InvalidConfiguration, message));
     }
-    let allowed = [
+    let consents = [
         (args.lose_writes, Consent::LoseWrites),
         (args.lose_smaller_cluster, Consent::LoseSmallerCluster),
         (args.reset_acl, Consent::ResetAcl),
     ];
-    let given = [(args.yes, "--yes"), (!args.lost.is_empty(), "--lost")]
+    let flags = [(args.yes, "--yes"), (!args.lost.is_empty(), "--lost")]
         .into_iter()
-        .chain(allowed.map(|(is_given, consent)| (is_given, consent.flag())))
+        .chain(consents.map(|(is_given, consent)| (is_given, consent.flag())))
         .chain([(args.restore.is_some(), "--restore")]);
     // Print each of these flags that an environment variable sets, since the user may have
     // forgotten about the variable.
-    for (_, flag) in given.filter(|(is_given, _)| *is_given) {
+    for (_, flag) in flags.filter(|(is_given, _)| *is_given) {
         let name = format!(
             "CONVENE{}",
             flag.replace("--", "-").replace('-', "_").to_uppercase()
@@ -41,7 +41,7 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         is_confirmed: args.yes,
         lost: args.lost.iter().cloned().collect(),
         restore: args.restore.clone(),
-        allowed: allowed
+        allowed: consents
             .into_iter()
             .filter_map(|(is_given, consent)| is_given.then_some(consent))
             .collect(),

@@ -102,7 +102,10 @@ async fn run_unchanged(
         );
         warn!(reason = %Reason::ConfigurationUnclear, "{message}");
         METRICS.unprotected.set(1);
-        event = Some(tokio::spawn(publish(config.clone(), message)));
+        event = Some(tokio::spawn(publish_unmanaged_event(
+            config.clone(),
+            message,
+        )));
     }
     // convene has to keep running if it is PID 1 or serves probes.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
@@ -120,7 +123,7 @@ async fn run_unchanged(
 }
 
 /// Publishes an Event to report that convene starts the command without managing it.
-async fn publish(config: Config, message: String) {
+async fn publish_unmanaged_event(config: Config, message: String) {
     let Some(namespace) = config.namespace.as_deref() else {
         return;
     };

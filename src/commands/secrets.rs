@@ -1,6 +1,6 @@
-//! `convene secrets`: runs the secrets controller alongside the servers. Exits with 64 if the
-//! Consul config cannot be read, 69 if an RBAC permission is missing, and 78 if a Secret or
-//! ConfigMap needs manual intervention.
+//! `convene secrets`: runs the controller that creates the cluster's certificates, keys and tokens.
+//! Exits with 64 if the Consul config cannot be read, 69 if an RBAC permission is missing, and 78
+//! if a Secret or ConfigMap needs manual intervention.
 
 use crate::cli::secrets::SecretsArgs;
 use crate::lifecycle::run::process::SignalReceiver;

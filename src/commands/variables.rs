@@ -7,15 +7,19 @@ use convene_report::Reason;
 use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
 
-/// For `run`, whose environment the agent inherits.
+/// Warns for `convene run`, whose environment the agent inherits.
 pub(super) fn warn_for_own_environment(command: &AgentCommand) {
-    command.ignored_variables().into_iter().for_each(ignored);
+    command
+        .ignored_variables()
+        .into_iter()
+        .for_each(warn_ignored);
 }
 
-/// For `init`, which has the agent's command but cannot tell whether an entrypoint wraps it.
+/// Warns for `convene init`, which has the agent's command but cannot tell whether the image's
+/// entrypoint wraps it in the agent's container.
 pub(super) fn warn_for_init_container(command: &AgentCommand) {
     // A command that starts with `agent` is passed to the entrypoint in the agent's container.
-    if command.began_with_agent {
+    if command.starts_with_agent {
         return;
     }
     for variable in command.ignored_variables() {
@@ -28,15 +32,17 @@ pub(super) fn warn_for_init_container(command: &AgentCommand) {
     }
 }
 
-/// For `init`, which can find the agent container's environment only in the Pod spec. Without
-/// permission to read the Pod, only `convene doctor` reports these variables.
+/// Warns about the variables of the agent's container, which `convene init` can find only in the
+/// Pod spec. Without permission to read the Pod, only `convene doctor` reports them.
 pub(super) fn warn_for_pod(pod: &Pod) {
     for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
-        ignored_in(container, &[]).into_iter().for_each(ignored);
+        ignored_in(container, &[])
+            .into_iter()
+            .for_each(warn_ignored);
     }
 }
 
-fn ignored(variable: &str) {
+fn warn_ignored(variable: &str) {
     warn!(
         reason = %Reason::VariableIgnored,
         variable,

@@ -47,7 +47,7 @@ impl Context {
     /// Opens the agent's data directory, and creates a Kubernetes client if credentials exist.
     pub async fn new(mut config: Config) -> Result<Self, Failure> {
         let created = if config.create_data_dir {
-            create(&config.data_dir, config.has_wrapper)
+            create(&config.data_dir, config.is_started_indirectly)
         } else {
             Ok(())
         };
@@ -226,7 +226,7 @@ impl Context {
     /// token of HashiCorp's Helm chart.
     pub async fn agent_client(&self) -> AgentClient {
         let mut agent_client = self.config.agent_client.clone();
-        if let Some(name) = self.config.chart_secret()
+        if let Some(name) = self.config.bootstrap_token_secret()
             && let Ok(Some(secret)) = self.kube.get::<Secret>(&name).await
         {
             let token = secret

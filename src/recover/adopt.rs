@@ -16,11 +16,11 @@ use convene_report::{Failure, Reason};
 /// set. Returns false if a precondition fails.
 pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Result<bool, Failure> {
     let Context { config, data, .. } = context;
-    let old = data.state()?;
+    let state = data.state()?;
     let claim_uid = context.pvc().await.map(|claim| &claim.uid);
-    if let Some(old) = &old
-        && !is_another_server(old, config.identity())
-        && !has_new_claim(old, claim_uid)
+    if let Some(state) = &state
+        && !is_another_server(state, config.identity())
+        && !has_new_claim(state, claim_uid)
     {
         print(
             "AlreadyOwn: this volume already belongs to this server, so there is nothing to adopt"
@@ -31,7 +31,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
     let has_raft_data = data.has_raft_data()?;
     let node_id = data.node_id()?.filter(|_| has_raft_data);
     // If the server never joined a cluster, Consul 1.22.6 rejects `peers.json` on every start.
-    let was_in_cluster = old.as_ref().is_none_or(|old| old.in_cluster);
+    let was_in_cluster = state.as_ref().is_none_or(|state| state.in_cluster);
     let has_data = if node_id.is_some() && was_in_cluster {
         PreconditionResult::Met("this volume contains Consul server data".to_owned())
     } else {
@@ -42,8 +42,8 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         )
     };
     let discovery = discover_peers(context, &[]).await;
-    let leader = discovery.in_cluster().find_map(|(_, view)| view.leader);
-    let leader = match leader {
+    let reported_leader = discovery.in_cluster().find_map(|(_, view)| view.leader);
+    let no_leader = match reported_leader {
         None => others_found(&discovery),
         Some(leader) => PreconditionResult::Unmet(format!(
             "a cluster with leader {leader} already exists. To join it, start this server with \
@@ -57,13 +57,13 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
     }
     let results = [
         ("ClusterData", has_data),
-        ("NoLeader", leader),
+        ("NoLeader", no_leader),
         ("OnlyCopy", only_copy(context, marker.marker()).await),
     ];
     if !print_preconditions(&results, &print) {
         return Ok(false);
     }
-    let protection = ReplayProtection::of(context, old.as_ref());
+    let protection = ReplayProtection::of(context, state.as_ref());
     if let Some(warning) = protection.warning() {
         print(warning);
     }

@@ -62,7 +62,8 @@ async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Whether the agent was started with the stand-in API, and so dropped no entries during replay.
+/// Whether the agent was started with the stand-in API (`lifecycle::run::stand_in`), which keeps
+/// Consul from dropping entries while it replays its log at startup.
 fn has_stand_in_api(context: &Context) -> bool {
     RunningAgent::find(&context.data.path)
         .and_then(|agent| fs::read(format!("/proc/{}/environ", agent.pid)).ok())

@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 #[derive(Debug, Default)]
 pub struct RecoveryFacts {
     pub this: ThisServer,
+    /// The leader that the local agent reports.
     pub leader: Option<SocketAddr>,
     /// The result of querying the leader that a peer reports.
     pub other_leader: OtherLeader,
@@ -44,23 +45,24 @@ pub async fn gather_facts(context: &Context, stopped: &[String]) -> Result<Recov
         return Ok(RecoveryFacts::default());
     };
     let agent = &context.config.agent_client;
-    let listed: Vec<&RaftPeer> = this
+    let raft_peers: Vec<&RaftPeer> = this
         .raft_peers
         .iter()
         .filter(|peer| peer.id != this.node_id)
         .collect();
-    let discovery = discover_peers(context, &listed).await;
+    let discovery = discover_peers(context, &raft_peers).await;
     let members = agent.servers().await.unwrap_or_default();
-    let gossip = std::fs::read(context.data.path.join(SERF_SNAPSHOT_FILE)).unwrap_or_default();
-    let others = PeerInspector {
+    let serf_snapshot =
+        std::fs::read(context.data.path.join(SERF_SNAPSHOT_FILE)).unwrap_or_default();
+    let inspector = PeerInspector {
         context,
         this: &this,
         discovery: &discovery,
         members: &members,
-        remembered: &parse_serf_snapshot(&String::from_utf8_lossy(&gossip)),
+        remembered: &parse_serf_snapshot(&String::from_utf8_lossy(&serf_snapshot)),
         stopped,
     };
-    let others = others.inspect(&listed).await?;
+    let others = inspector.inspect(&raft_peers).await?;
     let other_leader = other_leader(context, &this, &discovery).await;
     Ok(RecoveryFacts {
         leader: own_leader(agent).await,
@@ -79,9 +81,13 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
     let mut config = context.config.clone();
     // The fallback server count, for a StatefulSet that is unreadable or scaled to 0. Outside a Pod
     // the servers' DNS names do not resolve, so the Raft peers are not counted there.
-    let saved = state.raft_peers.map(|peers| peers.len());
-    let listed = is_in_pod().then_some(raft_peers.len() + 1);
-    config.expect = saved.max(listed).unwrap_or_default().try_into().ok();
+    let saved_count = state.raft_peers.map(|peers| peers.len());
+    let raft_count = is_in_pod().then_some(raft_peers.len() + 1);
+    config.expect = saved_count
+        .max(raft_count)
+        .unwrap_or_default()
+        .try_into()
+        .ok();
     let hosts = raft_peers.iter().map(|peer| Host {
         name: peer.address.ip().to_string(),
         port: None,
@@ -97,11 +103,13 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
 /// is queried last, because the agent may have just won an election.
 async fn own_leader(agent: &AgentClient) -> Option<SocketAddr> {
     let leader = agent.leader().await.ok().flatten()?;
-    let described = agent.agent_self().await;
-    let is_candidate = described.is_ok_and(|described| described.is_candidate());
+    let agent_self = agent.agent_self().await;
+    let is_candidate = agent_self.is_ok_and(|agent_self| agent_self.is_candidate());
     (!is_candidate).then_some(leader)
 }
 
+/// Queries each leader that a peer reports, to find out whether it is alive and which cluster it
+/// leads.
 async fn other_leader(context: &Context, this: &ThisServer, discovery: &Discovery) -> OtherLeader {
     let mut confirmed = OtherLeader::Unconfirmed;
     for (_, view) in discovery.in_cluster() {

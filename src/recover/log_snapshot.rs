@@ -1,13 +1,14 @@
 //! Compacts the whole Raft log into a snapshot, for a server that is not started by `convene run`.
 //!
 //! Such an agent applies `peers.json` without convene's help, and would drop entries while
-//! replaying its log. With this snapshot there is nothing left to replay. A second agent takes the
-//! snapshot from a copy of the log.
+//! replaying its log (see [`recovery_drops_entries`]). With this snapshot there is nothing left to
+//! replay. A temporary second agent takes the snapshot from a copy of the log.
 //!
 //! `convene rescue` (`snapshot-log.sh`) and the runbook's "Use saved data" follow the same steps
 //! but cannot share this code. The script runs in a container without convene, and the runbook's
-//! steps run on an archive, on a workstation that may not be Linux. This version needs no shell,
-//! and its stand-in API saves the memory of a third agent.
+//! steps run on an archive, on a workstation that may not be Linux. This implementation needs no
+//! shell. It also needs less memory, because convene itself serves the HTTP endpoint that Consul
+//! queries during replay, where the other two start a third agent.
 
 use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
 use crate::lifecycle::context::Context;
@@ -40,7 +41,7 @@ pub enum ReplayProtection {
 /// A staged snapshot of the whole log, not yet visible to Consul. Dropping it deletes the log copy.
 pub struct LogSnapshot<'a> {
     data: &'a DataDir,
-    /// The snapshot's directory within the copy.
+    /// The snapshot's directory, relative to the log copy. `None` if no snapshot was needed.
     directory: Option<String>,
 }
 
@@ -111,18 +112,19 @@ impl<'a> LogSnapshot<'a> {
         let Some(consul) = protection.consul_for(log) else {
             return Ok(this);
         };
-        let copy = data.copy_raft_data(LOG_COPY).map_err(failed)?;
+        let copy = data.copy_raft_data(LOG_COPY).map_err(snapshot_failure)?;
         if peers.is_empty() {
             peers_json::write(&copy, node_id, config)?;
         } else {
             peers_json::write_peers(&copy, peers)?;
         }
-        let words = agent_command(consul, &copy).map_err(failed)?;
+        let words = agent_command(consul, &copy).map_err(snapshot_failure)?;
         if let RecoveryOutcome::Failed(code) = apply_peers_json(&[], &words, &copy, config).await? {
-            return Err(failed(format!("Consul exited with code {code}")));
+            return Err(snapshot_failure(format!("Consul exited with code {code}")));
         }
         let directory = peers_json::last_snapshot(&copy)?;
-        this.directory = Some(directory.ok_or_else(|| failed("Consul wrote no snapshot"))?);
+        this.directory =
+            Some(directory.ok_or_else(|| snapshot_failure("Consul wrote no snapshot"))?);
         Ok(this)
     }
 
@@ -131,11 +133,11 @@ impl<'a> LogSnapshot<'a> {
     pub async fn install_with<T>(self, record: impl Future<Output = T>) -> Result<T, Failure> {
         let data = self.data;
         if let Some(directory) = &self.directory {
-            let made = format!("{LOG_COPY}/{directory}");
-            data.write(&format!("{made}/{RECOVERY_SNAPSHOT_FLAG_FILE}"), "")?;
+            let staged = format!("{LOG_COPY}/{directory}");
+            data.write(&format!("{staged}/{RECOVERY_SNAPSHOT_FLAG_FILE}"), "")?;
             peers_json::delete_snapshots(data)?;
             data.create_directory(SNAPSHOTS)?;
-            data.rename(&made, directory)?;
+            data.rename(&staged, directory)?;
         }
         let recorded = record.await;
         if !peers_json::exists(data)? {
@@ -174,7 +176,7 @@ fn agent_command(consul: &Path, copy: &DataDir) -> io::Result<Vec<OsString>> {
     Ok(vec![consul.into(), "agent".into(), settings.into()])
 }
 
-fn failed(why: impl std::fmt::Display) -> Failure {
+fn snapshot_failure(why: impl std::fmt::Display) -> Failure {
     let message = format!(
         "nothing was changed, because taking a snapshot of the Raft log failed: {why}. The real \
          recovery could fail in the same way. Give the server enough disk space and memory for a \

@@ -24,6 +24,7 @@ pub struct OtherServer {
     pub data: DataStatus,
 }
 
+/// Whether another server still has its data.
 #[derive(Debug, Clone)]
 pub enum DataStatus {
     /// The server responds and has its data. Holds its last log term and index, if known.
@@ -49,6 +50,7 @@ pub struct PeerInspector<'a> {
     pub discovery: &'a Discovery,
     /// The local agent's gossip members, which map node IDs to names.
     pub members: &'a [Member],
+    /// The members in Serf's snapshot on the volume, which maps past addresses to names.
     pub remembered: &'a KnownMembers,
     /// The servers whose data the user has declared permanently lost.
     pub stopped: &'a [String],
@@ -69,7 +71,7 @@ impl PeerInspector<'_> {
                 voter: raft.voter,
             });
         }
-        // Add servers that joined while this one was down: first those that respond,
+        // Add the servers that joined while this one was down, starting with those that respond.
         for (peer, _) in self.discovery.in_cluster() {
             if others.iter().all(|other| other.name != peer.name) {
                 others.push(OtherServer {
@@ -80,7 +82,7 @@ impl PeerInspector<'_> {
                 });
             }
         }
-        // then those known only by their PVC in the cluster marker.
+        // Then add those that are known only by their PVC in the cluster marker.
         let marker = if_allowed(Marker::read(self.context).await)
             .map_err(|error| Failure::from_error(Reason::ClusterMarkerUnreadable, &error))?;
         let prefix = claim_prefix(self.context).await;
@@ -111,7 +113,7 @@ impl PeerInspector<'_> {
             .collect();
         // If equally many StatefulSet servers and Raft peers remain unmatched, pair them up. The
         // order does not matter.
-        let unknown = found.iter().filter(|(_, peer)| peer.is_none()).count();
+        let unmatched_count = found.iter().filter(|(_, peer)| peer.is_none()).count();
         let unmatched: Vec<_> = peers
             .iter()
             .filter(|peer| has_name(peer))
@@ -122,8 +124,8 @@ impl PeerInspector<'_> {
                     .all(|used| used.name != peer.name)
             })
             .collect();
-        let fits = unmatched.len() == unknown;
-        let mut unmatched = unmatched.into_iter().filter(|_| fits);
+        let counts_match = unmatched.len() == unmatched_count;
+        let mut unmatched = unmatched.into_iter().filter(|_| counts_match);
         for (raft, peer) in &mut found {
             *peer = peer.or_else(|| unmatched.next());
             // Fall back to a server that responds at this address but has no known name.
@@ -139,7 +141,7 @@ impl PeerInspector<'_> {
         let named = |name: &String| peers.iter().find(|peer| peer.name == *name);
         let by_id = self.name_of(raft, None).and_then(named);
         // Skip a server that responds with data: it may have replaced the address's previous owner.
-        let by_memory = (self.name_of(raft, Some(self.remembered)).and_then(named))
+        let by_past_address = (self.name_of(raft, Some(self.remembered)).and_then(named))
             .filter(|peer| peer.view().is_none());
         by_id
             .or_else(|| {
@@ -147,9 +149,11 @@ impl PeerInspector<'_> {
                     peer.is_at(raft.address.ip()) && (has_name(peer) || peer.view().is_some())
                 })
             })
-            .or(by_memory)
+            .or(by_past_address)
     }
 
+    /// Returns a Raft peer's node name. Looks up its node ID first, and then its address in
+    /// `remembered`, if that is given.
     fn name_of<'a>(
         &'a self,
         raft: &RaftPeer,
@@ -170,19 +174,19 @@ impl PeerInspector<'_> {
     }
 
     /// Determines whether a server still has its data. Unless the loss can be proven, the user has
-    /// to declare it. `listed` is the server's address in the Raft configuration.
+    /// to declare it. `raft_ip` is the server's address in the Raft configuration.
     async fn data_status(
         &self,
         name: &str,
-        listed: Option<IpAddr>,
+        raft_ip: Option<IpAddr>,
         peer: Option<&Peer>,
     ) -> DataStatus {
         let context = self.context;
         let address = peer
             .and_then(Peer::address)
             .map(|ip| SocketAddr::new(ip, context.config.server_port));
-        let is_stopped = self.is_stopped(name, listed, peer);
-        let claim = claim(context, name).await;
+        let is_stopped = self.is_stopped(name, raft_ip, peer);
+        let claim = claim_status(context, name).await;
         let volume = match claim {
             ClaimStatus::Deleted => OldVolume::Deleted,
             ClaimStatus::Exists(_) | ClaimStatus::Unknown => OldVolume::Unknown,
@@ -229,8 +233,8 @@ impl PeerInspector<'_> {
     }
 
     /// Whether `--stopped` lists this server, by name or by any of its addresses.
-    fn is_stopped(&self, name: &str, listed: Option<IpAddr>, peer: Option<&Peer>) -> bool {
-        let is_at = |ip: IpAddr| listed == Some(ip) || peer.is_some_and(|peer| peer.is_at(ip));
+    fn is_stopped(&self, name: &str, raft_ip: Option<IpAddr>, peer: Option<&Peer>) -> bool {
+        let is_at = |ip: IpAddr| raft_ip == Some(ip) || peer.is_some_and(|peer| peer.is_at(ip));
         self.stopped.iter().any(|stopped| {
             // Also accept the node names that `consul members` prints.
             let mut members = self.members.iter().filter(|member| member.name == *stopped);
@@ -263,15 +267,15 @@ fn has_name(peer: &Peer) -> bool {
     peer.name.parse::<IpAddr>().is_err()
 }
 
-/// Whether an agent may be running at this address. A greeting means that convene has not started
-/// the agent yet, and the cluster marker will keep it from starting with abandoned data. That
-/// guarantee requires a PVC.
+/// Whether an agent may be running at this address. While convene delays the agent's start, it
+/// listens on the server port itself and sends a greeting. Such a server is harmless, because the
+/// cluster marker will keep it from starting with abandoned data. That guarantee requires a PVC.
 async fn agent_may_be_running(context: &Context, address: SocketAddr) -> bool {
-    let Ok(greeted) = greeting(address).await else {
+    let Ok(response) = greeting(address).await else {
         return false;
     };
-    let is_prepared = greeted.is_some_and(|text| text.starts_with(GREETING));
-    !is_prepared || matches!(context.try_pvc().await, Ok(None))
+    let is_convene_waiting = response.is_some_and(|text| text.starts_with(GREETING));
+    !is_convene_waiting || matches!(context.try_pvc().await, Ok(None))
 }
 
 /// The state of a server's PVC.
@@ -283,7 +287,7 @@ enum ClaimStatus {
 
 /// Looks up a server's PVC. A Pod that is waiting for its volume does not prove that the PVC was
 /// deleted.
-async fn claim(context: &Context, server: &str) -> ClaimStatus {
+async fn claim_status(context: &Context, server: &str) -> ClaimStatus {
     let (Ok((kube, stateful_set)), Some(prefix)) =
         (context.stateful_set_api(), claim_prefix(context).await)
     else {

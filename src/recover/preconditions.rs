@@ -35,6 +35,7 @@ pub fn print_preconditions(results: &[Precondition], print: &impl Fn(String)) ->
     all_met(results)
 }
 
+/// Evaluates all preconditions, in the order in which they are printed.
 pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
     let servers = facts.this.raft_peers.len();
     if servers == 0 {
@@ -82,6 +83,8 @@ fn no_leader(facts: &RecoveryFacts) -> PreconditionResult {
     PreconditionResult::Unmet(problem)
 }
 
+/// The `NoLeader` result when no server reports a leader. It is met only if discovery succeeded,
+/// because an undiscovered server could be the leader.
 pub fn others_found(discovery: &Discovery) -> PreconditionResult {
     match discovery.failures.first() {
         Some(failure) => {

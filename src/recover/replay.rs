@@ -18,6 +18,7 @@ pub enum ReplayBlocker {
     InsufficientMemory,
 }
 
+/// Summarizes the snapshot and log entries that a recovery would replay on this server.
 pub fn read(context: &Context) -> Result<Replay, Failure> {
     Replay::read(&context.data.path)
         .map_err(|error| Failure::from_error(Reason::DataDirUnusable, &error))
@@ -77,6 +78,8 @@ impl ReplayBlocker {
         }
     }
 
+    /// Returns the failure that refuses the recovery. `why` explains why the blocker cannot be
+    /// resolved.
     pub fn refusal(self, why: &str) -> Failure {
         let reason = match self {
             Self::ChunkedEntry => Reason::RecoveryWouldCrash,

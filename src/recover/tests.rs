@@ -10,7 +10,7 @@ use convene_consul::RaftPeer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-fn raft(number: u8) -> RaftPeer {
+fn raft_peer(number: u8) -> RaftPeer {
     RaftPeer {
         id: number.to_string(),
         address: SocketAddr::new(IpAddr::from([10, 0, 0, number]), 8300),
@@ -30,7 +30,7 @@ fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
         }
     };
     let others: Vec<OtherServer> = (1..).zip(statuses).map(other).collect();
-    let raft_peers = (0..=statuses.len() as u8).map(raft).collect();
+    let raft_peers = (0..=statuses.len() as u8).map(raft_peer).collect();
     let this = ThisServer {
         node_id: "0".to_owned(),
         log_end: Some((2, 100)),
@@ -47,12 +47,12 @@ fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
 #[track_caller]
 fn assert_unmet(facts: &RecoveryFacts, expected: &[&str]) {
     let results = preconditions(facts);
-    let refused: Vec<_> = results
+    let unmet: Vec<_> = results
         .iter()
         .filter(|(_, result)| matches!(result, PreconditionResult::Unmet(_)))
         .map(|(name, _)| *name)
         .collect();
-    assert_eq!(refused, expected, "{results:?}");
+    assert_eq!(unmet, expected, "{results:?}");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn preconditions_depend_on_peer_data_and_quorum() {
         || DataStatus::Unverified("Pending".to_owned()),
     );
     let intact = |term, index| DataStatus::Intact(Some((term, index)));
-    for (statuses, refused) in [
+    for (statuses, unmet) in [
         (vec![lost(), lost()], vec![]),
         (vec![lost(), unverified()], vec!["OthersKnown"]),
         (vec![lost(), intact(2, 100)], vec!["QuorumLost"]),
@@ -83,7 +83,7 @@ fn preconditions_depend_on_peer_data_and_quorum() {
             vec!["LatestData"],
         ),
     ] {
-        assert_unmet(&facts(&statuses), &refused);
+        assert_unmet(&facts(&statuses), &unmet);
     }
     let mut offline = facts(&[lost(), lost()]);
     offline.this.log_end = None;
@@ -111,7 +111,7 @@ fn server_without_cluster_data_cannot_recover() {
 fn any_leader_or_discovery_failure_blocks_recovery() {
     let mut found = facts(&[DataStatus::Lost, DataStatus::Lost]);
     let view = PeerView {
-        leader: Some(raft(3).address),
+        leader: Some(raft_peer(3).address),
         ..PeerView::default()
     };
     found.discovery.peers.push(Peer {
@@ -125,7 +125,7 @@ fn any_leader_or_discovery_failure_blocks_recovery() {
     });
     assert_unmet(&found, &["NoLeader"]);
     found = RecoveryFacts {
-        leader: Some(raft(0).address),
+        leader: Some(raft_peer(0).address),
         discovery: Discovery::default(),
         ..found
     };
@@ -145,16 +145,16 @@ fn server_that_left_does_not_count_as_a_quorum_against_its_recovery() {
             id: "new".to_owned(),
             unrecorded: false,
         }),
-        raft_peers: Some(vec![raft(0)]),
+        raft_peers: Some(vec![raft_peer(0)]),
         ..PersistedState::default()
     };
-    for (node_id, is_void) in [("0", true), ("1", false)] {
+    for (node_id, is_cancelled) in [("0", true), ("1", false)] {
         let volume = VolumeRecord {
             state: Some(state.clone()),
             node_id: Some(node_id.to_owned()),
             ..VolumeRecord::default()
         };
         let why = cancellation_reason(&volume, None, &Discovery::default());
-        assert_eq!(why.is_some(), is_void, "{node_id}");
+        assert_eq!(why.is_some(), is_cancelled, "{node_id}");
     }
 }

@@ -46,8 +46,8 @@ impl ThisServer {
 /// Queries the local agent, falling back to the data directory. Returns `None` if there is no data.
 pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
     let Context { config, data, .. } = context;
-    let (described, is_running) = match describe(&config.agent_client).await {
-        Ok(described) => (Some(described), true),
+    let (agent_self, is_running) = match query_agent_self(&config.agent_client).await {
+        Ok(agent_self) => (Some(agent_self), true),
         Err(error) if error.is_refused() => (None, false),
         // The agent is running, but ACLs deny the request. Fall back to the volume.
         Err(error) if error.is_denied() => (None, true),
@@ -55,15 +55,15 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
     };
     let files = RaftFiles::read(&data.path);
     let mut node_id = data.node_id()?;
-    let (raft_peers, log_end) = match &described {
-        Some(described) => {
-            check_name(described, data.state()?.as_ref())?;
+    let (raft_peers, log_end) = match &agent_self {
+        Some(agent_self) => {
+            check_name(agent_self, data.state()?.as_ref())?;
             // If the node ID is set in the configuration, the volume may not have it yet.
-            node_id.get_or_insert_with(|| described.config.node_id.clone());
-            let log_end = described
+            node_id.get_or_insert_with(|| agent_self.config.node_id.clone());
+            let log_end = agent_self
                 .raft("last_log_term")
-                .zip(described.raft("last_log_index"));
-            (described.raft_peers(), log_end)
+                .zip(agent_self.raft("last_log_index"));
+            (agent_self.raft_peers(), log_end)
         }
         None if data.has_raft_data()? => {
             // Prefer the Raft files: with `convene init`, the state file can lag by five minutes.
@@ -94,11 +94,12 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
     }))
 }
 
-async fn describe(agent: &AgentClient) -> Result<AgentSelf, Error> {
+/// Queries `/v1/agent/self`, retrying while the agent is unresponsive.
+async fn query_agent_self(agent: &AgentClient) -> Result<AgentSelf, Error> {
     for _ in 1..MAX_ATTEMPTS {
         match agent.agent_self().await {
             Err(error) if error.is_unresponsive() => {}
-            described => return described,
+            agent_self => return agent_self,
         }
     }
     agent.agent_self().await

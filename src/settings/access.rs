@@ -17,15 +17,15 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
     } else {
         ("https", HTTPS_PORT)
     };
-    let listens = agent
+    let listen_address = agent
         .text(&format!("addresses.{protocol}"))
         .or_else(|| agent.text("client_addr"));
-    let listens = listens.unwrap_or("127.0.0.1");
+    let listen_address = listen_address.unwrap_or("127.0.0.1");
     let mut listener_of = None;
-    let local = match listens.strip_prefix("unix://") {
+    let local = match listen_address.strip_prefix("unix://") {
         Some(path) => Endpoint::Unix(path.split_whitespace().next().unwrap_or_default().into()),
         None => {
-            let ip = address(listens);
+            let ip = address(listen_address);
             if ip.is_none() {
                 listener_of = Some(agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into());
             }
@@ -49,6 +49,7 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
     apply_env_overrides(agent_client)
 }
 
+/// Parses `CONSUL_HTTP_ADDR`. Returns `None` if it is not set.
 pub(super) fn http_addr() -> Result<Option<Endpoint>, String> {
     let ssl = env_bool("CONSUL_HTTP_SSL") == Some(true);
     env_var("CONSUL_HTTP_ADDR")
@@ -76,13 +77,13 @@ pub(super) fn apply_env_overrides(mut agent_client: AgentClient) -> AgentClient 
         agent_client.local = endpoint;
         agent_client.listener_of = None;
     }
-    let path = |name: &str, value: &mut Option<PathBuf>| {
+    let override_path = |name: &str, value: &mut Option<PathBuf>| {
         *value = env_var(name).map(PathBuf::from).or(value.take());
     };
-    path("CONSUL_CACERT", &mut agent_client.tls.ca_file);
-    path("CONSUL_CAPATH", &mut agent_client.tls.ca_path);
-    path("CONSUL_CLIENT_CERT", &mut agent_client.tls.cert_file);
-    path("CONSUL_CLIENT_KEY", &mut agent_client.tls.key_file);
+    override_path("CONSUL_CACERT", &mut agent_client.tls.ca_file);
+    override_path("CONSUL_CAPATH", &mut agent_client.tls.ca_path);
+    override_path("CONSUL_CLIENT_CERT", &mut agent_client.tls.cert_file);
+    override_path("CONSUL_CLIENT_KEY", &mut agent_client.tls.key_file);
     agent_client.tls.unverified =
         env_bool("CONSUL_HTTP_SSL_VERIFY").map_or(agent_client.tls.unverified, |verify| !verify);
     agent_client.token = match (

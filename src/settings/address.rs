@@ -61,8 +61,8 @@ impl Config {
     /// only Consul can resolve is included once the agent is listening.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
         let bound = self.agent.text("bind_addr");
-        let is_unclear = bound.is_some_and(|bound| address(bound).is_none());
-        let found = is_unclear.then(|| Listeners::find(self.serf_port, &self.data_dir));
+        let is_unresolved = bound.is_some_and(|bound| address(bound).is_none());
+        let found = is_unresolved.then(|| Listeners::find(self.serf_port, &self.data_dir));
         let found = found.and_then(|found| found.own);
         found
             .filter(|ip| !ip.is_unspecified())
@@ -84,7 +84,8 @@ impl Config {
     }
 }
 
-/// Whether a volume has data, and convene did not set `bind_addr` at its last start.
+/// Whether a volume has data, and convene did not set `bind_addr` at its last start. `None` if the
+/// volume cannot be read.
 fn ran_without_bind(data_dir: &Path) -> Option<bool> {
     let data = DataDir::open(data_dir).ok()?;
     let rendered = data.read(RENDERED_CONFIG).ok()?.unwrap_or_default();
@@ -165,6 +166,7 @@ fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
         .filter(|_| others.next().is_none() && !template.contains("loopback"))
 }
 
+/// Returns the name and address of each network interface, once per address.
 pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
     let found = nix::ifaddrs::getifaddrs()
         .into_iter()
@@ -239,7 +241,7 @@ mod tests {
 
     #[test]
     fn templates_are_evaluated_only_if_unambiguous() {
-        let on = |names: &[(&str, &str)], template: &str| {
+        let evaluate_on = |names: &[(&str, &str)], template: &str| {
             let interfaces: Vec<_> = names
                 .iter()
                 .map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()))
@@ -251,7 +253,7 @@ mod tests {
             ("eth0", "10.0.0.1"),
             ("eth0", "fe80::1"),
         ];
-        let two = [
+        let two_networks = [
             ("lo", "127.0.0.1"),
             ("eth0", "10.0.0.1"),
             ("net1", "192.168.0.1"),
@@ -263,12 +265,20 @@ mod tests {
                 "GetAllInterfaces | include \"flags\" \"loopback\" | attr \"address\"",
                 None,
             ),
-            (&two, "GetPrivateIP", None),
-            (&two, "GetInterfaceIP \"net1\"", Some("192.168.0.1")),
-            (&two, "GetInterfaceIP `lo`", Some("127.0.0.1")),
-            (&two, "GetInterfaceIP \"eth7\"", None),
+            (&two_networks, "GetPrivateIP", None),
+            (
+                &two_networks,
+                "GetInterfaceIP \"net1\"",
+                Some("192.168.0.1"),
+            ),
+            (&two_networks, "GetInterfaceIP `lo`", Some("127.0.0.1")),
+            (&two_networks, "GetInterfaceIP \"eth7\"", None),
         ] {
-            assert_eq!(on(interfaces, template).as_deref(), expected, "{template}");
+            assert_eq!(
+                evaluate_on(interfaces, template).as_deref(),
+                expected,
+                "{template}"
+            );
         }
     }
 }

@@ -39,23 +39,30 @@ pub struct StartArgs {
     pub discovery: DiscoveryArgs,
     /// How many servers are needed to form a new cluster: 1 to 99, or auto for the StatefulSet's
     /// replicas
-    #[arg(long, env = "CONVENE_EXPECT", value_name = "N", default_value = "auto", value_parser = expect)]
-    // clap would treat a plain `Option` as a flag without a default.
+    #[arg(
+        long,
+        env = "CONVENE_EXPECT",
+        value_name = "N",
+        default_value = "auto",
+        value_parser = expect
+    )]
+    // The parser maps `auto` to `None`. clap treats a bare `Option<u32>` as an optional `u32`, and
+    // the full path makes it use the whole `Option` as the parsed value instead.
     pub expect: std::option::Option<u32>,
     /// Create a server's data directory even if no volume is mounted there. Without this flag,
     /// `init` fails in a Pod, and `run` creates the directory with a warning
     #[arg(long, env = "CONVENE_CREATE_DATA_DIR")]
     pub create_data_dir: bool,
-    /// What to do if the volume belongs to another server; fresh: archive the data, and join as an
-    /// empty server [default: refuse to start]
+    /// What to do if the volume belongs to another server. The only value is fresh, which archives
+    /// the data and joins as an empty server [default: refuse to start]
     #[arg(long, env = "CONVENE_ADOPT_VOLUME", value_name = "HOW")]
     pub adopt_volume: Option<AdoptVolume>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct ShutdownArgs {
-    /// Whether a server leaves the cluster when it stops; auto: only if the server is scaled down,
-    /// or will return at another address
+    /// Whether a server leaves the cluster when it stops: auto, always or never. With auto, it
+    /// leaves only if it is scaled down, or will return at another address
     #[arg(
         long,
         env = "CONVENE_LEAVE",

@@ -28,10 +28,10 @@ impl Config {
         state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
-        Self::started(&DiscoveryArgs::default(), running, state, data_dir)
+        Self::from_running_or_saved(&DiscoveryArgs::default(), running, state, data_dir)
     }
 
-    fn started(
+    fn from_running_or_saved(
         args: &DiscoveryArgs,
         running: Option<AgentCommand>,
         state: Option<&PersistedState>,
@@ -43,7 +43,7 @@ impl Config {
             .as_ref()
             .is_some_and(|running| running.is_config_current && running.read_errors.is_empty());
         let by_init = state.is_some_and(|state| state.by_init);
-        let init_mistake = running
+        let init_mismatch = running
             .as_ref()
             .and_then(|running| running.check_prepared(data_dir, by_init));
         let saved = state.filter(|state| !(state.by_init && is_command_known));
@@ -56,7 +56,7 @@ impl Config {
         };
         let mut config = Self::new(args, agent);
         config.has_unread_files = has_unread_files;
-        config.init_mistake = init_mistake;
+        config.init_mismatch = init_mismatch;
         config.data_dir = data_dir.to_owned();
         config.preserve_virtual_ip_family();
         let Some(state) = state else { return config };
@@ -111,7 +111,7 @@ impl Config {
     ) -> Self {
         let has_api_settings =
             running.is_some() || state.is_some_and(|state| state.agent_client.is_some());
-        let mut config = Self::started(args, running, state, data_dir);
+        let mut config = Self::from_running_or_saved(args, running, state, data_dir);
         // Use the Consul CLI's TLS settings, such as `CONSUL_CACERT`.
         if !has_api_settings && config.agent_client.tls != Tls::default() {
             config.agent_client.servers_tls = Some(config.agent_client.tls.clone());

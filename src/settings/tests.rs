@@ -57,7 +57,7 @@ fn configured_pod_ip_is_treated_as_auto() {
 }
 
 #[test]
-fn dead_servers_are_kept_unless_the_user_may_have_decided() {
+fn dead_servers_are_kept_unless_the_user_may_have_configured_cleanup() {
     for (words, expected) in [
         ("-server -data-dir=/tmp", true),
         (
@@ -96,7 +96,7 @@ fn another_server_may_share_the_address() {
 }
 
 #[test]
-fn a_token_is_needed_unless_it_is_known_that_there_are_no_acls() {
+fn chart_token_is_needed_unless_acls_are_known_to_be_disabled() {
     let saved = |words: &str| PersistedState {
         agent: Some(agent(words).without_secrets()),
         ..PersistedState::default()
@@ -109,7 +109,11 @@ fn a_token_is_needed_unless_it_is_known_that_there_are_no_acls() {
     ] {
         let mut config = Config::for_started_agent(None, Some(&state), Path::new("/missing"));
         config.ordinal = Ordinal::of_pod("consul-server-0");
-        assert_eq!(config.chart_secret().is_some(), expected, "{state:?}");
+        assert_eq!(
+            config.bootstrap_token_secret().is_some(),
+            expected,
+            "{state:?}"
+        );
     }
 }
 

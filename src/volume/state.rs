@@ -38,9 +38,11 @@ pub struct PersistedState {
     /// The UIDs of all servers' PVCs when this server was last ready. If its own PVC has changed,
     /// this volume is a copy, and its data is stale if any peer still has the same PVC.
     pub claims: BTreeMap<String, String>,
-    /// Whether an earlier state format marked the data as stale. Only `formats` sets this.
+    /// Whether a state file in format 1 marked the data as stale. Only the `formats` module sets
+    /// this.
     pub is_outdated: bool,
-    /// The last `convene recover` on this volume, until the server has started.
+    /// The recovery that `convene recover` prepared on this volume. Kept until the server has
+    /// started.
     pub recovery: Option<PendingRecovery>,
     /// Whether `convene recover --adopt` took over this copy of another server's volume. The agent
     /// then starts only with the `peers.json` that the command wrote.
@@ -84,7 +86,8 @@ pub struct SavedDiscovery {
 pub struct PendingRecovery {
     /// The new cluster ID. The recovery is committed once the cluster marker has this ID too.
     pub id: String,
-    /// Whether the server has started with its `peers.json`, but the marker could not be written.
+    /// Whether the server has started with its `peers.json`, but the cluster marker could not be
+    /// written.
     pub unrecorded: bool,
 }
 

@@ -54,7 +54,7 @@ fn missing_data_directory_is_an_error_until_created() {
 fn archive_takes_consuls_state_and_leaves_the_users_files() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
-    let consuls = [
+    let consul_files = [
         "raft/peers.info",
         "node-id",
         "serf/local.keyring",
@@ -65,32 +65,32 @@ fn archive_takes_consuls_state_and_leaves_the_users_files() {
         "server_metadata.json",
         "checkpoint-signature",
     ];
-    let users = [
+    let user_files = [
         "config/a.json",
         "tls/ca.pem",
         "backup.snap",
         "raft.old/raft.db",
     ];
-    for name in consuls.iter().chain(&users) {
+    for name in consul_files.iter().chain(&user_files) {
         data.write(name, "content").unwrap();
     }
     let archive = data.archive().unwrap();
     let location = |name: &str| (data.path.join(name).exists(), archive.join(name).exists());
-    for name in consuls {
+    for name in consul_files {
         assert_eq!(location(name), (false, true), "{name}");
     }
-    for name in users {
+    for name in user_files {
         assert_eq!(location(name), (true, false), "{name}");
     }
 }
 
 /// The path, content, mode, owner and modification time of everything below `path`.
-fn describe(path: &Path) -> Vec<String> {
+fn list_tree(path: &Path) -> Vec<String> {
     let found = fs::metadata(path).unwrap();
     let details = (found.mode(), found.uid(), found.modified().unwrap());
     let mut lines = vec![format!("{path:?} {details:?} {:?}", fs::read(path).ok())];
     for entry in fs::read_dir(path).into_iter().flatten() {
-        lines.extend(describe(&entry.unwrap().path()));
+        lines.extend(list_tree(&entry.unwrap().path()));
     }
     lines.sort();
     lines
@@ -196,9 +196,9 @@ fn no_write_or_delete_follows_a_symlink() {
         fs::create_dir_all(link.parent().unwrap()).unwrap();
         symlink(outside.path().join(target), link).unwrap();
 
-        let before = describe(outside.path());
+        let before = list_tree(outside.path());
         assert_eq!(operation(&data), *succeeds, "case {number}");
-        assert_eq!(describe(outside.path()), before, "case {number}");
+        assert_eq!(list_tree(outside.path()), before, "case {number}");
     }
 }
 

@@ -27,8 +27,8 @@ fn read(file: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap()
 }
 
-/// Returns each item between `start` and `end` with its doc comment, for example `("Done = 0",
-/// "Done.")`.
+/// Returns each item between `start` and `end` with its doc comment, for example `("Usage = 64",
+/// "Invalid usage or configuration.")`.
 fn documented_items(file: &str, start: &str, end: &str) -> Vec<(String, String)> {
     let text = read(file);
     let (_, after) = text.split_once(start).unwrap();

@@ -111,10 +111,10 @@ impl Acl {
         &self,
         management: &Secret,
         token: &Secret,
-        right: Grant<'_>,
+        grant: Grant<'_>,
         description: &str,
     ) -> Result<(), Error> {
-        let policy = match right {
+        let policy = match grant {
             Grant::Management => json!({"ID": MANAGEMENT_POLICY}),
             Grant::Policy(name) => json!({"Name": name}),
         };

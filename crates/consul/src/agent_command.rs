@@ -19,12 +19,13 @@ use std::{env, fs, io};
 /// The config file that convene renders, relative to the data directory.
 pub const RENDERED_CONFIG: &str = "convene/agent.json";
 
+/// The agent's command line, and the config that Consul will derive from it.
 #[derive(Clone, Default)]
 pub struct AgentCommand {
     /// The full command line. If the user's command starts with `agent`, the binary is prepended.
     pub words: Vec<OsString>,
     /// Whether the user's command begins with `agent`.
-    pub began_with_agent: bool,
+    pub starts_with_agent: bool,
     /// The merged config from the flags and all readable files.
     pub config: AgentConfig,
     /// The part of `config` that flags set. No file can override these settings.
@@ -39,9 +40,11 @@ pub struct AgentCommand {
     /// Whether the command starts an agent that persists data. convene runs any other command
     /// unchanged.
     pub persists_data: bool,
-    /// Whether another program, such as `su-exec`, precedes `consul agent` in the command. Also
-    /// true for `docker-entrypoint.sh consul agent`, but not for `docker-entrypoint.sh agent`.
-    pub has_wrapper: bool,
+    /// Whether `consul agent` is preceded by another program, such as `su-exec`, which may run
+    /// Consul as another user. Also true for `docker-entrypoint.sh consul agent`, but not for
+    /// `docker-entrypoint.sh agent`. Unlike [`Self::wrapper_word_count`], this counts the
+    /// entrypoint script as such a program.
+    pub is_started_indirectly: bool,
     /// The agent's working directory, against which it resolves relative paths, if known.
     pub directory: Option<PathBuf>,
     /// One message for each part that could not be read. Messages never include config values,
@@ -77,8 +80,8 @@ impl AgentCommand {
         directory: Option<PathBuf>,
         rendered: RenderedFile,
     ) -> Result<Self, Failure> {
-        let began_with_agent = words.first().is_some_and(|word| word == "agent");
-        if began_with_agent {
+        let starts_with_agent = words.first().is_some_and(|word| word == "agent");
+        if starts_with_agent {
             words.insert(
                 0,
                 if has_entrypoint() {
@@ -91,7 +94,7 @@ impl AgentCommand {
         }
         let mut this = Self {
             words,
-            began_with_agent,
+            starts_with_agent,
             directory,
             ..Self::default()
         };
@@ -103,7 +106,7 @@ impl AgentCommand {
             );
             return Ok(this);
         };
-        this.has_wrapper = program_at > 0;
+        this.is_started_indirectly = program_at > 0;
         let (programs, given) = this.words.split_at(program_at + 1);
         let is_for_entrypoint = programs.last().is_some_and(is_entrypoint);
         let mut flags = if is_for_entrypoint {
@@ -157,7 +160,8 @@ impl AgentCommand {
             || self.config.boolean("disable_remote_exec") == Some(false)
     }
 
-    /// Returns the number of arguments before Consul or its image's entrypoint.
+    /// Returns the number of arguments that belong to wrappers: those before Consul or its image's
+    /// entrypoint script.
     pub fn wrapper_word_count(&self) -> usize {
         let program_at = self.words.windows(2).position(starts_agent);
         self.words
@@ -216,13 +220,13 @@ impl AgentCommand {
         // directory setting, is recorded as a read error, and convene runs the command unchanged.
         let Self {
             config,
-            read_errors: unclear,
+            read_errors,
             ..
         } = self;
         let is_text = |key: &str| config.get(key).is_none_or(Value::is_string);
         let has_data_dir =
             config.text("data_dir").is_some() || Path::new(DEFAULT_DATA_DIR).is_dir();
-        let is_clear = [
+        let validity = [
             (
                 "server",
                 config.get("server").is_none() || config.boolean("server").is_some(),
@@ -230,8 +234,8 @@ impl AgentCommand {
             ("node_name", is_text("node_name")),
             ("data_dir", is_text("data_dir") && has_data_dir),
         ];
-        for (key, _) in is_clear.into_iter().filter(|(_, is_clear)| !is_clear) {
-            unclear.push(format!(
+        for (key, _) in validity.into_iter().filter(|(_, is_valid)| !is_valid) {
+            read_errors.push(format!(
                 "{key} is not set, or has a value that Consul does not accept"
             ));
         }
@@ -466,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn relative_paths_begin_at_the_agents_working_directory() {
+    fn relative_paths_resolve_against_the_agents_working_directory() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("conf/server.hcl");
         fs::create_dir(directory.path().join("conf")).unwrap();
@@ -528,7 +532,7 @@ mod tests {
     #[test]
     fn values_that_consul_rejects_are_reported() {
         let data = "-data-dir=/tmp";
-        for (words, unclear) in [
+        for (words, error_count) in [
             (vec!["-server"], 0),
             (vec!["-server=yes"], 1),
             (vec!["-config-format=yaml"], 1),
@@ -544,7 +548,7 @@ mod tests {
             let command = read_words(&[&["consul", "agent", data], &words[..]].concat());
             assert_eq!(
                 command.read_errors.len(),
-                unclear,
+                error_count,
                 "{words:?}: {:?}",
                 command.read_errors
             );
@@ -554,8 +558,8 @@ mod tests {
     #[test]
     fn missing_config_path_is_not_blamed_on_its_extension() {
         for flag in ["-config-dir=/missing", "-config-file=/missing.json"] {
-            let unclear = read_words(&["consul", "agent", "-data-dir=/tmp", flag]).read_errors;
-            assert!(unclear[0].contains("does not exist"), "{unclear:?}");
+            let errors = read_words(&["consul", "agent", "-data-dir=/tmp", flag]).read_errors;
+            assert!(errors[0].contains("does not exist"), "{errors:?}");
         }
     }
 
@@ -606,10 +610,10 @@ mod tests {
         );
         assert_eq!(any_name.config.text("datacenter"), Some("three"));
         write("f.hcl", "node_name = s3cret");
-        let unclear = read_words(&["agent", "-data-dir=/tmp", &config_dir]).read_errors;
+        let errors = read_words(&["agent", "-data-dir=/tmp", &config_dir]).read_errors;
         assert!(
-            unclear.len() == 1 && !unclear.concat().contains("s3cret"),
-            "{unclear:?}"
+            errors.len() == 1 && !errors.concat().contains("s3cret"),
+            "{errors:?}"
         );
     }
 }

@@ -32,7 +32,7 @@ pub struct AgentConfig(Map<String, Value>);
 
 /// The settings that convene uses. All others are skipped unparsed, which keeps configs with
 /// thousands of services fast.
-const NEEDED: &[&str] = &[
+const USED_SETTINGS: &[&str] = &[
     "acl",
     "addresses",
     "advertise_addr",
@@ -76,15 +76,15 @@ const NEEDED: &[&str] = &[
     "watches",
 ];
 
-/// The settings in `NEEDED` that are lists.
-const LISTS: &[&str] = &["retry_join", "start_join"];
+/// The settings in `USED_SETTINGS` that are lists.
+const LIST_SETTINGS: &[&str] = &["retry_join", "start_join"];
 
-/// The settings in `NEEDED` and in `tls` that are paths. Consul resolves them relative to its
+/// The settings in `USED_SETTINGS` and in `tls` that are paths. Consul resolves them against its
 /// working directory.
-const PATHS: &[&str] = &["ca_file", "ca_path", "cert_file", "data_dir", "key_file"];
+const PATH_SETTINGS: &[&str] = &["ca_file", "ca_path", "cert_file", "data_dir", "key_file"];
 
 /// The settings persisted in the world-readable state file. None of them may be a secret.
-const SAVED: &[&str] = &[
+const PERSISTED_SETTINGS: &[&str] = &[
     "acl.enabled",
     "addresses.http",
     "addresses.https",
@@ -118,7 +118,7 @@ impl AgentConfig {
     pub fn get(&self, path: &str) -> Option<&Value> {
         let mut keys = path.split('.');
         let first = keys.next()?;
-        debug_assert!(is_needed(first), "{first} is missing in NEEDED");
+        debug_assert!(is_needed(first), "{first} is missing from USED_SETTINGS");
         keys.try_fold(self.0.get(first)?, |value, key| value.get(key))
     }
 
@@ -217,7 +217,7 @@ impl AgentConfig {
     /// cannot read the agent's command.
     pub fn without_secrets(&self) -> Map<String, Value> {
         let mut saved = Self::default();
-        for key in SAVED {
+        for key in PERSISTED_SETTINGS {
             if let Some(value) = self.get(key) {
                 saved.put(key, value.clone());
             }
@@ -262,7 +262,7 @@ impl AgentConfig {
             Format::Hcl => hcl::read(content, is_needed)?,
         };
         for (key, value) in values {
-            let is_list = LISTS.contains(&key.to_lowercase().as_str());
+            let is_list = LIST_SETTINGS.contains(&key.to_lowercase().as_str());
             hcl::put(
                 &mut self.0,
                 &key,
@@ -284,14 +284,16 @@ fn tls_keys(protocol: &str, key: &str) -> [String; 3] {
 }
 
 fn is_needed(key: &str) -> bool {
-    NEEDED.contains(&key.to_lowercase().as_str())
+    USED_SETTINGS.contains(&key.to_lowercase().as_str())
 }
 
 fn resolve_paths(values: &mut Map<String, Value>, directory: Option<&Path>) {
     for (key, value) in values {
         match value {
             Value::Object(inner) => resolve_paths(inner, directory),
-            Value::String(path) if PATHS.contains(&key.as_str()) && !path.trim().is_empty() => {
+            Value::String(path)
+                if PATH_SETTINGS.contains(&key.as_str()) && !path.trim().is_empty() =>
+            {
                 let path = absolute(Path::new(path.trim()), directory);
                 *value = path.map_or(Value::Null, |path| path.display().to_string().into());
             }
@@ -325,7 +327,7 @@ fn unwrap_lists(value: Value) -> Value {
     }
 }
 
-/// A JSON object filtered to the keys in `NEEDED` during deserialization.
+/// A JSON object filtered to the keys in `USED_SETTINGS` during deserialization.
 struct NeededSettings(Map<String, Value>);
 
 impl<'de> Deserialize<'de> for NeededSettings {
@@ -405,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_with_one_value_replaces_that_of_an_earlier_file() {
+    fn single_element_list_overrides_an_earlier_file_like_a_scalar() {
         let mut config = AgentConfig::default();
         for text in [
             "server = [false]",
@@ -420,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn json_may_have_any_encoding_that_keeps_ascii() {
+    fn json_accepts_only_ascii_compatible_encodings() {
         let config = read(
             b"{\"node_meta\": {\"city\": \"K\xf6ln\"}, \"data_dir\": \"/K\xf6ln\"}",
             Format::Json,

@@ -129,6 +129,7 @@ pub fn parse<T: DeserializeOwned>(url: &str, body: &[u8]) -> Result<T, Error> {
     })
 }
 
+/// Collapses an error body to one line of at most 300 characters.
 fn one_line(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     text.split_whitespace()

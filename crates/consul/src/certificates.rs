@@ -36,6 +36,8 @@ impl Certificates {
         Ok(this)
     }
 
+    /// Reads only the client certificate and key. Returns no certificates unless both are
+    /// configured.
     pub fn read_identity(tls: &Tls) -> Result<Self, Error> {
         let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) else {
             return Ok(Self::default());

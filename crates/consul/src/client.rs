@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The size and idle timeout of the connection pool of [`cached_local_client`].
+/// The maximum number of idle connections in the pool of [`cached_local_client`], and how long they
+/// are kept.
 const IDLE_CONNECTIONS: usize = 3;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 

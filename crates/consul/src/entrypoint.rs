@@ -21,7 +21,7 @@ enum Purpose {
     File,
     /// Adding a flag, if the first argument is `agent`.
     Flag,
-    /// Setting up the agent's user, if the first argument is `agent` or `consul`.
+    /// Setting up the Unix user that runs the agent, if the first argument is `agent` or `consul`.
     User,
 }
 

@@ -55,11 +55,13 @@ pub struct GossipMember {
     pub name: String,
     pub addr: ByteBuf,
     pub port: u16,
+    /// The member's tags: `TAGS_MAGIC` followed by a MessagePack map.
     pub meta: ByteBuf,
     /// The version of this state. Agents ignore updates with a lower incarnation, and a member
     /// increments it to refute a report that it has failed.
     pub incarnation: u32,
     pub state: MemberState,
+    /// The protocol versions that the member supports.
     pub vsn: ByteBuf,
 }
 
@@ -255,6 +257,7 @@ impl GossipMember {
             name: self.name.clone(),
             addr: self.address()?.ip().to_string(),
             port: self.port,
+            // Serf's status codes: see `Member::status`.
             status: match self.state {
                 MemberState::Alive | MemberState::Suspect => 1,
                 MemberState::Left => 3,

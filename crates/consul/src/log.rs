@@ -147,15 +147,19 @@ pub fn redact_secrets(line: &str) -> String {
     let mut redacted = Vec::new();
     for word in line.split(' ') {
         let lower = word.to_ascii_lowercase();
-        let name = KEYWORDS.iter().filter_map(|name| lower.find(name)).min();
-        let value = name.and_then(|name| Some(name + lower.get(name..)?.find('=')? + 1));
-        redacted.push(match value.and_then(|value| word.get(..value)) {
+        // Find the first keyword in this word, and the start of the value after the next `=`.
+        let keyword_at = KEYWORDS
+            .iter()
+            .filter_map(|keyword| lower.find(keyword))
+            .min();
+        let value_at = keyword_at.and_then(|at| Some(at + lower.get(at..)?.find('=')? + 1));
+        redacted.push(match value_at.and_then(|at| word.get(..at)) {
             // Gossip keys and tokens have at least 24 characters, and ordinary words have fewer.
             _ if follows_keyword && word.len() >= 24 => "(secret)".to_owned(),
             Some(before) => format!("{before}(secret)"),
             None => word.to_owned(),
         });
-        follows_keyword = name.is_some() && value.is_none();
+        follows_keyword = keyword_at.is_some() && value_at.is_none();
     }
     redacted.join(" ")
 }

@@ -87,6 +87,7 @@ pub struct RaftConfiguration {
     pub servers: Vec<RaftServer>,
 }
 
+/// The part of the Connect CA's roots response that contains the cluster ID.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct CaRoots {

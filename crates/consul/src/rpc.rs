@@ -48,14 +48,14 @@ const NONEXISTENT_NAME: &str = "convene/nothing";
 
 static CERTIFICATES: CertificateCache = CertificateCache::new(None);
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+trait RpcStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> RpcStream for S {}
 
 /// An RPC connection to a Consul server.
 pub struct Connection {
     address: SocketAddr,
     datacenter: String,
-    stream: Box<dyn Stream>,
+    stream: Box<dyn RpcStream>,
     /// Received bytes that have not been decoded yet.
     buffer: Vec<u8>,
     /// The ACL token. `None` unless the peer's certificate proves that it is a Consul server.
@@ -160,10 +160,10 @@ struct ServiceNode {
     node: String,
 }
 
-/// Returns `end` unless its index is 0. A freshly recovered server has a snapshot and an empty log,
-/// so index 0 does not mean that it has no data.
-pub fn known_position(end: LogPosition) -> Option<LogPosition> {
-    (end.1 > 0).then_some(end)
+/// Returns `position` unless its index is 0. A freshly recovered server has a snapshot and an empty
+/// log, so index 0 does not mean that it has no data.
+pub fn known_position(position: LogPosition) -> Option<LogPosition> {
+    (position.1 > 0).then_some(position)
 }
 
 /// Opens a TCP connection, retrying once on timeout. Returns [`ErrorKind::TimedOut`] if both

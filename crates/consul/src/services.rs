@@ -172,15 +172,15 @@ impl AgentClient {
 
 impl NodeHealth {
     fn from_checks(checks: Vec<CatalogCheck>) -> Self {
-        let mut catalog = Self::default();
+        let mut health = Self::default();
         for check in checks {
             if check.service_id.is_empty() && check.status == Health::Critical {
-                catalog.failed_node_checks.push(check.name);
+                health.failed_node_checks.push(check.name);
             } else if check.id == check.service_id && check.status == Health::Passing {
-                catalog.passing.insert(check.id);
+                health.passing.insert(check.id);
             }
         }
-        catalog
+        health
     }
 }
 

@@ -34,17 +34,17 @@ pub fn socket_ids(address: SocketAddr) -> Vec<String> {
 /// Returns the address of each socket that listens on `port`, keyed by its link target in
 /// `/proc/PID/fd`.
 fn listeners(port: u16) -> BTreeMap<String, IpAddr> {
-    let mut open = BTreeMap::new();
+    let mut by_link = BTreeMap::new();
     for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(file).unwrap_or_default();
-        open.extend(text.lines().filter_map(|line| parse_listener(line, port)));
+        by_link.extend(text.lines().filter_map(|line| parse_listener(line, port)));
     }
-    open
+    by_link
 }
 
 impl Listeners {
     pub fn find(port: u16, data_dir: &Path) -> Self {
-        let mut open = listeners(port);
+        let mut by_link = listeners(port);
         let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         for process in processes.map(|process| process.path()) {
@@ -59,7 +59,9 @@ impl Listeners {
             let files = fs::read_dir(process.join("fd")).into_iter().flatten();
             let files = files.flatten().flat_map(|file| fs::read_link(file.path()));
             let files: Vec<_> = files.collect();
-            let sockets = files.iter().filter_map(|file| open.remove(file.to_str()?));
+            let sockets = files
+                .iter()
+                .filter_map(|file| by_link.remove(file.to_str()?));
             let sockets: Vec<IpAddr> = sockets.collect();
             // An agent always has files open in its data directory.
             if files.iter().any(|file| file.starts_with(&data_dir))
@@ -73,7 +75,7 @@ impl Listeners {
         }
         Self {
             own: None,
-            unknown: open.into_values().collect(),
+            unknown: by_link.into_values().collect(),
         }
     }
 

@@ -8,6 +8,7 @@ use std::str::FromStr;
 const SUPPORTED_SOURCES: &str = "the supported sources are statefulset, k8s:SELECTOR, dns:NAME, srv:NAME, static:HOST,… and provider=k8s …";
 const NEEDS_K8S_PREFIX: &str = "a label selector needs the prefix k8s:, as in k8s:KEY=VALUE";
 
+/// A place to look for the other servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// The other Pods of this server's StatefulSet.
@@ -20,6 +21,7 @@ pub enum Source {
     Hosts(Vec<Host>),
 }
 
+/// Selects the servers' Pods, like go-discover's `k8s` provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selector {
     pub labels: String,
@@ -157,9 +159,9 @@ impl FromStr for Source {
             )),
             _ if text.contains("provider=") => Self::from_go_discover(text),
             _ if text.contains('=') => Err(NEEDS_K8S_PREFIX.to_owned()),
-            None if text.contains('.') => {
-                Err("a name needs the prefix dns:, and an address static:".to_owned())
-            }
+            None if text.contains('.') => Err(
+                "a DNS name needs the prefix dns:, and an IP address the prefix static:".to_owned(),
+            ),
             _ => Err(SUPPORTED_SOURCES.to_owned()),
         }
     }

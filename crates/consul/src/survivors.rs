@@ -78,8 +78,8 @@ pub enum OldVolume {
     Unknown,
 }
 
-/// Whether a server's data is permanently lost. `is_declared_lost` means that the operator has
-/// explicitly listed the server as lost.
+/// Whether a server's data is permanently lost. `is_empty` means that the server reports no data,
+/// and `is_declared_lost` that the operator has explicitly listed it as lost.
 pub fn is_lost(volume: OldVolume, is_empty: bool, is_declared_lost: bool) -> bool {
     is_declared_lost || volume == OldVolume::Deleted || volume == OldVolume::Mounted && is_empty
 }
@@ -117,8 +117,8 @@ pub fn newest<T: Copy, Id: Ord>(
         return None;
     }
     servers.iter().copied().max_by_key(|server| {
-        let (end, id) = log(*server);
-        (end, Reverse(id))
+        let (position, id) = log(*server);
+        (position, Reverse(id))
     })
 }
 
@@ -201,9 +201,9 @@ mod tests {
             ("max\nanon 30000000", 0, None),
             ("", 0, None),
         ] {
-            let holds =
+            let has_memory =
                 super::ContainerMemory::parse(text).map(|memory| memory.has_memory_for_copy(size));
-            assert_eq!(holds, expected, "{text}");
+            assert_eq!(has_memory, expected, "{text}");
         }
     }
 

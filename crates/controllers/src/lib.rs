@@ -1,5 +1,5 @@
-//! Long-running controllers: `sync` runs alongside a client agent, and `secrets` alongside the
-//! servers. Servers can start and stop without either of them.
+//! Long-running controllers: `sync` registers Pods as Consul services, and `secrets` creates the
+//! cluster's credentials. Servers can start and stop without either of them.
 
 pub mod secrets;
 pub mod sync;

@@ -15,7 +15,7 @@
 
 mod acls;
 #[doc(hidden)]
-pub mod authority;
+pub mod ca;
 mod certificates;
 mod gossip;
 mod names;
@@ -64,7 +64,7 @@ enum Error {
     #[error(transparent)]
     Consul(#[from] consul::Error),
     #[error("could not create a certificate")]
-    Certificate(#[from] authority::Error),
+    Certificate(#[from] ca::Error),
     #[error(transparent)]
     File(#[from] io::Error),
     /// The Consul config could not be read.
@@ -162,7 +162,7 @@ impl SecretsController {
     /// Creates the missing Secrets and ConfigMaps, starting with those that servers need to start.
     async fn reconcile_kubernetes(&mut self) -> Result<Credentials, Error> {
         let names = self.certificate_hostnames()?;
-        let name = names.required.first().cloned().unwrap_or_default();
+        let server_hostname = names.required.first().cloned().unwrap_or_default();
         if let Some(problem) = gossip::ensure(&self.objects).await? {
             // The gossip Secret has no key. On a new installation, fail before creating
             // `consul-server-acl`. Servers cannot start without that Secret, so this keeps them
@@ -180,7 +180,9 @@ impl SecretsController {
         }
         let ca_bundle = certificates::ensure(&self.objects, &names).await?;
         let certificate = certificates::read(&self.objects).await?;
-        if let Some(problem) = certificates::validation_error(&certificate, &ca_bundle, &name) {
+        if let Some(problem) =
+            certificates::validation_error(&certificate, &ca_bundle, &server_hostname)
+        {
             self.warn_deduplicated(Reason::SecretUnusable, problem);
         }
         let identity = format!("{}\n{}\n", certificate.certificate, certificate.key);
@@ -196,7 +198,7 @@ impl SecretsController {
         self.write_file(TOKEN_FILE, &active_token.0)?;
         Ok(Credentials {
             identity: consul::access::Secret(identity),
-            server_hostname: name,
+            server_hostname,
             ca_bundle,
             policies,
             tokens,

@@ -38,6 +38,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(500);
 /// the others.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 
+/// The `convene sync` controller for one node.
 pub struct SyncController<A> {
     kube: Kube,
     /// The Pod that runs `convene sync`. Its readiness gate opens once all of the node's services
@@ -46,6 +47,7 @@ pub struct SyncController<A> {
     /// Returns a client for the node's agent. Called on every reconciliation, because the agent's
     /// connection settings may be written after this process starts.
     agent: A,
+    /// The services that the agent has accepted, so that unchanged ones are not sent again.
     sent: AcceptedServices,
     rejections: Rejections,
     /// The ACL token used for the requests recorded in `sent` and `rejections`.
@@ -244,41 +246,43 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             return Ok(true);
         }
         let catalog = agent.node_health().await?;
-        let is_hidden = !catalog.failed_node_checks.is_empty();
+        let is_node_critical = !catalog.failed_node_checks.is_empty();
         let is_discoverable = |service: &Service| {
-            service.health != Health::Passing || !is_hidden && catalog.passing.contains(&service.id)
+            service.health != Health::Passing
+                || !is_node_critical && catalog.passing.contains(&service.id)
         };
         // Only consider services that the agent accepted, so that a single rejected service cannot
         // keep this Pod from becoming ready.
-        let node_is_done = self
+        let all_are_discoverable = self
             .sent
             .values()
             .all(|(service, _)| is_discoverable(service));
-        let (done, closed): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(pod, annotated)| {
-            if self.is_own_pod(pod) {
-                node_is_done
-            } else {
-                annotated.services.iter().all(is_discoverable)
-            }
-        });
-        let problem = if is_hidden {
+        let (to_open, still_waiting): (Vec<_>, Vec<_>) =
+            waiting.into_iter().partition(|(pod, annotated)| {
+                if self.is_own_pod(pod) {
+                    all_are_discoverable
+                } else {
+                    annotated.services.iter().all(is_discoverable)
+                }
+            });
+        let problem = if is_node_critical {
             let message = format!(
                 "this node's services are hidden from service discovery, because a node check is \
                  critical: {}",
                 catalog.failed_node_checks.join(", ")
             );
             Some((Reason::NodeCritical, message))
-        } else if catalog.passing.is_empty() && !closed.is_empty() {
+        } else if catalog.passing.is_empty() && !still_waiting.is_empty() {
             self.diagnose_empty_catalog(agent).await?
         } else {
             None
         };
         if let Some((reason, message)) = problem {
-            for (pod, _) in &closed {
+            for (pod, _) in &still_waiting {
                 self.publish(pod, reason, &message);
             }
         }
-        let opened = join_all(done.iter().flat_map(|(pod, _)| {
+        let opened = join_all(to_open.iter().flat_map(|(pod, _)| {
             closed_gates(pod)
                 .into_iter()
                 .map(|gate| self.kube.set_condition(pod, gate, "Registered"))
@@ -288,7 +292,7 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             let message = format!("could not open a Pod's readiness gate; retrying: {error}");
             self.log_failure(error.reason(), &message);
         }
-        Ok(failures.is_empty() && closed.is_empty())
+        Ok(failures.is_empty() && still_waiting.is_empty())
     }
 
     /// Diagnoses why the catalog has none of this node's services. Returns `None` if they are

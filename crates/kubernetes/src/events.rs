@@ -23,6 +23,7 @@ pub enum EventType {
 /// An Event recorder for one Pod. The default has no API client and publishes nothing.
 #[derive(Clone, Default)]
 pub struct Events {
+    /// The API client and the Pod's name.
     target: Option<(Kube, String)>,
     pod: OnceCell<ObjectReference>,
 }

@@ -121,6 +121,7 @@ pub struct LogLine {
     pub text: String,
 }
 
+/// A Kubernetes API client for one namespace. Clones share their connections and timeout state.
 #[derive(Clone)]
 pub struct Kube {
     client: Client,
@@ -148,7 +149,7 @@ impl Error {
 
     /// Whether the API server is reachable but rejected the request with 429 Too Many Requests.
     pub fn is_throttled(&self) -> bool {
-        matches!(self, Self::Failed(call) if call.status == Some(429))
+        matches!(self, Self::Failed(request) if request.status == Some(429))
     }
 
     /// The reason to log while retrying.

@@ -36,7 +36,7 @@ pub(super) enum Retry {
     Never,
     /// Retries 429, 503 and 504 with exponential backoff, within the request's timeout.
     Backoff,
-    /// Waits as long as `Retry-After` demands, like kubectl. Each attempt has its own timeout.
+    /// Waits as long as `Retry-After` requests, like kubectl. Each attempt has its own timeout.
     Interactive,
 }
 
@@ -87,10 +87,14 @@ impl Kube {
             budget -= delay;
             sleep(delay).await;
         };
-        if let Ok(mut since) = self.timed_out_at.lock() {
+        // Record a timeout only if the target had the full time to respond. Any response clears the
+        // record.
+        if let Ok(mut timed_out_at) = self.timed_out_at.lock() {
             match result {
-                Ok(_) => _ = since.remove(target),
-                Err(_) if !is_unresponsive => _ = since.insert(target.to_owned(), Instant::now()),
+                Ok(_) => _ = timed_out_at.remove(target),
+                Err(_) if !is_unresponsive => {
+                    _ = timed_out_at.insert(target.to_owned(), Instant::now())
+                }
                 Err(_) => {}
             }
         }
@@ -161,9 +165,9 @@ impl Kube {
         if target == API_SERVER && self.retry == Retry::Interactive {
             return (INTERACTIVE_TIMEOUT, false);
         }
-        let since = self.timed_out_at.lock();
-        let since = since.map_or(None, |since| since.get(target).copied());
-        if since.is_some_and(|since| since.elapsed() < UNRESPONSIVE_PERIOD) {
+        let timed_out_at = self.timed_out_at.lock();
+        let last_timeout = timed_out_at.map_or(None, |times| times.get(target).copied());
+        if last_timeout.is_some_and(|time| time.elapsed() < UNRESPONSIVE_PERIOD) {
             (UNRESPONSIVE_TIMEOUT, true)
         } else {
             (TIMEOUT, false)
@@ -171,7 +175,7 @@ impl Kube {
     }
 
     /// Retries while the API server is overloaded or restarting. Stops before `until`, so that the
-    /// caller sees the last error instead of a timeout.
+    /// caller gets the last error instead of a timeout.
     async fn with_backoff<T, F: Future<Output = kube::Result<T>>>(
         &self,
         until: Instant,
@@ -195,7 +199,7 @@ impl Kube {
     }
 }
 
-/// The delay that the API server demanded before the next attempt, if any.
+/// Returns the `Retry-After` delay that the API server requested, if any.
 fn retry_after(error: &kube::Error) -> Option<Duration> {
     let kube::Error::Api(status) = error else {
         return None;

@@ -19,8 +19,8 @@ pub struct RestartLock {
     server: String,
 }
 
-/// Whether `server` is allowed to take the lock from `holder`. `overdue` is a holder that may be
-/// preempted.
+/// Whether `server` is allowed to take the lock from `holder`. `overdue` names a holder that has
+/// had the lock for too long, and may therefore be preempted.
 pub fn may_take(holder: Option<&str>, server: &str, overdue: Option<&str>) -> bool {
     holder.is_none_or(|holder| holder.is_empty() || holder == server || overdue == Some(holder))
 }
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn lock_is_available_if_free_own_or_overdue() {
-        for (holder, overdue, may) in [
+        for (holder, overdue, expected) in [
             (None, None, true),
             (Some(""), None, true),
             (Some("consul-server-1"), None, true),
@@ -112,7 +112,7 @@ mod tests {
         ] {
             assert_eq!(
                 may_take(holder, "consul-server-1", overdue),
-                may,
+                expected,
                 "{holder:?} {overdue:?}"
             );
         }

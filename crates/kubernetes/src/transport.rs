@@ -35,13 +35,13 @@ pub type Transport = BoxService<Request<Body>, Response<Incoming>, BoxError>;
 
 /// Opens connections, directly or through a proxy. The type is erased because hyper's client would
 /// otherwise be compiled into the binary once for each kind of proxy.
-type Connector = BoxCloneSyncService<Uri, Box<dyn Stream>, BoxError>;
+type Connector = BoxCloneSyncService<Uri, Box<dyn ConnectedStream>, BoxError>;
 
-trait Stream: Connection + Read + Write + Send + Unpin {}
+trait ConnectedStream: Connection + Read + Write + Send + Unpin {}
 
-impl<T: Connection + Read + Write + Send + Unpin> Stream for T {}
+impl<T: Connection + Read + Write + Send + Unpin> ConnectedStream for T {}
 
-impl Connection for Box<dyn Stream> {
+impl Connection for Box<dyn ConnectedStream> {
     fn connected(&self) -> Connected {
         self.as_ref().connected()
     }
@@ -146,12 +146,12 @@ fn tunnel<C>(proxy: &Uri, connector: C, config: &Config) -> Tunnel<C> {
 fn boxed<C>(connector: C) -> Connector
 where
     C: Service<Uri> + Clone + Send + Sync + 'static,
-    C::Response: Stream + 'static,
+    C::Response: ConnectedStream + 'static,
     C::Future: Send + 'static,
     C::Error: std::error::Error + Send + Sync + 'static,
 {
     let connector = connector
-        .map_response(|stream| Box::new(stream) as Box<dyn Stream>)
+        .map_response(|stream| Box::new(stream) as Box<dyn ConnectedStream>)
         .map_err(BoxError::from);
     BoxCloneSyncService::new(connector)
 }

@@ -1,7 +1,8 @@
 //! A wrapper that keeps a second copy of the `Pod` deserializer out of the binary.
 //!
 //! serde buffers the object of a watch event, and so generates a separate deserializer for every
-//! type that a Pod contains. Parsing the object from JSON text reuses that of ordinary requests.
+//! type that a Pod contains. Parsing the object from JSON text instead reuses the deserializer of
+//! ordinary requests.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};

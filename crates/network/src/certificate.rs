@@ -41,10 +41,10 @@ mod tests {
             let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
             both += &pem::encode(&pem::Pem::new("CERTIFICATE", signed.der().to_vec()));
         }
-        let ends: Vec<_> = super::expiry_times(&both)
+        let expiries: Vec<_> = super::expiry_times(&both)
             .map(|end| end.to_string())
             .collect();
-        assert_eq!(ends, ["2049-03-04T00:00:00Z", "2050-03-04T00:00:00Z"]);
+        assert_eq!(expiries, ["2049-03-04T00:00:00Z", "2050-03-04T00:00:00Z"]);
         assert_eq!(super::lifetime(&both).unwrap().as_hours(), 24);
         assert_eq!(super::expiry_times("no certificate").count(), 0);
     }

@@ -41,6 +41,7 @@ pub struct Host {
     pub port: Option<u16>,
 }
 
+/// A DNS resolver that knows the Pod's search domains.
 #[derive(Debug, Clone)]
 pub struct Dns {
     /// The resolver, or why it could not be configured. That error is deferred until a DNS query,

@@ -23,6 +23,7 @@ pub struct Metrics {
     restart_step: Family<Labels, Gauge<f64, AtomicU64>>,
     /// How many times convene made the running agent join a server.
     pub joins: Counter,
+    /// The number of failed Kubernetes API requests.
     pub kubernetes_failures: Counter,
     /// 1 if convene could not read the agent's config and started its command unchanged.
     pub unprotected: Gauge,
@@ -66,30 +67,33 @@ impl Metrics {
         self.volume_size.set(size.cast_signed());
     }
 
+    /// Renders all metrics in the OpenMetrics text format.
     pub fn text(&self) -> String {
         let mut registry = Registry::with_prefix("convene");
         registry.register(
             "phase",
-            "The agent's phase: preparing, running or stopping",
+            "1 for the agent's current phase: preparing, running or stopping",
             self.phase.clone(),
         );
         registry.register(
             "waiting",
-            "Why convene has not started the agent yet",
+            "1 for the reason why convene has not started the agent yet, if it is waiting",
             self.waiting.clone(),
         );
-        let help = "How long each step of the last restart took: lock, voters, leadership, \
-                    service, and start, the time from the new start until the server was ready";
+        let help = "The duration of each step of the last restart: lock (waiting for the restart \
+                    lock), voters (waiting until the other servers have quorum), leadership \
+                    (transferring leadership), service (removing the Pod from its Service) and \
+                    start (from startup until the server was ready)";
         registry.register("restart_step_seconds", help, self.restart_step.clone());
         registry.register(
             "joins",
-            "How often convene made the running agent join a server, because it had no leader",
+            "The number of times that convene made a running agent without a leader join a server",
             self.joins.clone(),
         );
-        let help =
-            "Whether the agent runs without protection, because convene could not read its config";
+        let help = "1 if convene could not read the agent's config, and so manages neither its \
+                    startup nor its shutdown";
         registry.register("unprotected", help, self.unprotected.clone());
-        let help = "Failed Kubernetes API requests";
+        let help = "The number of failed Kubernetes API requests";
         registry.register(
             "kubernetes_failures",
             help,
@@ -97,7 +101,7 @@ impl Metrics {
         );
         let help = "How long a server's Raft log has been stalled behind the leader's";
         registry.register("log_stalled_seconds", help, self.log_stalled.clone());
-        let help = "How long a small write to a server's volume has been waiting for the disk";
+        let help = "How long convene's periodic test write to a server's volume has been pending";
         registry.register("disk_wait_seconds", help, self.disk_wait.clone());
         let help = "The free space on a server's volume";
         registry.register("volume_free_bytes", help, self.volume_free.clone());

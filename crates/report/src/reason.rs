@@ -12,10 +12,10 @@ use std::process::ExitCode;
 #[repr(u8)]
 pub enum Code {
     /// The command succeeded.
-    Done = 0,
+    Success = 0,
     /// The result is negative: for example, the server is not ready, or `convene doctor` found
     /// problems.
-    No = 1,
+    Negative = 1,
     /// Invalid usage or configuration.
     Usage = 64,
     /// Something that convene needs is not available.
@@ -40,7 +40,7 @@ impl From<Code> for ExitCode {
 
 macro_rules! reasons {
     ($($(#[$doc:meta])+ $name:ident => $code:ident,)+) => {
-        /// Why something happened. The reason of a failure decides the exit code.
+        /// Why something happened. The reason of a failure determines the exit code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Reason { $($(#[$doc])+ $name,)+ }
 
@@ -56,48 +56,48 @@ macro_rules! reasons {
 reasons! {
     // Reasons that report normal events.
     /// The server is a healthy voter.
-    Ready => Done,
+    Ready => Success,
     /// The server is restarting while its peers keep running. This reason is logged as a warning if
     /// convene timed out waiting for the peers to have quorum without this server.
-    Restarting => Done,
+    Restarting => Success,
     /// The server left the cluster.
-    Left => Done,
+    Left => Success,
     /// The server is stopping without leaving the cluster.
-    Stopping => Done,
+    Stopping => Success,
     /// This server's restart is waiting, because another server holds the restart lock. To do:
     /// Wait. If this takes several minutes, read the log of the server named in the message.
-    RestartLockHeld => Done,
-    /// The server lost its volume and is starting without data, so the leader removed this server's
-    /// old Raft peer.
-    PredecessorRemoved => Done,
+    RestartLockHeld => Success,
+    /// The server lost its volume and is starting without data, so the leader removed the Raft peer
+    /// with this server's previous node ID.
+    PredecessorRemoved => Success,
     /// The server has a new address, and its previous agent stopped without leaving the cluster.
     /// convene marked the gossip member at the old address as `left`, so the peers accept the new
     /// address immediately.
-    OldAddressLeft => Done,
+    OldAddressLeft => Success,
     /// The server has a new address, but convene could not mark the gossip member at the old
     /// address as `left`. The agent starts anyway. To do: Wait a minute. If the server is still not
     /// a voter, look for a second agent with the same name, such as one that runs on a copy of its
     /// volume.
-    OldAddressKept => Done,
+    OldAddressKept => Success,
     /// convene moved stale data to `convene/archive` on the volume. To do: Delete the archived data
     /// when you no longer need it. convene never deletes it.
-    DataArchived => Done,
-    /// The operator created the file `convene/start-now` on the volume, so convene stopped waiting
-    /// and starts the agent. To do: Check for missing writes. A write can be missing if it was
-    /// stored only on servers that are not running.
-    WaitOverridden => Done,
+    DataArchived => Success,
+    /// You created the file `convene/start-now` on the volume, so convene stopped waiting and
+    /// started the agent. To do: Check for missing writes. A write can be missing if it was stored
+    /// only on servers that are not running.
+    WaitOverridden => Success,
     /// convene cancelled the recovery that `convene recover` had prepared on this volume, because
     /// the cluster has a leader, enough servers have returned to elect one, or a later recovery was
     /// run on another server.
-    RecoveryVoid => Done,
+    RecoveryVoid => Success,
     /// Consul 1.22 and later can drop recent intentions when a server starts, and convene cannot
     /// prevent that with this server's setup. To do: If you use Consul's service mesh, [use
     /// `convene run`](../limits.md#entries-that-consul-drops-at-a-start).
-    StartCanDropEntries => Done,
+    StartCanDropEntries => Success,
     /// The ServiceAccount lacks the RBAC permission named in the message. Servers then fall back to
     /// DNS. To do: Unless you omitted the permission on purpose, apply `deploy/server/access.yaml`,
     /// or `deploy/sync/access/access.yaml` for `convene sync`: see [permissions](permissions.md).
-    KubernetesForbidden => Done,
+    KubernetesForbidden => Success,
 
     // Reasons why convene delays the agent's start.
     /// This server cannot start safely yet, because a peer is unresponsive, has data but is still
@@ -132,9 +132,9 @@ reasons! {
     /// Kubernetes rejected a write to the cluster marker. To do: Change the quota, admission policy
     /// or Role named in the message.
     ClusterMarkerRefused => TryAgain,
-    /// The volume is empty, but the cluster still lists this server as a Raft peer. To do: Wait
-    /// until the leader removes that peer. After a minute, see [servers that do not
-    /// run](servers.md#servers-that-do-not-run).
+    /// The volume is empty, but the Raft configuration still lists this server with its previous
+    /// node ID. To do: Wait until the leader removes that Raft peer. If this takes more than a
+    /// minute, see [servers that do not run](servers.md#servers-that-do-not-run).
     PredecessorListed => TryAgain,
     /// The servers report different leaders. To do: If they still disagree after a minute, check
     /// the network between them.
@@ -165,28 +165,28 @@ reasons! {
     // Reasons that a probe reports.
     /// No leader is known. To do: Wait 10 s for an election. If there is still no leader, see [no
     /// leader](../runbook.md#no-leader).
-    NoLeader => No,
+    NoLeader => Negative,
     /// The server is not a voter, or the leader lists it with a different address. To do: Wait. A
-    /// server becomes a voter 10 to 25 s after it joins. A read replica never does.
-    NotAVoter => No,
+    /// server becomes a voter 10 to 25 s after it joins, unless it is a read replica.
+    NotAVoter => Negative,
     /// The server has not applied the leader's log yet, so stale reads from it would miss data. To
-    /// do: Wait. With 1 GB of data, this takes seconds.
-    NotCaughtUp => No,
+    /// do: Wait. Catching up takes seconds with 1 GB of data.
+    NotCaughtUp => Negative,
     /// The server's Raft log has been stalled for 30 s while a majority commits writes without it.
     /// To do: Check whether its disk [hangs](../runbook.md#a-disk-hangs) or [is
     /// full](../runbook.md#the-disk-is-full).
-    NotStoring => No,
+    NotStoring => Negative,
     /// A write to the volume has not completed within `--disk-timeout`. To do: Repair [the
     /// disk](../runbook.md#a-disk-hangs). The server then recovers automatically.
     DiskHangs => Unavailable,
     /// The client's member list has no live server. To do: Check whether the servers are ready. If
     /// only their addresses have changed, wait: convene discovers the new addresses automatically.
-    NoServerAlive => No,
+    NoServerAlive => Negative,
     /// The client can reach the leader, but the servers do not list it as alive, so service
     /// discovery omits its node's services. To do: Wait two minutes while convene rejoins or
     /// restarts the agent. If that does not help, make sure that the servers can reach the client's
     /// gossip port 8301, and that no other agent has the same name.
-    NotAMember => No,
+    NotAMember => Negative,
     /// The agent could not join a server, because their gossip keys differ. To do: Follow the steps
     /// for [a new gossip key](../security.md#a-new-gossip-key), because updating the Secret alone
     /// does not change an agent's key. If only one of the two agents has a key, see [a gossip key
@@ -194,7 +194,7 @@ reasons! {
     GossipKeyDiffers => TryAgain,
     /// The agent accepts connections, but does not respond. To do: Nothing: the liveness probe
     /// restarts it.
-    AgentHangs => No,
+    AgentHangs => Negative,
     /// The agent is unreachable. To do: Read the agent's log. If Consul's API uses another port or
     /// TLS, set `CONSUL_HTTP_ADDR`. If it requires a client certificate, set `CONSUL_CLIENT_CERT`
     /// and `CONSUL_CLIENT_KEY`.
@@ -216,17 +216,17 @@ reasons! {
     NodeCritical => Unavailable,
 
     // Reasons that `convene secrets` reports.
-    /// The CA's private key was lost, so convene created a new CA. Agents trust both. To do:
-    /// Distribute the ConfigMap `consul-ca` again to applications and to clients in other
-    /// namespaces.
-    AuthorityReplaced => Done,
-    /// The CA certificate expires within 90 days. After that, the servers reject each other's
-    /// certificates. To do: [Replace the CA](../security.md#a-new-certificate-authority).
-    AuthorityEnds => Done,
+    /// The CA's private key was lost, so convene created a new CA. Agents trust both the old CA and
+    /// the new one. To do: Distribute the ConfigMap `consul-ca` again to applications and to
+    /// clients in other namespaces.
+    AuthorityReplaced => Success,
+    /// The CA certificate expires within 90 days. Once it has expired, the servers reject each
+    /// other's certificates. To do: [Replace the CA](../security.md#a-new-certificate-authority).
+    AuthorityEnds => Success,
     /// The management token was replaced, but the running servers still have the old one in memory.
     /// To do: Restart the servers, then [delete the old
     /// token](../security.md#a-lost-or-stolen-management-token).
-    ManagementTokenReplaced => Done,
+    ManagementTokenReplaced => Success,
     /// Consul does not recognize the token in the Secret `consul-management-acl`. To do: Restart
     /// the servers: the next leader creates the token.
     ManagementTokenUnknown => TryAgain,
@@ -242,16 +242,16 @@ reasons! {
     /// `convene inject` cannot safely insert convene into the container's command, or cannot
     /// determine whether the agent is a server. To do: Change the command as described in the
     /// message.
-    CommandUnclear => No,
+    CommandUnclear => Negative,
     /// The manifest uses a Consul version that convene does not support. To do: First upgrade
     /// Consul to the version in the message.
-    ConsulTooOld => No,
+    ConsulTooOld => Negative,
     /// The manifest runs `consul agent -dev`, which keeps no data. To do: Run a server with a data
     /// directory, such as `consul agent -server -data-dir=/consul/data`.
-    ConsulWithoutData => No,
+    ConsulWithoutData => Negative,
     /// An existing Service has the name that convene needs for a per-Pod Service. To do: Rename the
     /// Service named in the message.
-    ServiceExists => No,
+    ServiceExists => Negative,
 
     // Reasons that need the operator's attention.
     /// convene cannot read part of the configuration, or does not recognize a setting. To do:
@@ -289,10 +289,11 @@ reasons! {
     /// `CONSUL_HTTP_ADDR` is the address of another server's agent.
     /// To do: Remove this variable, or set it to the address of this Pod's agent.
     AgentNotLocal => Usage,
-    /// The TLS files are missing or invalid. convene uses the last certificate that worked, or
-    /// none. To do: Fix the files before the agent restarts.
+    /// The TLS files are missing or invalid. convene falls back to the last certificate that
+    /// worked, or connects without one. To do: Fix the files before the agent restarts.
     CertificateUnusable => Unavailable,
-    /// The Kubernetes API is unavailable. To do: Restore the API. A server with data starts anyway.
+    /// The Kubernetes API is unavailable. To do: Restore access to the API. A server that has data
+    /// starts without it.
     KubernetesUnavailable => Unavailable,
     /// convene could not determine whether the server has a per-Pod Service. To do: Restore the
     /// Kubernetes API or DNS. Until then, the server keeps its last address.
@@ -310,17 +311,18 @@ reasons! {
     /// The agent did not exit in time and was killed. To do: Nothing. Consul sometimes hangs during
     /// shutdown, and killing it then loses no data.
     AgentKilled => TryAgain,
-    /// convene restarted the agent. Possible causes are lost contact with the cluster, a Raft log
-    /// that stayed stalled after the volume was full, a hung disk or stuck replication on the
-    /// leader, and an interrupted leave. To do: If this happens repeatedly, read the agent's log.
+    /// convene restarted the agent. Possible causes: the agent lost contact with the cluster, its
+    /// Raft log remained stalled after the volume had been full, it was a leader with a hung disk
+    /// or stuck replication, or its leave was interrupted. To do: If this happens repeatedly, read
+    /// the agent's log.
     AgentRestarted => TryAgain,
     /// Replication to a follower has been stuck since that follower's volume was full. Only an
     /// election resumes it, so convene transfers leadership or restarts the leader's agent. To do:
     /// Nothing.
     ReplicationStuck => TryAgain,
-    /// The leader's disk is very slow while a majority has fast disks, so the leader transfers
-    /// leadership. To do: Repair the disk. If convene's token lacks `operator:write`, transfer
-    /// leadership yourself.
+    /// The leader's disk is very slow while a majority of the servers have fast disks, so convene
+    /// transfers leadership. To do: Repair the disk. If convene's token lacks `operator:write`,
+    /// transfer leadership yourself.
     DiskSlow => Unavailable,
     /// Auto-repair is disabled, so convene skipped the repair that the message names. To do: Repair
     /// the agent yourself, or [enable auto-repair](servers.md#turn-auto-repair-off) again.
@@ -353,7 +355,7 @@ reasons! {
     DataNotPersistent => NeedsOperator,
     /// The PVC of a running server was deleted. Kubernetes removes the PVC and its data when the
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
-    /// empty. Otherwise retain the volume with the command in the message.
+    /// with an empty volume. Otherwise retain the volume with the command in the message.
     ClaimTerminating => NeedsOperator,
     /// So many servers have lost their data that the rest cannot elect a leader. convene therefore
     /// lets the servers with empty volumes vote, and the cluster continues without the writes that
@@ -371,8 +373,8 @@ reasons! {
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
     /// permission. A server with data starts anyway.
     VolumeNotWritable => CannotWrite,
-    /// convene's state file on the volume is damaged. Consul's data is not. To do: If the server
-    /// does not start, see [a damaged state file](../runbook.md#a-damaged-state-file).
+    /// convene's state file on the volume is damaged. Consul's data is unaffected. To do: If the
+    /// server does not start, see [a damaged state file](../runbook.md#a-damaged-state-file).
     StateFileDamaged => NeedsOperator,
     /// The volume belongs to another server. To do: Mount this server's volume, or see [restored
     /// volumes](../runbook.md#restored-volumes).
@@ -380,11 +382,10 @@ reasons! {
     /// The command does not exist.
     /// To do: Correct the command after `--`.
     CommandNotFound => NotFound,
-    /// The command cannot be executed.
-    /// To do: Make the file executable, or use a program for this CPU architecture.
+    /// The command cannot be executed. To do: Make the file executable, or use a binary for this
+    /// CPU architecture.
     CommandNotExecutable => NotExecutable,
-    /// The system could not start a process.
-    /// To do: Check the limits for processes and memory.
+    /// The system could not start a process. To do: Check the container's PID and memory limits.
     CommandNotStarted => Unavailable,
 }
 

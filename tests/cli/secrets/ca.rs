@@ -1,6 +1,6 @@
 //! Tests signing certificates with a user-provided CA.
 
-use convene_controllers::secrets::authority::{Authority, is_valid_for};
+use convene_controllers::secrets::ca::{CertificateAuthority, is_valid_for};
 use std::fs;
 use std::process::Command;
 use std::time::SystemTime;
@@ -34,7 +34,7 @@ fn common_ca_key_types_can_sign() {
         );
         let text = |name: &str| fs::read_to_string(path(name)).unwrap();
         let (authority, private) = (text("cert"), text("key"));
-        let read = Authority::read(&authority, &private);
+        let read = CertificateAuthority::read(&authority, &private);
         assert_eq!(read.is_ok(), is_usable, "{key}");
         let Ok(read) = read else { continue };
         let signed = read.sign(&names, now).unwrap();

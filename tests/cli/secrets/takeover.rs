@@ -4,7 +4,7 @@
 use crate::common::secrets::{
     CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
 };
-use convene_controllers::secrets::authority::is_valid_for;
+use convene_controllers::secrets::ca::is_valid_for;
 use serde_json::{Map, Value};
 use std::fs;
 use std::time::{Duration, SystemTime};

@@ -1,6 +1,6 @@
 //! Tests the generated CA.
 
-use convene_controllers::secrets::authority;
+use convene_controllers::secrets::ca;
 use std::fs;
 use std::process::Command;
 use std::time::SystemTime;
@@ -12,7 +12,7 @@ use support::command::{consul_binary, run};
 fn consul_cli_can_sign_with_a_generated_ca() {
     let consul = consul_binary();
     let directory = tempfile::tempdir().unwrap();
-    let new = authority::create(SystemTime::now()).unwrap();
+    let new = ca::create(SystemTime::now()).unwrap();
     for (name, text) in [("a.pem", &new.certificate), ("a-key.pem", &new.key)] {
         fs::write(directory.path().join(name), text).unwrap();
     }

@@ -27,11 +27,13 @@ pub fn check_pod(pod: &PodSpec) -> Option<Failure> {
         return Some(not_loaded(directory.unwrap_or(Path::new(DEFAULT_DATA_DIR))));
     }
 
-    let may_read_server = args(init).any(|arg| arg.contains("-config-") || arg.contains("$("))
+    // A config file or an environment variable may set `server` for the init container.
+    let may_set_server_elsewhere = args(init)
+        .any(|arg| arg.contains("-config-") || arg.contains("$("))
         || json!(init).to_string().contains("CONSUL_LOCAL_CONFIG");
     if agent_flags.boolean("server") == Some(true)
         && init_flags.get("server").is_none()
-        && !may_read_server
+        && !may_set_server_elsewhere
     {
         let message = format!(
             "container {} runs a server, but init container {} prepares a client: add -server to \

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_changed_after_the_start_of_a_process_is_noticed() {
+    fn detects_file_modified_after_process_start() {
         let started = started_at(Path::new("/proc/self")).unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         let files = [file.path().to_owned()];

@@ -34,12 +34,12 @@ impl Files {
                     continue;
                 };
                 if metadata.is_file() {
-                    let extent = ByteRange {
+                    let range = ByteRange {
                         file,
                         start: 0,
                         length: metadata.len(),
                     };
-                    files.insert(name, extent);
+                    files.insert(name, range);
                 } else if name.starts_with("raft/wal") || name.starts_with("raft/snapshots") {
                     directories.push(name);
                 }

@@ -137,6 +137,8 @@ pub fn read_database(file: &File, start: u64, visit: &mut impl FnMut(LogEntry)) 
     }
 }
 
+/// A read-only view of a bbolt database. A page starts with a header: its ID (8 bytes), type (2),
+/// element count (2) and number of overflow pages (4). Fixed-size elements follow.
 struct Database<'a> {
     file: &'a File,
     start: u64,
@@ -180,6 +182,7 @@ impl<'a> Database<'a> {
                 LEAF_PAGE => visit_leaf(&page, visit)?,
                 BRANCH_PAGE => {
                     for element in elements(&page)?.rev() {
+                        // The child's page ID is the second half of a branch element.
                         stack.push(read_le::<8>(&page, element + 8)?);
                     }
                 }
@@ -206,6 +209,8 @@ impl<'a> Database<'a> {
     }
 }
 
+/// Visits each key and value of a leaf page. A leaf element has four 4-byte fields: flags, the
+/// key's offset from the element, the key's length and the value's length.
 fn visit_leaf(page: &[u8], visit: &mut impl FnMut(&[u8], &[u8])) -> Option<()> {
     for element in elements(page)? {
         let key = element + read_size(page, element + 4)?;

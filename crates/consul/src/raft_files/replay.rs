@@ -118,10 +118,13 @@ impl Replay {
     }
 }
 
+/// Whether the entry is a command for Consul's state machine, other than a WAL checkpoint.
 fn changes_data(entry: &LogEntry) -> bool {
     entry.kind == COMMAND && !entry.extensions.starts_with(&CHECKPOINT_MAGIC)
 }
 
+/// Whether applying this command may allocate a virtual IP, in which case recovery may drop it.
+/// True for an unknown command type, or a registration that cannot be decoded.
 fn may_need_virtual_ip(command: &[u8]) -> bool {
     let Some((kind, data)) = command.split_first() else {
         return false;

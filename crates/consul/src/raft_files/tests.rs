@@ -27,7 +27,7 @@ fn servers(id: &str) -> Value {
     json!({"Servers": [{"Suffrage": 0, "ID": id, "Address": "10.0.0.1:8300"}]})
 }
 
-fn key(value: &[u8]) -> Vec<u8> {
+fn kv_write(value: &[u8]) -> Vec<u8> {
     let entry = BTreeMap::from([("ClusterID", Bytes(value)), ("Value", Bytes(value))]);
     [vec![KV_COMMAND], rmp_serde::to_vec(&entry).unwrap()].concat()
 }
@@ -39,10 +39,11 @@ fn log_of(cluster: &str, value: &[u8]) -> Vec<TestEntry> {
         (1, CONFIGURATION, msgpack(&servers("first"))),
         (2, COMMAND, [vec![CA_COMMAND], config].concat()),
         (3, CONFIGURATION, msgpack(&servers(cluster))),
-        (4, COMMAND, key(value)),
+        (4, COMMAND, kv_write(value)),
     ]
 }
 
+/// Encodes a log as a WAL segment.
 fn segment(log: &[TestEntry]) -> Vec<u8> {
     frames(log.iter().map(|(index, kind, data)| {
         let length = [0, 7, 14].map(|shift| (data.len() >> shift) as u8 | 0x80);
@@ -64,6 +65,7 @@ fn frames(payloads: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     bytes
 }
 
+/// Encodes key-value pairs as a bbolt leaf page.
 fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     let mut page = [[0; 8], [2, 0, pairs.len() as u8, 0, 0, 0, 0, 0]].concat();
     let mut data = Vec::new();
@@ -80,6 +82,7 @@ fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     page
 }
 
+/// Encodes a log as a bbolt database.
 fn database(log: &[TestEntry]) -> Vec<u8> {
     let mut meta_pages = vec![0; 2 * PAGE];
     meta_pages[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
@@ -101,10 +104,18 @@ fn database(log: &[TestEntry]) -> Vec<u8> {
     .concat()
 }
 
+/// Encodes a snapshot's `state.bin`.
 fn state(cluster: &str, value: &[u8]) -> Vec<u8> {
     let config = msgpack(&json!({ "ClusterID": cluster }));
     let header = msgpack(&json!({"LastIndex": 9}));
-    [header, key(value), vec![CA_RECORD], config, key(value)].concat()
+    [
+        header,
+        kv_write(value),
+        vec![CA_RECORD],
+        config,
+        kv_write(value),
+    ]
+    .concat()
 }
 
 /// Returns a cluster's files in each storage layout: WAL, bbolt, and snapshot.
@@ -175,7 +186,7 @@ proptest! {
 #[test]
 fn ignores_entries_superseded_by_later_segment() {
     assert_eq!(read(&[]), (Vec::new(), None));
-    let later = segment(&[(3, COMMAND, key(b""))]);
+    let later = segment(&[(3, COMMAND, kv_write(b""))]);
     let files = [
         ("wal/1.wal", segment(&log_of("own", b""))),
         ("wal/3.wal", later),
@@ -213,7 +224,10 @@ fn replay_only_considers_live_entries_after_snapshot() {
         (vec![], (false, None)),
         (vec![chunk(9), chunk(10)], (true, Some(false))),
         (vec![whole(8, vec![22]), chunk(9)], (false, Some(false))),
-        (vec![chunk(11), whole(10, key(b""))], (false, Some(false))),
+        (
+            vec![chunk(11), whole(10, kv_write(b""))],
+            (false, Some(false)),
+        ),
         (vec![(10, vec![169], &checkpoint[..])], (false, Some(false))),
         (vec![whole(10, vec![22])], (false, Some(true))),
         (vec![whole(10, proxy)], (false, Some(true))),

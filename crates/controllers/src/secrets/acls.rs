@@ -95,11 +95,11 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Erro
         );
         return Ok(());
     }
-    let right = Grant::Policy(&format!("consul-{file}"));
+    let grant = Grant::Policy(&format!("consul-{file}"));
     acl.create_token(
         &tokens.management,
         token,
-        right,
+        grant,
         &format!("Secret {secret}"),
     )
     .await?;

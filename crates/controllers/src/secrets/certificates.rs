@@ -2,7 +2,7 @@
 //! certificate that convene issued.
 
 use super::Error;
-use super::authority::{self, Authority, CertificateWithKey, is_valid_for};
+use super::ca::{self, CertificateAuthority, CertificateWithKey, is_valid_for};
 use super::names::Hostnames;
 use super::objects::{ObjectData, ObjectStore, StoredObject};
 use std::time::{Duration, SystemTime};
@@ -43,19 +43,19 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
             )
         });
     }
-    let pair = match objects.secret(CA_SECRET).await? {
-        Some(secret) => pair(&secret),
+    let ca_pair = match objects.secret(CA_SECRET).await? {
+        Some(secret) => certificate_in(&secret),
         None => create_ca(objects, trusted.as_mut(), now).await?,
     };
     // Parse the key even if no renewal is due, so that a bad key is reported now, not in a month.
-    let authority = Authority::read(&pair.certificate, &pair.key)
+    let authority = CertificateAuthority::read(&ca_pair.certificate, &ca_pair.key)
         .map_err(|error| Error::Unusable(format!("the Secret {CA_SECRET} is unusable: {error}")))?;
     let trusted = match trusted {
         Some(map) => map.text(CA_BUNDLE_KEY).unwrap_or_default().to_owned(),
         None => {
-            let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), pair.certificate.clone())]);
+            let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), ca_pair.certificate.clone())]);
             objects.create_config_map(CA_CONFIG_MAP, &data).await?;
-            pair.certificate
+            ca_pair.certificate
         }
     };
     let is_fresh = certificate.as_ref().is_some_and(|secret| {
@@ -80,18 +80,22 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
     match certificate {
         Some(old) => {
             objects
-                .update_secret(SERVER_SECRET, &old, &data(&new))
+                .update_secret(SERVER_SECRET, &old, &secret_data(&new))
                 .await?;
             info!("renewed the servers' certificate");
         }
-        None => objects.create_secret(SERVER_SECRET, &data(&new)).await?,
+        None => {
+            objects
+                .create_secret(SERVER_SECRET, &secret_data(&new))
+                .await?
+        }
     }
     Ok(trusted)
 }
 
 /// Returns the server certificate and key. Missing values are empty.
 pub async fn read(objects: &ObjectStore) -> Result<CertificateWithKey, Error> {
-    Ok(pair(
+    Ok(certificate_in(
         &objects.secret(SERVER_SECRET).await?.unwrap_or_default(),
     ))
 }
@@ -99,11 +103,11 @@ pub async fn read(objects: &ObjectStore) -> Result<CertificateWithKey, Error> {
 /// Describes what is wrong with the server certificate, which may be user-provided, or returns
 /// `None` if it is usable. `servers_name` is the hostname that servers verify on each other.
 pub fn validation_error(
-    servers: &CertificateWithKey,
+    server_pair: &CertificateWithKey,
     ca_bundle: &str,
     servers_name: &str,
 ) -> Option<String> {
-    if servers.certificate.is_empty() || servers.key.is_empty() {
+    if server_pair.certificate.is_empty() || server_pair.key.is_empty() {
         return Some(format!(
             "the Secret {SERVER_SECRET} needs the entries {CERTIFICATE_KEY} and {PRIVATE_KEY}"
         ));
@@ -112,7 +116,7 @@ pub fn validation_error(
     // container connects to the `consul` Service.
     let mut names = vec![servers_name, "localhost", "consul"];
     let now = SystemTime::now();
-    names.retain(|name| !is_valid_for(&servers.certificate, ca_bundle, &[(*name).into()], now));
+    names.retain(|name| !is_valid_for(&server_pair.certificate, ca_bundle, &[(*name).into()], now));
     // Only the names that failed verification remain. If there are none, there is no problem.
     names.first()?;
     Some(format!(
@@ -129,7 +133,7 @@ async fn create_ca(
     trusted: Option<&mut StoredObject>,
     now: SystemTime,
 ) -> Result<CertificateWithKey, Error> {
-    let new = authority::create(now)?;
+    let new = ca::create(now)?;
     if let Some(map) = trusted {
         if !map.is_managed {
             return Err(Error::Unusable(format!(
@@ -154,11 +158,11 @@ async fn create_ca(
              {CA_CONFIG_MAP} to applications and to clients in other namespaces"
         );
     }
-    objects.create_secret(CA_SECRET, &data(&new)).await?;
+    objects.create_secret(CA_SECRET, &secret_data(&new)).await?;
     Ok(new)
 }
 
-fn pair(secret: &StoredObject) -> CertificateWithKey {
+fn certificate_in(secret: &StoredObject) -> CertificateWithKey {
     let text = |key: &str| secret.text(key).unwrap_or_default().to_owned();
     CertificateWithKey {
         certificate: text(CERTIFICATE_KEY),
@@ -166,7 +170,7 @@ fn pair(secret: &StoredObject) -> CertificateWithKey {
     }
 }
 
-fn data(pair: &CertificateWithKey) -> ObjectData {
+fn secret_data(pair: &CertificateWithKey) -> ObjectData {
     ObjectData::from([
         (CERTIFICATE_KEY.to_owned(), pair.certificate.clone()),
         (PRIVATE_KEY.to_owned(), pair.key.clone()),
@@ -180,8 +184,8 @@ mod tests {
     #[test]
     fn certificate_needs_required_names_and_trusted_ca() {
         let now = SystemTime::now();
-        let [own, other] = [(); 2].map(|()| authority::create(now).unwrap());
-        let authority = Authority::read(&own.certificate, &own.key).unwrap();
+        let [own, other] = [(); 2].map(|()| ca::create(now).unwrap());
+        let authority = CertificateAuthority::read(&own.certificate, &own.key).unwrap();
         for (names, trusted, is_valid) in [
             (&["server.dc1.consul", "consul"][..], &own, true),
             (&["server.dc1.consul", "consul"], &other, false),
@@ -189,8 +193,8 @@ mod tests {
             (&["server.dc1.consul"], &own, false),
         ] {
             let names: Vec<_> = names.iter().map(ToString::to_string).collect();
-            let servers = authority.sign(&names, now).unwrap();
-            let found = validation_error(&servers, &trusted.certificate, "server.dc1.consul");
+            let server_pair = authority.sign(&names, now).unwrap();
+            let found = validation_error(&server_pair, &trusted.certificate, "server.dc1.consul");
             assert_eq!(found.is_none(), is_valid, "{names:?}");
         }
     }

@@ -41,9 +41,9 @@ pub async fn ensure(
     objects: &ObjectStore,
     policies: impl Iterator<Item = &String>,
 ) -> Result<Tokens, Error> {
-    let servers = objects.secret(SERVER_ACL_SECRET).await?;
-    let old = servers.as_ref().map(initial_management).transpose()?;
-    let old = old.flatten();
+    let server_secret = objects.secret(SERVER_ACL_SECRET).await?;
+    let initial_token = server_secret.as_ref().map(initial_management).transpose()?;
+    let initial_token = initial_token.flatten();
     let management = match objects.secret(MANAGEMENT_ACL_SECRET).await? {
         Some(secret) => secret.text(TOKEN_KEY).map(str::to_owned).ok_or_else(|| {
             Error::Unusable(format!(
@@ -54,8 +54,10 @@ pub async fn ensure(
             // If convene manages `consul-server-acl`, the user deleted the management token's
             // Secret to rotate the token, so generate a new one. If the user provided
             // `consul-server-acl`, adopt its `initial_management` token.
-            let is_managed = servers.as_ref().is_some_and(|secret| secret.is_managed);
-            let token = match old.clone().filter(|_| !is_managed) {
+            let is_managed = server_secret
+                .as_ref()
+                .is_some_and(|secret| secret.is_managed);
+            let token = match initial_token.clone().filter(|_| !is_managed) {
                 Some(token) => token,
                 None => Uuid::new_v4().to_string(),
             };
@@ -64,9 +66,9 @@ pub async fn ensure(
             token
         }
     };
-    let has_initial = servers.is_none() || old.is_some();
-    let replaced = old.filter(|old| *old != management);
-    if replaced.is_some() && !is_uuid(&management) {
+    let has_initial = server_secret.is_none() || initial_token.is_some();
+    let previous_management = initial_token.filter(|token| *token != management);
+    if previous_management.is_some() && !is_uuid(&management) {
         return Err(Error::Unusable(format!(
             "the new token in the Secret {MANAGEMENT_ACL_SECRET} is not a UUID, so Consul would reject it. \
              The old token remains valid"
@@ -84,7 +86,7 @@ pub async fn ensure(
     Ok(Tokens {
         management: Secret(management),
         has_initial_management: has_initial,
-        previous_management: replaced.map(Secret),
+        previous_management: previous_management.map(Secret),
         agents,
     })
 }
@@ -100,14 +102,14 @@ pub async fn replace_management_token(
         return Ok(());
     };
     let hcl = secret.data.get(CONFIG_KEY).map_or("", String::as_str);
-    let hcl = replace(hcl, old, new)?;
+    let hcl = replace_in_hcl(hcl, old, new)?;
     let data = ObjectData::from([(CONFIG_KEY.to_owned(), hcl)]);
     Ok(objects
         .update_secret(SERVER_ACL_SECRET, &secret, &data)
         .await?)
 }
 
-fn replace(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
+fn replace_in_hcl(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
     let changed = hcl.replace(&format!("{old:?}"), &format!("{new:?}"));
     if hcl_value(&changed, "acl.tokens.initial_management")?.as_deref() == Some(new) {
         return Ok(changed);
@@ -118,6 +120,7 @@ fn replace(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
     )))
 }
 
+/// Creates the Secret `name` with a new agent token, and returns the token.
 async fn create(objects: &ObjectStore, name: &str, management: &str) -> Result<String, Error> {
     let token = Uuid::new_v4().to_string();
     let management = match name {
@@ -189,7 +192,7 @@ mod tests {
             ),
             format!("{{\"acl\": {{\"tokens\": {{\"initial_management\": \"{OLD}\"}}}}}}"),
         ] {
-            let changed = replace(&hcl, OLD, NEW).unwrap();
+            let changed = replace_in_hcl(&hcl, OLD, NEW).unwrap();
             assert_eq!(
                 changed,
                 hcl.replace(&format!("\"{OLD}\""), &format!("\"{NEW}\""))
@@ -197,7 +200,7 @@ mod tests {
         }
         // A token in a heredoc is not quoted, so it cannot be replaced.
         let hcl = format!("acl {{ tokens {{ initial_management = <<A\n{OLD}\nA\n}} }}");
-        assert!(replace(&hcl, OLD, NEW).is_err());
+        assert!(replace_in_hcl(&hcl, OLD, NEW).is_err());
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub const GATES: [&str; 2] = ["convene.dev/registered", "katalog-sync.wish.com/s
 pub const SOURCE_META_KEY: &str = "external-sync-source";
 /// The supported annotation prefixes, each with its service ID prefix. If a Pod uses both, the
 /// first takes precedence.
-const ORIGINS: [(&str, &str); 2] = [
+const PREFIXES: [(&str, &str); 2] = [
     ("convene.dev", "convene"),
     ("katalog-sync.wish.com", "katalog-sync"),
 ];
@@ -50,7 +50,7 @@ struct Annotations<'a> {
 /// Whether this metadata belongs to a service registered by `convene sync` or katalog-sync.
 pub fn is_synced(meta: &BTreeMap<String, String>) -> bool {
     meta.get(SOURCE_META_KEY)
-        .is_some_and(|source| ORIGINS.iter().any(|(_, name)| source == name))
+        .is_some_and(|source| PREFIXES.iter().any(|(_, name)| source == name))
 }
 
 /// Returns the Pod's Consul readiness gates that are still closed.
@@ -68,7 +68,7 @@ pub fn closed_gates(pod: &Pod) -> Vec<&'static str> {
 /// Parses a Pod's annotations. Only a running Pod with an IP address has services.
 pub fn read(pod: &Pod) -> PodServices {
     let mut found = PodServices::default();
-    let named = ORIGINS
+    let named = PREFIXES
         .into_iter()
         .find(|(domain, _)| !split(annotation(pod, &format!("{domain}/service-names"))).is_empty());
     let Some((domain, origin)) = named else {
@@ -180,23 +180,26 @@ impl Annotations<'_> {
             .or_else(|| self.get(name))
     }
 
+    /// Builds one service. Invalid optional annotations are added to `errors` and ignored. Fails
+    /// only if the port cannot be resolved.
     fn service(
         &self,
         name: &str,
         address: IpAddr,
         health: Health,
-        mistakes: &mut AnnotationErrors,
+        errors: &mut AnnotationErrors,
     ) -> Result<Service, String> {
         let (namespace, pod) = (
             self.pod.namespace().unwrap_or_default(),
             self.pod.name_any(),
         );
-        let own = [
+        let built_in = [
             (SOURCE_META_KEY, "convene"),
             ("external-source", "kubernetes"),
             ("external-k8s-ns", &namespace),
         ];
-        let mut meta = BTreeMap::from(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        let mut meta =
+            BTreeMap::from(built_in.map(|(key, value)| (key.to_owned(), value.to_owned())));
         // Prometheus and consul-template configs may select services by these katalog-sync keys.
         if self.service_id_prefix == "katalog-sync" {
             let link = format!("{namespace}/{pod}");
@@ -211,8 +214,7 @@ impl Annotations<'_> {
                         .or_insert(value.trim().to_owned());
                 }
                 None => {
-                    _ = mistakes
-                        .insert(format!("service-meta has {pair:?}, which is not KEY:VALUE"));
+                    _ = errors.insert(format!("service-meta has {pair:?}, which is not KEY:VALUE"));
                 }
             }
         }
@@ -222,14 +224,14 @@ impl Annotations<'_> {
         let health = forced_health
             .map_or(Ok(health), |text| serde_json::from_value(json!(text)))
             .unwrap_or_else(|error| {
-                mistakes.insert(format!("service-health: {error}"));
+                errors.insert(format!("service-health: {error}"));
                 health
             });
         let ttl = self
             .get("service-check-ttl")
             .map_or(Ok(DEFAULT_TTL), humantime::parse_duration)
             .unwrap_or_else(|error| {
-                mistakes.insert(format!("service-check-ttl: {error}"));
+                errors.insert(format!("service-check-ttl: {error}"));
                 DEFAULT_TTL
             });
         Ok(Service {
@@ -315,7 +317,7 @@ mod tests {
 
     #[test]
     fn annotations_become_services() {
-        for (annotations, services, mistakes) in [
+        for (annotations, services, error_count) in [
             (json!({}), vec![], 0),
             (json!({"names": "web"}), vec!["web:8080 "], 0),
             (
@@ -363,7 +365,10 @@ mod tests {
                     .collect();
                 assert_eq!(
                     summary(named.clone()),
-                    (services.iter().map(ToString::to_string).collect(), mistakes),
+                    (
+                        services.iter().map(ToString::to_string).collect(),
+                        error_count
+                    ),
                     "{named}"
                 );
             }

@@ -10,9 +10,11 @@ use std::net::IpAddr;
 /// The operator's permission for one kind of loss, given by a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Consent {
+    /// Allows losing writes that only some of the servers have stored.
     LoseWrites,
     /// Allows discarding a cluster that is smaller in every category of data.
     LoseSmallerCluster,
+    /// Allows creating a new management token by resetting the ACL bootstrap.
     ResetAcl,
 }
 
@@ -132,7 +134,7 @@ pub enum Loss {
     Cluster(Vec<String>),
     /// All data currently in Consul.
     CurrentData,
-    /// Control over who can create management tokens.
+    /// No data, but the ACL bootstrap is reset, which gives the operator a new management token.
     Acl,
 }
 
@@ -352,6 +354,7 @@ impl Loss {
 }
 
 impl RescueStep {
+    /// Sets what this step can lose.
     pub(super) fn loses(self, loss: Loss) -> Self {
         Self { loss, ..self }
     }
@@ -405,7 +408,7 @@ impl Blocker {
 
     pub fn code(&self) -> Code {
         match self.needs {
-            Needs::AllServers => Code::No,
+            Needs::AllServers => Code::Negative,
             Needs::Time => Code::TryAgain,
             Needs::Access => Code::Unavailable,
             Needs::Operator => Code::NeedsOperator,

@@ -36,6 +36,7 @@ struct Rescue<'a> {
     request: &'a RescueRequest,
     view: ClusterState,
     history: RescueHistory,
+    /// The local directory for saved data and other files of this run.
     directory: PathBuf,
     started: Instant,
     print: &'a dyn Fn(&str),
@@ -72,7 +73,7 @@ pub async fn rescue(
                 "However, these servers still need a node: {waiting}."
             ));
         }
-        return Ok(Code::Done);
+        return Ok(Code::Success);
     }
     if !request.is_confirmed {
         return Ok(rescue.show_plan());
@@ -80,7 +81,7 @@ pub async fn rescue(
     let earlier = rescue.view.rescue.clone();
     let result = rescue.execute_plan().await;
     // A rescue that changed nothing must not lock out other operators.
-    if !matches!(result, Ok(Code::Done))
+    if !matches!(result, Ok(Code::Success))
         && rescue.history.is_read_only_so_far()
         && let Err(error) =
             annotation::restore(rescue.collector.kube(), &rescue.view.name, earlier).await
@@ -115,9 +116,9 @@ fn snapshot_problem(file: &Path) -> Option<String> {
 
 /// Rejects `--lost` names that match no server, so that a typo is not silently accepted.
 fn check_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), Failure> {
-    let mut known: BTreeSet<_> = view.all().flat_map(Server::labels).collect();
+    let mut known: BTreeSet<_> = view.all().flat_map(Server::identifiers).collect();
     for voter in view.all().flat_map(|server| view.voters_of(server)) {
-        known.extend(voter.labels());
+        known.extend(voter.identifiers());
     }
     // Skip the check when resuming: the lost voters may already have been removed.
     match lost
@@ -149,11 +150,11 @@ impl Rescue<'_> {
             Ok(steps) => {
                 self.show_steps(&steps);
                 (self.print)(&text::confirmation(&steps, &self.history));
-                return Code::No;
+                return Code::Negative;
             }
             Err(blocker) => Some(blocker),
         };
-        blocker.map_or(Code::Done, |blocker| self.stop_at(&blocker))
+        blocker.map_or(Code::Success, |blocker| self.stop_at(&blocker))
     }
 
     fn show_steps(&self, steps: &[RescueStep]) {
@@ -294,7 +295,7 @@ impl Rescue<'_> {
     }
 
     async fn collect_again(&mut self, signals: &mut InterruptSignals) -> Result<(), Failure> {
-        let (since, wrote) = (Instant::now(), self.view.accepts_writes());
+        let (since, accepted_writes) = (Instant::now(), self.view.accepts_writes());
         // Give Kubernetes time to reflect an action. A save has no effect to wait for.
         let has_saved = self.history.waiting.is_none()
             && self.history.attempts.last().is_some_and(|attempt| {
@@ -314,7 +315,7 @@ impl Rescue<'_> {
             sleep(COLLECT_INTERVAL * 3).await;
         };
         self.history.observe(&self.view);
-        if !wrote && self.view.accepts_writes() {
+        if !accepted_writes && self.view.accepts_writes() {
             self.print_with_elapsed("Consul accepts writes");
         }
         Ok(())
@@ -329,14 +330,14 @@ impl Rescue<'_> {
         if self.view.rescue.is_some() {
             annotation::remove(self.collector.kube(), &self.view).await?;
         }
-        let (picture, seconds) = (show::status(&self.view), self.started.elapsed().as_secs());
+        let (status, seconds) = (show::status(&self.view), self.started.elapsed().as_secs());
         (self.print)(&format!(
-            "\n{picture}\nConsul works again, after {seconds} s."
+            "\n{status}\nConsul works again, after {seconds} s."
         ));
         if let Some(advice) = text::advice(&self.commands(), replicas_before) {
             (self.print)(&advice);
         }
-        Ok(Code::Done)
+        Ok(Code::Success)
     }
 }
 

@@ -59,7 +59,7 @@ pub struct CertificateWithKey {
 }
 
 /// A CA with its signing key.
-pub struct Authority {
+pub struct CertificateAuthority {
     key: KeyPair,
     /// The DER-encoded subject of the CA certificate.
     subject: Vec<u8>,
@@ -113,7 +113,7 @@ pub fn is_valid_for(
     })
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Loads a CA, which may have been created by convene, Consul's CLI or another tool.
     pub fn read(certificate: &str, key: &str) -> Result<Self, Error> {
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes());
@@ -173,6 +173,7 @@ impl Authority {
             .try_into()
             .map_err(|_| Error::Certificate)?;
         let mut fields = elements(&content)?;
+        // The issuer follows the version, the serial number and the signature algorithm.
         *fields.get_mut(3).ok_or(Error::Certificate)? = self.subject.clone();
         let content = sequence(&fields);
         let signature = self.key.sign(&content)?;
@@ -240,6 +241,7 @@ fn elements(sequence: &[u8]) -> ASN1Result<Vec<Vec<u8>>> {
     })
 }
 
+/// Encodes a DER sequence from its encoded elements.
 fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {

@@ -22,7 +22,7 @@ pub struct UsageError {
 
 impl UsageError {
     pub fn new(mut error: clap::Error, arguments: &[OsString]) -> Self {
-        let program = super::program(arguments);
+        let program = super::display_name(arguments);
         let subcommand = super::subcommand(arguments);
         if let Some(name @ ("run" | "init")) = subcommand.as_deref()
             && let Some(tip) = tip(&error, arguments, &format!("{program} {name}"))
@@ -75,7 +75,7 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
     else {
         return None;
     };
-    let instead = match word.split('=').next()? {
+    let own_flag = match word.split('=').next()? {
         "--bootstrap-expect" => "--expect=3",
         "--retry-join" => "--discover=dns:NAME",
         _ if word.starts_with('-') || arguments.iter().any(|word| word == "--") => return None,
@@ -86,7 +86,7 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
         }
     };
     Some(format!(
-        "convene's own flag is {instead}. Consul's flags go after '--'"
+        "convene's own flag is {own_flag}. Consul's flags go after '--'"
     ))
 }
 
