@@ -1,8 +1,8 @@
 //! Queries a server's agent, from outside its Pod, for its view of the cluster.
 
+pub mod data_counts;
 pub mod remote;
 pub mod settings;
-pub mod stored;
 
 use crate::agent::remote::Remote;
 use convene_consul::log::LogPattern;
@@ -44,6 +44,7 @@ pub struct AgentState {
     pub catalog: Option<Vec<CatalogNode>>,
     /// Each server's last log index, as reported by autopilot on the leader.
     pub health: Option<Vec<ServerHealth>>,
+    /// The number of KV entries.
     pub keys: Option<usize>,
     pub node_id: Option<String>,
     pub runtime_config: Option<RuntimeConfig>,
@@ -98,7 +99,7 @@ struct AutopilotState {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Autopilot {
+struct AutopilotConfig {
     cleanup_dead_servers: bool,
 }
 
@@ -123,39 +124,49 @@ impl AgentState {
         let peers: Vec<SocketAddr> = api.get("/v1/status/peers", TIMEOUT).await?;
         let leader = leader.parse().ok();
         let (has_data, has_leader) = (!peers.is_empty(), leader.is_some());
-        let (agent_self, members, written, raft, roots, keys, catalog, state, autopilot) = tokio::join!(
+        let (
+            agent_self,
+            members,
+            write_result,
+            raft,
+            roots,
+            keys,
+            catalog,
+            autopilot_state,
+            autopilot,
+        ) = tokio::join!(
             api.get::<Value>("/v1/agent/self", TIMEOUT),
             api.get::<Vec<Member>>("/v1/agent/members?filter=Tags.role==consul", TIMEOUT),
-            write(api, has_leader),
+            test_write(api, has_leader),
             get_if::<RaftConfiguration>(has_data, api, "/v1/operator/raft/configuration?stale"),
             get_if::<CaRoots>(has_data, api, "/v1/connect/ca/roots?stale"),
             count_keys(api, has_data),
             get_if::<Vec<CatalogNode>>(has_data, api, "/v1/catalog/service/consul?stale"),
             get_if::<AutopilotState>(has_leader, api, "/v1/operator/autopilot/state"),
-            get_if::<Autopilot>(has_leader, api, "/v1/operator/autopilot/configuration"),
+            get_if::<AutopilotConfig>(has_leader, api, "/v1/operator/autopilot/configuration"),
         );
-        let described = agent_self
+        let parsed_self = agent_self
             .as_ref()
             .ok()
             .and_then(|agent_self| AgentSelf::deserialize(agent_self).ok());
         let raft = raft
             .map(|raft| raft.servers)
-            .or_else(|| local_raft_config(described.as_ref()?));
+            .or_else(|| local_raft_config(parsed_self.as_ref()?));
         // After a restart, a server does not apply its log until a leader has contacted it.
-        let committed = described.as_ref().and_then(|it| it.raft("commit_index"));
-        let has_applied = has_leader || committed > Some(0);
-        let (leader, commits) = if described.as_ref().is_some_and(AgentSelf::is_candidate) {
+        let commit_index = parsed_self.as_ref().and_then(|it| it.raft("commit_index"));
+        let has_applied = has_leader || commit_index > Some(0);
+        let (leader, commits) = if parsed_self.as_ref().is_some_and(AgentSelf::is_candidate) {
             (None, Some(false))
         } else {
-            (leader, commits(&written))
+            (leader, is_committed_write(&write_result))
         };
         Ok(Self {
             leader,
             peers,
             commits,
-            is_leader_untracked: is_leader_untracked(&written),
-            is_denied: written.is_err_and(|error| error.is_denied()),
-            last_log: described.as_ref().and_then(|agent| {
+            is_leader_untracked: is_leader_untracked(&write_result),
+            is_denied: write_result.is_err_and(|error| error.is_denied()),
+            last_log: parsed_self.as_ref().and_then(|agent| {
                 known_position((agent.raft("last_log_term")?, agent.raft("last_log_index")?))
             }),
             // The cluster ID is the first label of the trust domain.
@@ -167,8 +178,8 @@ impl AgentState {
             catalog: catalog.filter(|all| !all.is_empty()),
             keys: keys.filter(|count| has_applied && (*count > 0 || raft.is_some())),
             raft,
-            health: state.map(|state| state.servers.into_values().collect()),
-            node_id: described.map(|agent| agent.config.node_id),
+            health: autopilot_state.map(|state| state.servers.into_values().collect()),
+            node_id: parsed_self.map(|agent| agent.config.node_id),
             runtime_config: agent_self.as_ref().ok().map(RuntimeConfig::of),
             cleanup_dead_servers: autopilot.map(|autopilot| autopilot.cleanup_dead_servers),
             why_incomplete: agent_self
@@ -198,17 +209,17 @@ impl RuntimeConfig {
     fn of(agent_self: &Value) -> Self {
         let setting = |path: &str| agent_self.pointer(&format!("/DebugConfig/{path}"));
         let text = |path: &str| setting(path).and_then(Value::as_str).unwrap_or_default();
-        let is = |path: &str, value: bool| setting(path) == Some(&Value::Bool(value));
+        let flag_is = |path: &str, value: bool| setting(path) == Some(&Value::Bool(value));
         let count = |key: &str| -> Option<usize> {
             let count = agent_self.pointer(&format!("/Stats/serf_lan/{key}"))?;
             count.as_str()?.parse().ok()
         };
         let policies = ["ACLResolverSettings/ACLDefaultPolicy", "ACLDefaultPolicy"];
-        // `old` is the setting's name before Consul 1.12.
-        let verifies = |protocol: &str, old: &str| {
-            is(&format!("TLS/{protocol}/VerifyIncoming"), true)
-                || is(old, true)
-                || is("VerifyIncoming", true)
+        // `legacy_name` is the setting's name before Consul 1.12.
+        let verifies_clients = |protocol: &str, legacy_name: &str| {
+            flag_is(&format!("TLS/{protocol}/VerifyIncoming"), true)
+                || flag_is(legacy_name, true)
+                || flag_is("VerifyIncoming", true)
         };
         let listed = |path: &str| {
             setting(path)
@@ -217,19 +228,21 @@ impl RuntimeConfig {
                 .flatten()
         };
         let mut listeners: Vec<_> = listed("HTTPAddrs").collect();
-        if !verifies("HTTPS", "VerifyIncomingHTTPS") {
+        if !verifies_clients("HTTPS", "VerifyIncomingHTTPS") {
             listeners.extend(listed("HTTPSAddrs"));
         }
         // With `auto_encrypt`, the RPC port issues a certificate to any caller that ACLs allow.
-        if !verifies("InternalRPC", "VerifyIncomingRPC") || is("AutoEncryptAllowTLS", true) {
+        if !verifies_clients("InternalRPC", "VerifyIncomingRPC")
+            || flag_is("AutoEncryptAllowTLS", true)
+        {
             listeners.extend(setting("RPCBindAddr"));
         }
         Self {
             ports_without_certificate: listeners.into_iter().filter_map(exposed_port).collect(),
             version: text("Version").to_owned(),
-            is_open: is("ACLsEnabled", false) || policies.map(text).contains(&"allow"),
-            convene_can_remove_peers: is("ACLsEnabled", false)
-                || is("TLS/InternalRPC/VerifyServerHostname", true),
+            is_open: flag_is("ACLsEnabled", false) || policies.map(text).contains(&"allow"),
+            convene_can_remove_peers: flag_is("ACLsEnabled", false)
+                || flag_is("TLS/InternalRPC/VerifyServerHostname", true),
             handshake_timeout: text("RPCHandshakeTimeout").to_owned(),
             suspicion_mult: setting("GossipLANSuspicionMult").and_then(Value::as_u64),
             alive: count("members")
@@ -244,8 +257,9 @@ fn exposed_port(listener: &Value) -> Option<u16> {
     (!address.ip().is_loopback()).then_some(address.port())
 }
 
-async fn get_if<T: DeserializeOwned>(can_answer: bool, api: &Remote, path: &str) -> Option<T> {
-    if !can_answer {
+/// Sends a GET request only if `condition` holds. `None` if it does not, or if the request fails.
+async fn get_if<T: DeserializeOwned>(condition: bool, api: &Remote, path: &str) -> Option<T> {
+    if !condition {
         return None;
     }
     api.get(path, TIMEOUT).await.ok()
@@ -253,7 +267,7 @@ async fn get_if<T: DeserializeOwned>(can_answer: bool, api: &Remote, path: &str)
 
 /// Attempts a no-op write and returns whether it was committed. The API server proxy is read-only,
 /// so there a reported leader counts as success.
-async fn write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
+async fn test_write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
     if has_leader && matches!(api, Remote::Tunnel(_)) {
         api.send(
             Method::DELETE,
@@ -266,8 +280,9 @@ async fn write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
     Ok(has_leader)
 }
 
-fn commits(written: &Result<bool, Error>) -> Option<bool> {
-    match written {
+/// Interprets the result of [`test_write`]. `None` if it is inconclusive.
+fn is_committed_write(write_result: &Result<bool, Error>) -> Option<bool> {
+    match write_result {
         Ok(is_committed) => Some(*is_committed),
         // ACLs are enforced by the leader, so a denial proves that the request reached one.
         Err(error) if error.is_denied() => Some(true),
@@ -276,8 +291,8 @@ fn commits(written: &Result<bool, Error>) -> Option<bool> {
     }
 }
 
-fn is_leader_untracked(written: &Result<bool, Error>) -> bool {
-    matches!(written, Err(Error::Status { message, .. }) if LogPattern::LeaderNotTracked.matches(message))
+fn is_leader_untracked(write_result: &Result<bool, Error>) -> bool {
+    matches!(write_result, Err(Error::Status { message, .. }) if LogPattern::LeaderNotTracked.matches(message))
 }
 
 async fn count_keys(api: &Remote, has_data: bool) -> Option<usize> {
@@ -294,7 +309,8 @@ async fn count_keys(api: &Remote, has_data: bool) -> Option<usize> {
     }
 }
 
-/// Consul before 1.15.5 ignores the filter.
+/// Drops the clients from a member list, because Consul before 1.15.5 ignores the `filter`
+/// parameter.
 fn only_servers(mut members: Vec<Member>) -> Vec<Member> {
     members.retain(|member| member.tags.get("role").is_some_and(|role| role == "consul"));
     members
@@ -316,6 +332,7 @@ fn local_raft_config(agent: &AgentSelf) -> Option<Vec<RaftServer>> {
     (!servers.is_empty()).then_some(servers)
 }
 
+/// Explains to the user why `/v1/agent/self` could not be read.
 fn explain_unavailable(error: &Error, has_leader: bool) -> String {
     let why = match error {
         _ if error.is_unknown_token() && has_leader => "your ACL token was not found in Consul",
@@ -352,7 +369,7 @@ mod tests {
                 message: message.to_owned(),
             };
             let written = Err(error);
-            assert_eq!(commits(&written), expected, "{status} {message}");
+            assert_eq!(is_committed_write(&written), expected, "{status} {message}");
             assert_eq!(is_leader_untracked(&written), message == UNTRACKED);
         }
     }

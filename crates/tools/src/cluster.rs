@@ -18,8 +18,8 @@ pub mod slow;
 pub mod split;
 mod view;
 
+pub use crate::agent::data_counts::DataCounts;
 pub use crate::agent::settings::{KeyId, Settings};
-pub use crate::agent::stored::DataCounts;
 pub use crate::agent::{AgentState, CatalogNode};
 pub use convene_consul::{Member, RaftServer};
 pub use diagnosis::Diagnosis;

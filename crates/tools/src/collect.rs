@@ -2,7 +2,7 @@
 //! value, never a conclusion.
 
 mod files;
-mod inside;
+mod inspector;
 mod kubernetes;
 pub mod pod;
 
@@ -17,7 +17,7 @@ use convene_kubernetes::stateful_set::Ordinal;
 use convene_report::{Failure, Reason};
 use files::Shell;
 use futures_util::future::join_all;
-use inside::{Inspector, PodSession};
+use inspector::{Inspector, PodSession};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -53,7 +53,7 @@ impl Collector {
     /// Finds the StatefulSet, and reads the user's ACL token from the same environment variables as
     /// the Consul CLI.
     pub async fn new(target: Target<'_>) -> Result<Self, Failure> {
-        let (kube, knows_interactive) = tokio::join!(
+        let (kube, has_interactive_flag) = tokio::join!(
             connect(target.kubeconfig, target.context),
             supports_interactive()
         );
@@ -69,7 +69,7 @@ impl Collector {
         Ok(Self {
             name: match target.stateful_set {
                 Some(name) => name.to_owned(),
-                None => find(&kube).await?,
+                None => find_stateful_set(&kube).await?,
             },
             inspector: Inspector {
                 kubectl: Kubectl {
@@ -77,7 +77,7 @@ impl Collector {
                     context: kube.context.clone(),
                     has_cluster_flags: target.kubeconfig.is_some() || target.context.is_some(),
                     namespace: kube.namespace.clone(),
-                    supports_interactive: knows_interactive,
+                    supports_interactive: has_interactive_flag,
                 },
                 token: token
                     .map(|text| Secret(text.trim().to_owned()))
@@ -125,17 +125,21 @@ impl Collector {
     /// in a large Kubernetes cluster.
     pub async fn collect_all(&mut self) -> Result<ClusterState, Failure> {
         let kube = self.inspector.kube.clone();
-        let (view, more) = tokio::join!(self.collect(), kubernetes::read_doctor_objects(&kube));
+        let (view, doctor_objects) =
+            tokio::join!(self.collect(), kubernetes::read_doctor_objects(&kube));
         let mut view = view?;
         self.find_stalled(&mut view).await;
         self.read_diagnoses(&mut view).await;
         let objects = &mut view.objects;
-        (objects.services, objects.budgets, objects.backups) =
-            (more.services, more.budgets, more.backups);
-        objects.ingresses = more.ingresses;
-        objects.roles = more.roles;
-        objects.prunable = kubernetes::read_prunable(&kube, objects).await;
-        (objects.nodes, objects.all_pods) = (more.nodes, more.all_pods);
+        (objects.services, objects.budgets, objects.backups) = (
+            doctor_objects.services,
+            doctor_objects.budgets,
+            doctor_objects.backups,
+        );
+        objects.ingresses = doctor_objects.ingresses;
+        objects.roles = doctor_objects.roles;
+        objects.prunable_volume = kubernetes::read_prunable(&kube, objects).await;
+        (objects.nodes, objects.all_pods) = (doctor_objects.nodes, doctor_objects.all_pods);
         Ok(view)
     }
 
@@ -159,13 +163,13 @@ impl Collector {
 
     /// Re-queries the servers that lag behind the leader, and marks those whose logs are stalled.
     pub async fn find_stalled(&mut self, view: &mut ClusterState) {
-        let Some(leaders_end) = view.leader().and_then(Server::last_log) else {
+        let Some(leader_log) = view.leader().and_then(Server::last_log) else {
             return;
         };
         let mut stalled: BTreeMap<_, _> = view
             .all()
             .filter_map(|server| Some((server.name.clone(), server.last_log()?)))
-            .filter(|(_, end)| *end < leaders_end)
+            .filter(|(_, position)| *position < leader_log)
             .collect();
         // Use a copy: compared with the leader's earlier response, a newer log would look diverged.
         let mut later = view.clone();
@@ -176,7 +180,9 @@ impl Collector {
             sleep(pause).await;
             self.query(&mut later, |server| stalled.contains_key(&server.name))
                 .await;
-            stalled.retain(|name, end| later.server(name).and_then(Server::last_log) == Some(*end));
+            stalled.retain(|name, position| {
+                later.server(name).and_then(Server::last_log) == Some(*position)
+            });
         }
         for server in view.servers.iter_mut().chain(&mut view.extra) {
             server.is_stalled = stalled.contains_key(&server.name);
@@ -237,11 +243,13 @@ impl Collector {
 }
 
 /// Finds the only StatefulSet in the namespace that runs Consul's servers.
-async fn find(kube: &Kube) -> Result<String, Failure> {
-    let own = env_var("HOSTNAME").as_deref().and_then(Ordinal::of_pod);
-    let mut all: Vec<StatefulSet> = match (kube.list("", "").await, own) {
+async fn find_stateful_set(kube: &Kube) -> Result<String, Failure> {
+    let own_ordinal = env_var("HOSTNAME").as_deref().and_then(Ordinal::of_pod);
+    let mut all: Vec<StatefulSet> = match (kube.list("", "").await, own_ordinal) {
         // Inside a server's Pod, RBAC allows reading only that server's StatefulSet.
-        (Err(error), Some(own)) if error.is_forbidden() => return Ok(own.stateful_set),
+        (Err(error), Some(own_ordinal)) if error.is_forbidden() => {
+            return Ok(own_ordinal.stateful_set);
+        }
         (listed, _) => listed?,
     };
     all.retain(|one| runs_consul(&Objects::of(one.clone()).container));
@@ -277,7 +285,7 @@ fn looks_like_servers(stateful_set: &StatefulSet) -> bool {
 
 async fn not_found(kube: &Kube, name: &str) -> Failure {
     let deployments: Vec<Deployment> = kube.list("", "").await.unwrap_or_default();
-    let place = deployments
+    let workload = deployments
         .iter()
         .find(|deployment| first_container_runs_agent(deployment) == Some(true))
         .map_or("a Deployment".to_owned(), |found| {
@@ -285,7 +293,7 @@ async fn not_found(kube: &Kube, name: &str) -> Failure {
         });
     let message = format!(
         "no StatefulSet {name} in namespace {} of {}: set --namespace, or pass the name of the \
-         StatefulSet. If the servers run in {place}, this command cannot examine them. Use \
+         StatefulSet. If the servers run in {workload}, this command cannot examine them. Use \
          `consul operator raft list-peers` to list the voters: see docs/migrate.md#a-deployment",
         kube.namespace,
         kube.describe_server()

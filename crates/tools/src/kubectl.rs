@@ -194,7 +194,7 @@ pub fn failure(output: &Output) -> io::Error {
 pub fn quoted(word: &str) -> String {
     let is_plain = word
         .chars()
-        .all(|next| next.is_ascii_alphanumeric() || "-_=./:,@%+".contains(next));
+        .all(|character| character.is_ascii_alphanumeric() || "-_=./:,@%+".contains(character));
     if is_plain && !word.is_empty() {
         word.to_owned()
     } else {

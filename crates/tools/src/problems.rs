@@ -1,8 +1,9 @@
 //! Checks that explain why a Consul cluster does not form, is not ready, or risks losing quorum or
 //! data.
 //!
-//! `table.rs` lists all checks. `doctor` prints every finding, and `rescue` prints only root
-//! causes. A check is a pure function of the view.
+//! `table.rs` lists all checks with their descriptions, and names the function behind each. Such a
+//! function is pure: it takes the view, and returns a [`Finding`] if its problem is present.
+//! `doctor` prints every finding, and `rescue` prints only root causes.
 
 mod agents;
 mod applications;
@@ -10,19 +11,19 @@ mod auto_repair;
 mod backups;
 mod check;
 mod clients;
-mod coverage;
 mod crashes;
-mod diagnosis;
 mod exposure;
+mod failures;
 mod fixes;
 mod foreign;
+mod gossip_keys;
 mod identity;
-mod keys;
-mod logged;
+mod log_search;
 mod logs;
 mod manifests;
 mod pods;
 mod problem;
+mod role_coverage;
 mod secrets;
 mod services;
 mod setup;
@@ -33,9 +34,9 @@ mod zones;
 pub use agents::servers_not_tracking_leader;
 pub use check::{Check, CheckOutcome, Finding, OutageRelevance, Severity};
 pub use crashes::known_cause;
-pub use diagnosis::servers_with_sealed_log;
-pub use keys::KeySplit;
-pub use logged::last_errors;
+pub use failures::servers_with_sealed_log;
+pub use gossip_keys::KeySplit;
+pub use log_search::last_errors;
 pub use pods::SIDECARS;
 pub use problem::Problem;
 pub use table::{CHECKS, DoctorReport, causes, examine, is_found};

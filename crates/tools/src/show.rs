@@ -13,7 +13,7 @@ pub const COLUMNS: usize = 100;
 /// The replication lag, in log entries, that is normal under write load.
 const NORMAL_LAG: u64 = 1;
 /// The checks whose findings appear under `warnings` in the status JSON.
-const WARNINGS: [Problem; 3] = [
+const STATUS_WARNINGS: [Problem; 3] = [
     Problem::SameZone,
     Problem::DiskFull,
     Problem::DiskNearlyFull,
@@ -52,6 +52,7 @@ pub fn status(view: &ClusterState) -> String {
     text
 }
 
+/// Returns the first line of the status summary, and its color.
 fn headline(view: &ClusterState) -> (Style, String) {
     match view.writes() {
         WriteAvailability::Accepted => {
@@ -60,28 +61,35 @@ fn headline(view: &ClusterState) -> (Style, String) {
                 .iter()
                 .filter(|server| view.votes(server))
                 .count();
-            let spare = match view.failure_tolerance() {
-                Some(0) => "no server may fail".to_owned(),
-                Some(1) => "1 server may fail".to_owned(),
-                Some(count) => format!("{count} servers may fail"),
-                None => "unknown how many may fail".to_owned(),
+            let tolerance = match view.failure_tolerance() {
+                Some(0) => "tolerates no failure".to_owned(),
+                Some(1) => "tolerates 1 failure".to_owned(),
+                Some(count) => format!("tolerates {count} failures"),
+                None => "failure tolerance unknown".to_owned(),
             };
-            let (leader, all) = (leader(view), view.servers.len());
-            let votes = match view.raft_peers() {
-                Some(peers) if peers > all => format!("{voting} of {peers} Raft peers vote here"),
-                _ => format!("{voting} of {} voters answer", view.voters().len()),
+            let (leader, replicas) = (leader(view), view.servers.len());
+            let voters = match view.raft_peers() {
+                // The other Raft peers run outside this StatefulSet.
+                Some(peers) if peers > replicas => {
+                    format!("{voting} of {peers} Raft peers are local voters")
+                }
+                _ => format!("{voting} of {} voters reachable", view.voters().len()),
             };
-            let text = format!("{leader} leads   {votes}   {spare}");
+            let text = format!("leader {leader}   {voters}   {tolerance}");
             (GREEN, format!("Consul accepts writes   {text}"))
         }
         WriteAvailability::Refused => {
-            let mut text = "Consul accepts NO writes   no server leads".to_owned();
+            let mut text = "Consul accepts NO writes   no leader".to_owned();
             let voters = view.voters();
             if !voters.is_empty() {
-                let answer = view
+                let reachable = view
                     .all()
                     .filter(|server| voters.iter().any(|voter| voter.is(server)));
-                text += &format!("   {} of {} voters answer", answer.count(), voters.len());
+                text += &format!(
+                    "   {} of {} voters reachable",
+                    reachable.count(),
+                    voters.len()
+                );
             }
             (RED, text)
         }
@@ -108,14 +116,15 @@ fn leader(view: &ClusterState) -> String {
         .unwrap_or_default()
 }
 
+/// Returns the cells of a server's line: name, zone, node, Consul version and state.
 fn row(view: &ClusterState, server: &Server) -> [String; 5] {
     let mut details = vec![view.role_text(server)];
-    details.extend(lag(view, server).map(|lag| format!("{lag} behind")));
+    details.extend(lag(view, server).map(|lag| format!("{lag} entries behind")));
     if !view.accepts_writes() {
         details.extend(keys(server).map(|keys| format!("{keys} keys")));
     }
     if let Some((term, index)) = server.last_log().filter(|_| should_show_last_index(view)) {
-        details.push(format!("log ends at index {index} of term {term}"));
+        details.push(format!("last log index {index} in term {term}"));
     }
     if view.extra.iter().any(|extra| extra.name == server.name) {
         details.push("outside the StatefulSet's replica range".to_owned());
@@ -135,8 +144,8 @@ fn row(view: &ClusterState, server: &Server) -> [String; 5] {
 
 /// Whether the last log indexes differ, and some server has no leader to catch up from.
 fn should_show_last_index(view: &ClusterState) -> bool {
-    let ends: BTreeSet<_> = view.all().filter_map(Server::last_log).collect();
-    ends.len() > 1 && view.with_data().any(|server| !server.reports_leader())
+    let positions: BTreeSet<_> = view.all().filter_map(Server::last_log).collect();
+    positions.len() > 1 && view.with_data().any(|server| !server.reports_leader())
 }
 
 fn keys(server: &Server) -> Option<usize> {
@@ -189,6 +198,8 @@ pub fn report(view: &ClusterState, report: &DoctorReport) -> String {
     lines.join("\n")
 }
 
+/// Returns the JSON output of `convene doctor`. The field `look` holds the status summary, and
+/// keeps that name for compatibility.
 pub fn report_json(view: &ClusterState, report: &DoctorReport) -> Value {
     let findings = report.findings.iter().map(|(check, finding)| {
         json!({
@@ -226,7 +237,7 @@ pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
     let warnings = report
         .findings
         .iter()
-        .filter(|(check, _)| WARNINGS.contains(&check.problem))
+        .filter(|(check, _)| STATUS_WARNINGS.contains(&check.problem))
         .map(|(_, finding)| &finding.message);
     json!({
         "context": view.kubectl.context,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The timeout for mutating requests. A join can take as long as Serf's 10 s timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
-const BOOTSTRAP: &str = "/v1/acl/bootstrap";
+const ACL_BOOTSTRAP_PATH: &str = "/v1/acl/bootstrap";
 
 /// A transport to a server's HTTP API.
 #[derive(Clone)]
@@ -25,7 +25,7 @@ pub enum Remote {
 }
 
 /// The result of an ACL bootstrap request.
-pub enum Bootstrap {
+pub enum AclBootstrap {
     Token(Secret),
     /// ACLs were already bootstrapped. Consul allows another bootstrap once this index is written
     /// to `acl-bootstrap-reset` in the leader's data directory.
@@ -43,8 +43,8 @@ impl Remote {
         match self {
             Self::Tunnel(api) => api.send(method, path, body, timeout).await,
             Self::Proxy { kube, pod } if method == Method::GET => {
-                let answer = kube.get_from_pod(pod, path).await;
-                answer
+                let response = kube.get_from_pod(pod, path).await;
+                response
                     .map(String::into_bytes)
                     .map_err(|error| proxy_error(path, &error.to_string()))
             }
@@ -61,6 +61,7 @@ impl Remote {
         parse(path, &body)
     }
 
+    /// Sends a mutating request, and discards the response body.
     pub async fn change(&self, method: Method, path: &str, body: &str) -> Result<(), Error> {
         self.send(method, path, body.into(), TIMEOUT)
             .await
@@ -105,19 +106,22 @@ impl Remote {
     }
 
     /// Bootstraps the ACL system to obtain the initial management token.
-    pub async fn bootstrap_acls(&self) -> Result<Bootstrap, Error> {
+    pub async fn bootstrap_acls(&self) -> Result<AclBootstrap, Error> {
         #[derive(serde::Deserialize)]
         struct NewToken {
             #[serde(rename = "SecretID")]
             secret: String,
         }
-        match self.send(Method::PUT, BOOTSTRAP, Vec::new(), TIMEOUT).await {
+        match self
+            .send(Method::PUT, ACL_BOOTSTRAP_PATH, Vec::new(), TIMEOUT)
+            .await
+        {
             Ok(body) => {
-                let NewToken { secret } = parse(BOOTSTRAP, &body)?;
-                Ok(Bootstrap::Token(Secret(secret)))
+                let NewToken { secret } = parse(ACL_BOOTSTRAP_PATH, &body)?;
+                Ok(AclBootstrap::Token(Secret(secret)))
             }
             Err(error) => reset_index(&error.to_string())
-                .map(Bootstrap::ResetIndex)
+                .map(AclBootstrap::ResetIndex)
                 .ok_or(error),
         }
     }

@@ -28,6 +28,7 @@ impl KeyId {
     }
 }
 
+/// The settings of a server's agent, merged from its config files and command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub data_dir: String,
@@ -81,8 +82,8 @@ impl Settings {
             gossip_key: agent.text("encrypt").map(KeyId::of),
             overridden_ports: DEFAULT_PORTS
                 .into_iter()
-                .filter_map(|(setting, usual)| Some((usual, agent.port(setting)?)))
-                .filter(|(usual, port)| usual != port)
+                .filter_map(|(setting, default)| Some((default, agent.port(setting)?)))
+                .filter(|(default, port)| default != port)
                 .collect(),
             api_port,
             api_tls: (!has_http).then(|| agent.tls("https")),
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_come_from_files_flags_and_hcl_in_consuls_order() {
+    fn ports_follow_consuls_precedence_of_files_flags_and_hcl() {
         let files = [
             r#"{"ports": {"server": 1, "http": 2}, "data_dir": "/bitnami/consul"}"#,
             "not a configuration",

@@ -26,18 +26,18 @@ pub enum ServerData {
 }
 
 impl ClusterState {
-    /// Returns the status of a server's data. `named` holds the names, addresses or node IDs that
-    /// the operator has declared lost.
-    pub fn data(&self, server: &Server, named: &BTreeSet<String>) -> ServerData {
-        let is_given_up = server.is_named_in(named);
-        if server.has_data() && !is_given_up {
+    /// Returns the status of a server's data. `declared_lost` holds the names, addresses or node
+    /// IDs that the operator has declared lost.
+    pub fn data(&self, server: &Server, declared_lost: &BTreeSet<String>) -> ServerData {
+        let is_declared_lost = server.is_named_in(declared_lost);
+        if server.has_data() && !is_declared_lost {
             // The cluster cannot rely on a Pod that is stopping.
             return match server.state {
                 PodState::Running => ServerData::Present,
                 _ => ServerData::Unknown,
             };
         }
-        if is_lost(self.old_volume(server), server.is_empty(), is_given_up) {
+        if is_lost(self.old_volume(server), server.is_empty(), is_declared_lost) {
             ServerData::Lost
         } else {
             ServerData::Unknown
@@ -46,13 +46,16 @@ impl ClusterState {
 
     /// Returns the status of a voter's data. A voter that matches no server of this StatefulSet may
     /// be alive elsewhere, so its status is unknown.
-    pub fn data_of_voter(&self, voter: &Voter, named: &BTreeSet<String>) -> ServerData {
-        if voter.labels().any(|label| named.contains(&label)) {
+    pub fn data_of_voter(&self, voter: &Voter, declared_lost: &BTreeSet<String>) -> ServerData {
+        if voter
+            .identifiers()
+            .any(|identifier| declared_lost.contains(&identifier))
+        {
             return ServerData::Lost;
         }
         match self
             .server_of(voter)
-            .map(|server| (server, self.data(server, named)))
+            .map(|server| (server, self.data(server, declared_lost)))
         {
             Some((server, ServerData::Present)) if !voter.is(server) => ServerData::Unknown,
             Some((_, data)) => data,
@@ -60,6 +63,7 @@ impl ClusterState {
         }
     }
 
+    /// Determines what happened to the volume that held the server's data before.
     pub fn old_volume(&self, server: &Server) -> OldVolume {
         if server.disk.get().is_some_and(|disk| disk.has_set_aside) {
             return OldVolume::Mounted;
@@ -97,19 +101,21 @@ impl ClusterState {
     /// the disk were unmounted, the node ID would date from a later start.
     fn is_node_id_from_first_start(&self, claim: &Claim, server: &Server) -> Option<bool> {
         let first_start = |server: &Server| server.disk.get()?.first_start;
-        let cluster = self.with_data().filter_map(first_start).min()?;
+        let cluster_start = self.with_data().filter_map(first_start).min()?;
         let delay = first_start(server)?.duration_since(claim.created);
-        Some(delay < MAX_FIRST_START_DELAY.min(claim.created.duration_since(cluster)))
+        Some(delay < MAX_FIRST_START_DELAY.min(claim.created.duration_since(cluster_start)))
     }
 }
 
 impl Server {
-    /// Whether `named` contains one of this server's names or addresses.
-    pub fn is_named_in(&self, named: &BTreeSet<String>) -> bool {
-        self.labels().any(|label| named.contains(&label))
+    /// Whether `declared_lost` contains one of this server's names or addresses.
+    pub fn is_named_in(&self, declared_lost: &BTreeSet<String>) -> bool {
+        self.identifiers()
+            .any(|identifier| declared_lost.contains(&identifier))
     }
 
-    pub fn labels(&self) -> impl Iterator<Item = String> {
+    /// The names and addresses by which the operator can refer to this server.
+    pub fn identifiers(&self) -> impl Iterator<Item = String> {
         [self.name.clone(), self.node_name.clone()]
             .into_iter()
             .chain(self.addresses.iter().map(ToString::to_string))
@@ -118,7 +124,7 @@ impl Server {
 
 impl Voter {
     /// The identifiers by which the operator can refer to this voter, most readable first.
-    pub fn labels(&self) -> impl Iterator<Item = String> {
+    pub fn identifiers(&self) -> impl Iterator<Item = String> {
         [
             self.name.clone(),
             Some(self.address.to_string()),

@@ -28,12 +28,14 @@ const CONSUL_IMAGES: [&str; 3] = ["consul", "consul-enterprise", "consul-convene
 /// The arguments that Consul's image uses if the manifest has none.
 const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
 
+/// The servers' StatefulSet, and the related objects that checks and commands need.
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
     /// The StatefulSet, split into this field and the next three.
     pub metadata: ObjectMeta,
     pub stateful_set: StatefulSetSpec,
     pub pod_spec: PodSpec,
+    /// The container that runs the agent.
     pub container: Container,
     /// The data directory of a running agent.
     pub data_dir: Option<String>,
@@ -45,7 +47,7 @@ pub struct Objects {
     pub policies: Known<Vec<NetworkPolicy>>,
     pub storage_classes: Known<Vec<StorageClass>>,
     /// The Pod of deploy/components/secure, which creates the cluster's tokens and certificates.
-    pub secure: Option<Pod>,
+    pub secure_pod: Option<Pod>,
     /// The last ten minutes of that Pod's log.
     pub secure_log: Vec<LogLine>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
@@ -61,7 +63,7 @@ pub struct Objects {
     pub all_pods: Known<Vec<Pod>>,
     pub backups: Known<Vec<CronJob>>,
     /// The backup volume, if `kubectl apply --prune` manages its PVC.
-    pub prunable: Option<PersistentVolume>,
+    pub prunable_volume: Option<PersistentVolume>,
 }
 
 impl Objects {
@@ -241,22 +243,24 @@ pub fn consul_container(pod: &PodSpec, claims: &[String]) -> Container {
     best.or(pod.containers.first()).cloned().unwrap_or_default()
 }
 
+/// Counts the hints that a container runs the agent.
 fn agent_score(container: &Container, claims: &[String]) -> usize {
     let words = joined_command(container);
     let starts_agent =
         words.split_whitespace().any(|word| word == "agent") && !words.contains("snapshot agent");
     let mut mounts = container.volume_mounts.iter().flatten();
     let mut ports = container.ports.iter().flatten();
-    let signs = [
+    let hints = [
         // Without a command, the image starts an agent.
         starts_agent || words.is_empty(),
         mounts.any(|mount| claims.contains(&mount.name) || mount.mount_path == DEFAULT_DATA_DIR),
         ports.any(|port| port.container_port == i32::from(SERVER_PORT)),
         container.name == "consul",
     ];
-    signs.into_iter().filter(|sign| *sign).count()
+    hints.into_iter().filter(|hint| *hint).count()
 }
 
+/// Whether a container uses Consul's image or appears to start an agent.
 pub fn runs_consul(container: &Container) -> bool {
     let words = joined_command(container);
     let image = container.image.as_deref().unwrap_or_default();

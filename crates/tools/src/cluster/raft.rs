@@ -72,15 +72,15 @@ impl ClusterState {
         }
         // If there is a leader, a majority reports it, so a minority of unreachable servers does
         // not affect the result.
-        let without = self.servers.iter().filter(|server| {
+        let leaderless = self.servers.iter().filter(|server| {
             server.is_down()
                 || server
                     .agent
                     .get()
                     .is_some_and(|agent| agent.commits == Some(false))
         });
-        let (without, voters) = (without.count(), self.voters().len());
-        if without == self.servers.len() || voters > 0 && is_majority(without, voters) {
+        let (leaderless, voters) = (leaderless.count(), self.voters().len());
+        if leaderless == self.servers.len() || voters > 0 && is_majority(leaderless, voters) {
             WriteAvailability::Refused
         } else {
             WriteAvailability::Unknown
@@ -123,6 +123,7 @@ impl ClusterState {
             })
     }
 
+    /// Returns the voters according to the most up-to-date server.
     pub fn voters(&self) -> Vec<Voter> {
         self.most_current()
             .map_or_else(Vec::new, |(server, _)| self.voters_of(server))
@@ -221,7 +222,7 @@ impl ClusterState {
         }
     }
 
-    /// Describes a server's state as a predicate to follow its name, such as "has no data".
+    /// Describes a server's state as a phrase that follows its name, such as "has no data".
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
             RaftRole::Down if self.is_slow(server) => return server.progress(),
@@ -233,7 +234,7 @@ impl ClusterState {
             }
             RaftRole::Voter => "votes",
             RaftRole::NonVoter => "does not vote",
-            RaftRole::NoLeader => "sees no leader",
+            RaftRole::NoLeader => "reports no leader",
             RaftRole::Down if server.state != PodState::Running => server.state.text(),
             _ if server.is_empty() => "has no data",
             RaftRole::Down => "is running, but its agent has not started",
@@ -264,12 +265,13 @@ impl ClusterState {
         let Some(leader) = self.leader() else {
             return false;
         };
-        let Some((own, leaders)) = server.last_log().zip(leader.last_log()) else {
+        let Some((server_log, leader_log)) = server.last_log().zip(leader.last_log()) else {
             return false;
         };
-        let count = |server| self.voters_of(server).len();
-        let is_longer = own.1 > leaders.1 || own.1 == leaders.1 && count(server) != count(leader);
+        let voter_count = |server| self.voters_of(server).len();
+        let is_longer = server_log.1 > leader_log.1
+            || server_log.1 == leader_log.1 && voter_count(server) != voter_count(leader);
         // A partitioned former leader can have a longer log, but the extra entries are uncommitted.
-        own > leaders || is_longer && server.reports_leader()
+        server_log > leader_log || is_longer && server.reports_leader()
     }
 }

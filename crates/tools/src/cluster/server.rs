@@ -3,8 +3,8 @@
 use super::diagnosis::Diagnosis;
 use super::known::Known;
 use crate::agent::AgentState;
+use crate::agent::data_counts::DataCounts;
 use crate::agent::settings::{KeyId, Settings};
-use crate::agent::stored::DataCounts;
 use convene_consul::log::LogPattern;
 use convene_consul::rpc::LogPosition;
 use convene_consul::survivors::{ContainerMemory, KnownMembers, WAL_SEGMENT_SIZE};
@@ -16,6 +16,7 @@ use std::net::IpAddr;
 /// A disk is considered hung once a write has been pending for this many seconds.
 const HUNG_DISK_SECONDS: u64 = 10;
 
+/// One server: an ordinal of the StatefulSet, whether or not it has a Pod.
 #[derive(Debug, Clone, Default)]
 pub struct Server {
     /// The name of the server's Pod.
@@ -29,6 +30,7 @@ pub struct Server {
 
     pub state: PodState,
     pub is_ready: bool,
+    /// The Kubernetes node that the Pod is scheduled on.
     pub node: Option<String>,
     pub zone: Option<String>,
     /// The StatefulSet revision that the Pod was created from.
@@ -61,7 +63,8 @@ pub struct Server {
     pub probe: Option<String>,
     /// The problems that `convene discover` reports in the Pod. `None` if it could not be run.
     pub diagnoses: Option<Vec<Diagnosis>>,
-    /// Whether convene started the agent's command unchanged, according to convene's metrics.
+    /// Whether convene could not read the agent's configuration, and therefore started its command
+    /// unchanged. Taken from convene's metrics.
     pub is_unprotected: Option<bool>,
     /// How many seconds the current disk write has been pending, according to convene's metrics.
     pub disk_wait: Option<u64>,
@@ -148,6 +151,7 @@ pub struct DiskState {
     pub node_id: Option<String>,
     /// When the file `node-id` was written, at the first start on this disk.
     pub first_start: Option<Timestamp>,
+    /// The gossip members that the agent has persisted in its Serf snapshot.
     pub members: KnownMembers,
     /// Disk usage in percent.
     pub used: Option<u8>,
@@ -180,6 +184,7 @@ impl DiskState {
 }
 
 impl PodState {
+    /// Describes the state as a phrase that follows the server's name.
     pub fn text(&self) -> &str {
         match self {
             Self::Missing => "has no Pod",
@@ -270,7 +275,8 @@ impl Server {
         }
     }
 
-    /// Returns the log lines since the agent last synced successfully.
+    /// Returns the log lines since the agent's last successful anti-entropy sync. Errors before
+    /// that sync are resolved.
     pub fn unresolved_log(&self) -> &[LogLine] {
         let mut parts = self
             .log

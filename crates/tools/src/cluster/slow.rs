@@ -17,7 +17,8 @@ pub const STARTING_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"]
 const SCALE_UP_REASONS: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
 /// Event reasons that only duplicate the Pod's status.
 const REDUNDANT_REASONS: [&str; 2] = ["Scheduled", "FailedScheduling"];
-/// The objects that the servers mount, and that `consul-secure` creates.
+/// The Secrets and ConfigMaps that the servers mount, and that the `consul-secure` Deployment
+/// (deploy/components/secure) creates.
 const CREATED_BY_SECURE: [&str; 4] = [
     "consul-ca",
     "consul-gossip",
@@ -43,11 +44,12 @@ impl ClusterState {
             PodState::Unscheduled(_) => true,
             PodState::Transitioning(_) | PodState::Down(_) => {
                 // `convene init` deliberately blocks a server whose disk is empty.
-                let is_held = server.init.as_ref().is_some_and(|init| init.runs_convene);
-                let lacks = server.last_event().and_then(missing_object);
+                let is_blocked_by_convene =
+                    server.init.as_ref().is_some_and(|init| init.runs_convene);
+                let missing = server.last_event().and_then(missing_object);
                 server.starts == 0
-                    && !is_held
-                    && lacks.is_none_or(|name| self.is_created_by_secure(name))
+                    && !is_blocked_by_convene
+                    && missing.is_none_or(|name| self.is_created_by_secure(name))
             }
         }
     }
@@ -59,8 +61,10 @@ impl ClusterState {
             .collect()
     }
 
+    /// Whether `consul-secure` is installed, and will create the Secret or ConfigMap with this
+    /// name.
     pub fn is_created_by_secure(&self, name: &str) -> bool {
-        self.objects.secure.is_some() && CREATED_BY_SECURE.contains(&name)
+        self.objects.secure_pod.is_some() && CREATED_BY_SECURE.contains(&name)
     }
 }
 
@@ -132,6 +136,8 @@ fn is_broken(container: &ContainerStatus) -> bool {
     let state = container.state.clone().unwrap_or_default();
     let reason = state.waiting.and_then(|waiting| waiting.reason);
     container.restart_count > 0
-        || state.terminated.is_some_and(|ended| ended.exit_code != 0)
+        || state
+            .terminated
+            .is_some_and(|terminated| terminated.exit_code != 0)
         || reason.is_some_and(|reason| !STARTING_REASONS.contains(&reason.as_str()))
 }

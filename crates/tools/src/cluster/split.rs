@@ -34,6 +34,7 @@ impl ClusterState {
         Ok(clusters)
     }
 
+    /// Whether two servers hold data of the same cluster. `None` if that cannot be determined.
     fn in_same_cluster(&self, one: &Server, other: &Server) -> Option<bool> {
         let (first, second) = one.agent.get().zip(other.agent.get())?;
         let [own, others] = [first, second].map(|agent| Membership {

@@ -1,4 +1,4 @@
-//! A point-in-time view of a cluster.
+//! [`ClusterState`], the point-in-time "view" of a cluster that all checks and rescue rules read.
 
 use super::objects::Objects;
 use super::server::Server;
@@ -9,11 +9,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Everything that was observed about a cluster at one time. Variables of this type are called
+/// `view`.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterState {
     pub kubectl: Kubectl,
     /// The name of the StatefulSet.
     pub name: String,
+    /// When the view was collected. Checks use this instead of the clock, so that they stay pure.
     pub now: Timestamp,
     /// One server for each of the StatefulSet's replicas.
     pub servers: Vec<Server>,
@@ -24,6 +27,7 @@ pub struct ClusterState {
     /// Whether convene's cluster marker exists. `None` if that is unknown.
     pub has_marker: Option<bool>,
     pub rollout: Rollout,
+    /// The record of a rescue that is in progress or did not finish.
     pub rescue: Option<RescueRecord>,
     pub objects: Objects,
 }
@@ -33,11 +37,13 @@ pub struct ClusterState {
 pub struct Rollout {
     /// The revision of the last completed rollout.
     pub current: Option<String>,
+    /// The revision of the current Pod template (`status.updateRevision`).
     pub newest: Option<String>,
     /// The sequence number of each known ControllerRevision.
     pub numbers: BTreeMap<String, i64>,
     /// Whether the update strategy is `OnDelete`.
     pub is_manual: bool,
+    /// Whether a rolling update has a `partition`, so that it skips the lower ordinals.
     pub has_partition: bool,
 }
 
@@ -45,8 +51,11 @@ pub struct Rollout {
 /// to restore afterwards.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RescueRecord {
+    /// The operator, as `user@host`.
     pub by: String,
+    /// When the rescue began its latest step.
     pub at: Timestamp,
+    /// The stored names of the milestones that the rescue has reached.
     pub done: BTreeSet<String>,
     /// The StatefulSet's update strategy before the rescue.
     pub strategy: Value,
@@ -57,6 +66,7 @@ impl RescueRecord {
 }
 
 impl ClusterState {
+    /// All servers, including those outside the replica range.
     pub fn all(&self) -> impl Iterator<Item = &Server> {
         self.servers.iter().chain(&self.extra)
     }
@@ -75,6 +85,7 @@ impl ClusterState {
         self.all().filter(|server| server.has_data())
     }
 
+    /// Whether `time` is less than `age` ago.
     pub fn is_within(&self, age: SignedDuration, time: Timestamp) -> bool {
         self.now.duration_since(time) < age
     }

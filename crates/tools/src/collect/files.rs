@@ -102,6 +102,7 @@ impl Shell<'_> {
         serde_json::from_value(output.get_mut("problems")?.take()).ok()
     }
 
+    /// Inspects the data directory, the certificates and the container's memory.
     pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<DiskState> {
         // Look for the binary or the process, because convene's directory stays on the volume after
         // convene is removed from the Pod.
@@ -113,13 +114,13 @@ impl Shell<'_> {
         let [
             variables,
             certificate,
-            authority,
+            ca,
             Some(entries),
             raft,
-            id,
-            time,
-            gossip,
-            space,
+            node_id,
+            node_id_mtime,
+            serf_snapshot,
+            df_output,
             size,
             snapshots,
             keyring,
@@ -155,25 +156,25 @@ impl Shell<'_> {
             snapshot_sizes: (snapshots.iter().flat_map(|text| text.lines()))
                 .filter_map(kibibytes)
                 .collect(),
-            snapshot_index: snapshots.as_deref().and_then(newest_index),
+            snapshot_index: snapshots.as_deref().and_then(newest_snapshot_index),
             memory: memory.as_deref().and_then(ContainerMemory::parse),
             keyring: keyring.as_deref().map(key_ids).unwrap_or_default(),
-            members: parse_serf_snapshot(&gossip.unwrap_or_default()),
-            free: space.as_deref().and_then(available),
+            members: parse_serf_snapshot(&serf_snapshot.unwrap_or_default()),
+            free: df_output.as_deref().and_then(free_bytes),
             has_set_aside: entries.contains("raft.before-rescue-"),
             has_peers_json: raft
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
             has_convene: convene.is_some() && entries.lines().any(|name| name == "convene"),
-            node_id: id.filter(|id| !id.is_empty()),
-            first_start: time
+            node_id: node_id.filter(|id| !id.is_empty()),
+            first_start: node_id_mtime
                 .and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok()),
-            used: space.and_then(|text| {
+            used: df_output.and_then(|text| {
                 let mut words = text.split_whitespace();
                 words.find_map(|word| word.strip_suffix('%')?.parse().ok())
             }),
             certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
             certificate_expiry: certificate.and_then(|pem| certificate::expiry_times(&pem).next()),
-            ca_expiry: authority.and_then(|pem| certificate::expiry_times(&pem).max()),
+            ca_expiry: ca.and_then(|pem| certificate::expiry_times(&pem).max()),
             variables: variables
                 .iter()
                 .flat_map(|names| names.lines())
@@ -213,17 +214,17 @@ fn kibibytes(text: &str) -> Option<u64> {
 
 /// Returns the index of the newest snapshot. Snapshots are named `TERM-INDEX-TIME`, and incomplete
 /// ones, which have a suffix, are ignored.
-fn newest_index(paths: &str) -> Option<u64> {
-    let ends = paths.lines().filter_map(|path| {
+fn newest_snapshot_index(paths: &str) -> Option<u64> {
+    let snapshots = paths.lines().filter_map(|path| {
         let (_, name) = path.rsplit_once('/')?;
         let numbers: Option<Vec<u64>> = name.split('-').map(|it| it.parse().ok()).collect();
         <[u64; 3]>::try_from(numbers?).ok()
     });
-    ends.max().map(|[_, index, _]| index)
+    snapshots.max().map(|[_, index, _]| index)
 }
 
 /// Returns the free bytes that `df -Pk` prints before the percentage.
-fn available(text: &str) -> Option<u64> {
+fn free_bytes(text: &str) -> Option<u64> {
     let words = text.lines().last()?.split_whitespace();
     kibibytes(words.take_while(|word| !word.ends_with('%')).last()?)
 }

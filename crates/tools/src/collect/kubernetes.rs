@@ -16,14 +16,14 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
 
-/// The labels of the CronJob of deploy/components/backup, and of the Pod of
-/// deploy/components/secure.
+/// The label selector of the CronJob of deploy/components/backup.
 const BACKUP_LABELS: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
+/// The label selector and the container of the Pod of deploy/components/secure.
 const SECURE_LABEL: &str = "app.kubernetes.io/component=secure";
 const SECURE_CONTAINER: &str = "secure";
-/// The label on the backup PVC, and the label by which `kubectl apply --prune --applyset` tracks
-/// its objects.
+/// The label that marks the backup PVC as one to keep.
 const KEEP_LABEL: &str = "convene.dev/keep";
+/// The label by which `kubectl apply --prune --applyset` tracks its objects.
 const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
 /// The provisioner of a StorageClass with statically provisioned volumes.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -52,7 +52,7 @@ pub fn view_of(object: StatefulSet) -> ClusterState {
         },
         rescue: objects
             .label(RescueRecord::ANNOTATION)
-            .and_then(|note| serde_json::from_str(note).ok()),
+            .and_then(|record| serde_json::from_str(record).ok()),
         name,
         objects,
         ..ClusterState::default()
@@ -69,10 +69,11 @@ fn server(stateful_set: &str, ordinal: u32) -> Server {
     }
 }
 
+/// Builds a view from the StatefulSet and its related objects, without querying any agent.
 pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState, Error> {
     let mut view = view_of(stateful_set);
     let (name, objects) = (&view.name, &mut view.objects);
-    let (selector, marker, of_name) = (
+    let (selector, marker, warnings_selector) = (
         objects.selector(),
         marker_name(name),
         format!("involvedObject.name={name},type=Warning"),
@@ -83,7 +84,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         kube.list::<ControllerRevision>(&selector, ""),
         kube.get::<ConfigMap>(&marker),
         kube.list::<Pod>(SECURE_LABEL, ""),
-        events(kube, &of_name),
+        events(kube, &warnings_selector),
         kube.get(objects.stateful_set.service_name.as_ref().unwrap_or(name)),
         kube.list("", ""),
         kube.list_all_namespaces(),
@@ -100,9 +101,9 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
     (objects.claims, objects.events, objects.headless) =
         (claims.into(), events.into(), headless.into());
     (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
-    objects.secure = secure.unwrap_or_default().pop();
+    objects.secure_pod = secure.unwrap_or_default().pop();
     objects.has_limit_range = kube.has_any("limitranges").await.ok();
-    if let Some(pod) = &objects.secure {
+    if let Some(pod) = &objects.secure_pod {
         let log = kube.log(&pod.name_any(), SECURE_CONTAINER).await;
         objects.secure_log = log.unwrap_or_default();
     }
@@ -118,7 +119,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         })
         .map(|revision| (revision.name_any(), revision.revision))
         .collect();
-    view.extra = extra(&view, &pods.unwrap_or_default());
+    view.extra = extra_servers(&view, &pods.unwrap_or_default());
     let servers = view.servers.iter_mut().chain(&mut view.extra);
     try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
     if let Some(rescue) = &view.rescue {
@@ -130,7 +131,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
 }
 
 /// Returns the servers outside the replica range that have a Pod or a PVC.
-fn extra(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
+fn extra_servers(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
     let mut names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
     for template in view.objects.claim_templates() {
         names.extend(
@@ -172,14 +173,14 @@ async fn read_server(
         return Ok(());
     };
     // Select by UID, because earlier Pods had the same name.
-    let of_uid = format!("involvedObject.uid={}", pod.uid().unwrap_or_default());
+    let uid_selector = format!("involvedObject.uid={}", pod.uid().unwrap_or_default());
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     let node = OptionFuture::from(node.map(|name| kube.get_cluster_scoped::<Node>(name)));
-    let (events, node) = tokio::join!(events(kube, &of_uid), node);
-    let is_notice = |event: &mut Event| event.type_.as_deref() == Some("Normal");
+    let (events, node) = tokio::join!(events(kube, &uid_selector), node);
+    let is_normal = |event: &mut Event| event.type_.as_deref() == Some("Normal");
     server.events = events.into();
     if let Known::Is(events) = &mut server.events {
-        server.normal_events = events.extract_if(.., is_notice).collect();
+        server.normal_events = events.extract_if(.., is_normal).collect();
     }
     pod::read(
         server,
@@ -282,6 +283,7 @@ async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
     })
 }
 
+/// Formats a volume's required node affinity as a label selector.
 fn node_affinity(volume: PersistentVolume) -> Option<String> {
     let rules: Vec<_> = (volume.spec?.node_affinity?.required?.node_selector_terms)
         .into_iter()

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 const SCHEDULING_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 /// How long Kubernetes may need to start a Pod's container.
 const STARTUP_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-/// How long after the grace period a working kubelet has certainly terminated a Pod.
+/// How long after the grace period a Pod may still exist before its kubelet is presumed dead.
 const TERMINATION_MARGIN: SignedDuration = SignedDuration::from_secs(30);
 /// The exit codes of an agent that a rescue killed with SIGQUIT or SIGKILL.
 const RESCUE_EXIT_CODES: [i32; 2] = [2, 137];
@@ -72,9 +72,9 @@ pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
     ips.filter_map(|ip| ip.parse().ok()).collect()
 }
 
-/// Marks a container as restarting instead of crashed if a rescue killed its agent. `noted` is the
-/// time of the rescue's last step.
-pub fn attribute_exit_to_rescue(server: &mut Server, container: &str, noted: Timestamp) {
+/// Marks a container as restarting instead of crashed if a rescue killed its agent. `last_step_at`
+/// is the time of the rescue's last step.
+pub fn attribute_exit_to_rescue(server: &mut Server, container: &str, last_step_at: Timestamp) {
     let is_by_rescue = last_termination(server, container).is_some_and(|terminated| {
         let times = terminated
             .started_at
@@ -84,7 +84,7 @@ pub fn attribute_exit_to_rescue(server: &mut Server, container: &str, noted: Tim
             && !is_out_of_memory(terminated)
             && times.is_some_and(|(started, finished)| {
                 finished.0.duration_since(started.0) > STARTUP_CRASH_WINDOW
-                    && finished.0.duration_since(noted).abs() < RESCUE_WINDOW
+                    && finished.0.duration_since(last_step_at).abs() < RESCUE_WINDOW
             })
     });
     if is_by_rescue && matches!(server.state, PodState::Down(_)) {
@@ -144,7 +144,7 @@ fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
     let is_marked_by_leader = unmet_condition(pod, "Ready")
         .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
     match &pod.metadata.deletion_timestamp {
-        Some(end) => now.duration_since(end.0) > TERMINATION_MARGIN,
+        Some(deadline) => now.duration_since(deadline.0) > TERMINATION_MARGIN,
         None if has_gates || is_marked_by_leader => false,
         None => !is_ready(pod) && has_condition(pod, "ContainersReady"),
     }
@@ -160,7 +160,7 @@ fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> Po
         let why = condition.message.as_deref().unwrap_or_default();
         // The rest of the message is about preempting other Pods.
         let why = why.split(" preemption:").next().unwrap_or_default();
-        return PodState::Unscheduled(format!("finds no node: {why}"));
+        return PodState::Unscheduled(format!("cannot be scheduled: {why}"));
     }
     let phase = pod
         .status

@@ -17,6 +17,7 @@ pub struct Manifest {
 struct Document {
     /// The source text, including the preceding `---` separator.
     text: String,
+    /// The value as parsed. The document is only rendered again if `value` differs from it.
     original: Value,
     value: Value,
 }
@@ -248,13 +249,13 @@ fn has_content(line: &str) -> bool {
 /// Splits YAML into documents, each including its leading separator.
 fn split(text: &str) -> Vec<&str> {
     let (mut parts, mut start, mut at) = (Vec::new(), 0, 0);
-    let mut is_complete = false;
+    let mut has_started = false;
     for line in text.split_inclusive('\n') {
-        if is_separator(line) && is_complete {
+        if is_separator(line) && has_started {
             parts.extend(text.get(start..at));
-            (start, is_complete) = (at, false);
+            (start, has_started) = (at, false);
         }
-        is_complete |= is_separator(line) || has_content(line);
+        has_started |= is_separator(line) || has_content(line);
         at += line.len();
     }
     parts.extend(text.get(start..));

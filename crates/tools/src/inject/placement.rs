@@ -2,7 +2,7 @@
 
 use super::form::{Form, calls_convene, pre_stop};
 use super::programs::{CONVENE, ENTRYPOINT, is_consul, is_convene, is_shell};
-use super::script::{self, Script};
+use super::script::{self, ScriptRewrite};
 use super::values::{items, strings};
 use super::version;
 use serde_json::{Value, json};
@@ -98,19 +98,20 @@ impl Placement {
     /// finds nothing in it.
     fn in_script(
         container: &Value,
-        edit: fn(&str) -> Script,
+        edit: fn(&str) -> ScriptRewrite,
         changed: fn(ScriptEdit) -> Self,
     ) -> Option<Self> {
         let (field, index, text) = inline_script(container)?;
         match edit(text) {
-            Script::NoAgent => None,
-            Script::Unchanged => Some(Self::AlreadyWired),
-            Script::Changed(text) => Some(changed(ScriptEdit { field, index, text })),
-            Script::NoSigterm => Some(Self::NoSigterm),
-            Script::Unclear => Some(Self::Unclear("the script in its command".to_owned())),
+            ScriptRewrite::NoAgent => None,
+            ScriptRewrite::Unchanged => Some(Self::AlreadyWired),
+            ScriptRewrite::Changed(text) => Some(changed(ScriptEdit { field, index, text })),
+            ScriptRewrite::NoSigterm => Some(Self::NoSigterm),
+            ScriptRewrite::Unclear => Some(Self::Unclear("the script in its command".to_owned())),
         }
     }
 
+    /// Finds the placement for a command that is a plain argument list, without an inline script.
     fn in_command(container: &Value, command: &[&str]) -> Option<Self> {
         let uses_entrypoint = strings(&container["command"]).next().is_none();
         if command

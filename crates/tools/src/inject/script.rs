@@ -5,8 +5,9 @@
 
 use super::programs::{CONVENE, is_consul, is_convene};
 
+/// The result of trying to edit a script.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Script {
+pub enum ScriptRewrite {
     /// The script does not call the command that was searched for: `consul agent` or `convene run`.
     NoAgent,
     /// The script needs no change.
@@ -19,33 +20,36 @@ pub enum Script {
 }
 
 /// Puts `exec convene run --` in front of the agent, which must be the script's last command.
-pub fn wrap_agent(script: &str) -> Script {
+pub fn wrap_agent(script: &str) -> ScriptRewrite {
     match &find_calls(script, is_consul, "agent")[..] {
-        [] => Script::NoAgent,
+        [] => ScriptRewrite::NoAgent,
         [call] => call.prepend(script, &format!("{CONVENE} run -- ")),
-        _ => Script::Unclear,
+        _ => ScriptRewrite::Unclear,
     }
 }
 
 /// Ensures that a script that already calls `convene run` passes SIGTERM on to it.
-pub fn exec_convene(script: &str) -> Script {
+pub fn exec_convene(script: &str) -> ScriptRewrite {
     ensure_exec(script, &find_calls(script, is_convene, "run"))
 }
 
 /// Ensures that a script that starts the agent after `convene init` passes SIGTERM on to it.
-pub fn exec_agent(script: &str) -> Script {
+pub fn exec_agent(script: &str) -> ScriptRewrite {
     ensure_exec(script, &find_calls(script, is_consul, "agent"))
 }
 
-fn ensure_exec(script: &str, calls: &[Invocation]) -> Script {
+fn ensure_exec(script: &str, calls: &[Invocation]) -> ScriptRewrite {
+    // A script that traps SIGTERM (signal 15) and waits is assumed to forward the signal itself.
     let forwards_sigterm = script.contains("trap ")
         && script.contains("wait")
         && (script.contains("TERM") || script.contains(" 15"));
     match calls {
-        [] => Script::NoAgent,
-        _ if forwards_sigterm || calls.iter().all(Invocation::replaces_shell) => Script::Unchanged,
+        [] => ScriptRewrite::NoAgent,
+        _ if forwards_sigterm || calls.iter().all(Invocation::replaces_shell) => {
+            ScriptRewrite::Unchanged
+        }
         [call] => call.prepend(script, ""),
-        _ => Script::NoSigterm,
+        _ => ScriptRewrite::NoSigterm,
     }
 }
 
@@ -97,15 +101,15 @@ impl Invocation {
     }
 
     /// Inserts `prefix` in front of the command, along with `exec` if that is missing.
-    fn prepend(&self, script: &str, prefix: &str) -> Script {
+    fn prepend(&self, script: &str, prefix: &str) -> ScriptRewrite {
         match (self.flow, self.start) {
             (Flow::Last, Some(start)) => {
                 let (before, command) = script.split_at(start);
                 let exec = if self.has_exec { "" } else { "exec " };
-                Script::Changed(format!("{before}{exec}{prefix}{command}"))
+                ScriptRewrite::Changed(format!("{before}{exec}{prefix}{command}"))
             }
-            _ if self.flow == Flow::Last || self.replaces_shell() => Script::Unclear,
-            _ => Script::NoSigterm,
+            _ if self.flow == Flow::Last || self.replaces_shell() => ScriptRewrite::Unclear,
+            _ => ScriptRewrite::NoSigterm,
         }
     }
 }

@@ -3,12 +3,12 @@
 mod agent_config;
 mod binary;
 mod companions;
-mod exceptions;
 mod lifecycle;
 mod liveness;
 mod network_policy;
 mod notes;
 mod permissions;
+mod special_cases;
 mod volumes;
 mod zones;
 
@@ -214,15 +214,15 @@ impl<'a> ServerSet<'a> {
         let pod = object_at(spec, &["template", "spec"]);
         self.patch_pod(pod, image);
         if items(&pod["volumes"]).any(|volume| volume["name"] == VOLUME) {
-            let safe =
+            let annotation =
                 &mut object_at(spec, &["template", "metadata", "annotations"])[SAFE_TO_EVICT];
-            let volumes: Vec<&str> = safe
+            let volumes: Vec<&str> = annotation
                 .as_str()
                 .into_iter()
                 .flat_map(|all| all.split(','))
                 .collect();
             if !volumes.contains(&VOLUME) {
-                *safe = json!([&volumes[..], &[VOLUME]].concat().join(","));
+                *annotation = json!([&volumes[..], &[VOLUME]].concat().join(","));
             }
         }
         set

@@ -21,7 +21,9 @@ const UPGRADES: [(Version, &str); 9] = [
 pub fn next_upgrade(image: &str) -> Option<&'static str> {
     let version = version(image)?;
     let is_supported = version >= (1, 15, 5) && !((1, 16, 0)..(1, 16, 1)).contains(&version);
-    let next = UPGRADES.iter().find(|(before, _)| version < *before)?;
+    let next = UPGRADES
+        .iter()
+        .find(|(upper_bound, _)| version < *upper_bound)?;
     (!is_supported).then_some(next.1)
 }
 

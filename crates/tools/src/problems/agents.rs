@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::identity::waits_with_new_id;
-use super::logged::last_errors;
+use super::log_search::last_errors;
 use super::pods::{marker_refused, volumes_empty};
 use super::setup::{self, has_stable_addresses};
 use super::wiring::has_not_formed;
@@ -28,14 +28,15 @@ pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
         .filter(|(server, _)| !server.reports_leader())?;
     let (reachable, voters) = (view.with_data().count(), view.voters().len());
     // An unreachable server may still be running.
-    let unknown = view.names(|server| server.agent.get().is_none() && !server.is_down());
+    let unknown =
+        view.server_names_where(|server| server.agent.get().is_none() && !server.is_down());
     if is_majority(reachable + unknown.len(), voters) {
         return None;
     }
     let needed = quorum_size(voters);
     let mut details =
         format!("{reachable} of {voters} voters are reachable, but an election needs {needed}");
-    let empty = view.names(Server::is_empty);
+    let empty = view.server_names_where(Server::is_empty);
     if !empty.is_empty() {
         details += &format!(". These servers have no data: {}", empty.join(" and "));
     }
@@ -50,7 +51,7 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
         WriteAvailability::Unknown => view.agents().next().is_none(),
     };
     // These findings are more specific.
-    let others = [
+    let more_specific = [
         two_clusters,
         quorum_lost,
         not_bootstrapped,
@@ -60,19 +61,20 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
     ];
     if may_have_leader
         || view.servers.is_empty()
-        || others.iter().any(|other| other(view).is_some())
+        || more_specific.iter().any(|other| other(view).is_some())
     {
         return None;
     }
     // `NotStoring` is more specific if there is a leader whose disk is hung.
-    let hangs = |server: &Server| view.role(server) == RaftRole::Leader && server.is_disk_hung();
-    if view.servers.iter().any(hangs) {
+    let is_hung_leader =
+        |server: &Server| view.role(server) == RaftRole::Leader && server.is_disk_hung();
+    if view.servers.iter().any(is_hung_leader) {
         return None;
     }
     if has_not_formed(view) {
         let fix = format!(
             "# fix any findings above first. Otherwise wait 30 s, and then read the log\n{}",
-            view.logs(&view.servers.first()?.name)
+            view.logs_command(&view.servers.first()?.name)
         );
         return Some(view.finding("no cluster has formed yet", fix));
     }
@@ -99,8 +101,8 @@ pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
     let objects: Vec<_> = (servers.iter())
         .map(|server| format!("pod/{}", server.name))
         .collect();
-    let is_apart = |server: &&Server| server.lists_as_alive(leader) == Some(false);
-    let (details, fix) = if servers.iter().any(is_apart) {
+    let misses_leader_in_gossip = |server: &&Server| server.lists_as_alive(leader) == Some(false);
+    let (details, fix) = if servers.iter().any(misses_leader_in_gossip) {
         (
             format!(
                 "gossip does not list {} at its current address",
@@ -123,7 +125,7 @@ pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
 pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     // In a new cluster, the servers need time to start and discover each other.
-    if view.most_current().is_some() || !view.changing().is_empty() {
+    if view.most_current().is_some() || !view.settling_servers().is_empty() {
         return None;
     }
     let replicas = view.servers.len();
@@ -162,7 +164,7 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
     };
     Some(view.finding(
         format!("{count} of {replicas} servers are reachable. {error}"),
-        format!("# {hint}\n{}", view.logs(&server.name)),
+        format!("# {hint}\n{}", view.logs_command(&server.name)),
     ))
 }
 
@@ -178,7 +180,8 @@ pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
         .iter()
         .filter(|member| member.is_alive())
         .collect();
-    let stopped = view.names(|server| alive.iter().all(|member| member.name != server.node_name));
+    let stopped = view
+        .server_names_where(|server| alive.iter().all(|member| member.name != server.node_name));
     let dead: Vec<Voter> = view
         .voters()
         .into_iter()
@@ -221,7 +224,8 @@ pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
         .filter(|(server, _)| server.reports_leader())?;
     let members = agent.members.as_ref()?;
     let alive: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
-    let down = view.names(|server| alive.iter().all(|member| member.name != server.node_name));
+    let down = view
+        .server_names_where(|server| alive.iter().all(|member| member.name != server.node_name));
     if !down.is_empty() {
         return None;
     }
@@ -260,6 +264,8 @@ pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
     (voters < view.servers.len()).then(|| view.finding(format!("voters: {voters}"), fix))
 }
 
+/// Finds autopilot's dead server cleanup enabled where it can only do harm: the servers keep their
+/// addresses, and convene can remove lost peers itself.
 pub fn autopilot_cleanup(view: &ClusterState) -> Option<Finding> {
     view.agents().find(|(_, agent)| {
         agent.cleanup_dead_servers == Some(true)
@@ -272,6 +278,7 @@ pub fn autopilot_cleanup(view: &ClusterState) -> Option<Finding> {
     (has_stable_addresses(view) && view.servers.len() >= 3).then(|| view.finding("", fix))
 }
 
+/// Finds a Consul version with the idle connection bug, unless the workaround is configured.
 pub fn writes_fail(view: &ClusterState) -> Option<Finding> {
     let runtime_config = view
         .agents()

@@ -63,7 +63,7 @@ pub(super) mod tests {
     use crate::problems::fixtures::*;
     use k8s_openapi::api::core::v1::Pod;
 
-    pub const CASES: &[Case] = &[(
+    pub const CASES: &[CheckCase] = &[(
         "NotSynced",
         |view| applications(view, "node2"),
         |view| applications(view, "node1"),

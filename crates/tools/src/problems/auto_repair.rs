@@ -1,19 +1,19 @@
 //! Checks whether auto-repair was turned off for any server.
 
 use super::check::Finding;
-use super::setup::{Setup, option};
+use super::setup::{LaunchMode, option};
 use crate::cluster::ClusterState;
 use convene_kubernetes::auto_repair::{ANNOTATION, parse};
 use convene_kubernetes::pod::annotation;
 
 pub fn disabled(view: &ClusterState) -> Option<Finding> {
     // Only `convene run` stays alongside the agent, so the other setups have nothing to turn off.
-    if Setup::of(&view.objects) != Setup::Run {
+    if LaunchMode::of(&view.objects) != LaunchMode::Run {
         return None;
     }
     let flag = option(&view.objects, "auto-repair").pop();
     let flag = flag.and_then(|value| parse(&value).ok());
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let annotated = annotation(server.pod.as_ref()?, ANNOTATION);
         match (annotated.and_then(|value| parse(value).ok()), flag) {
             (Some(false), _) => Some((
@@ -35,7 +35,7 @@ pub fn disabled(view: &ClusterState) -> Option<Finding> {
 pub(super) mod tests {
     use crate::problems::fixtures::*;
 
-    pub const CASES: &[Case] = &[
+    pub const CASES: &[CheckCase] = &[
         (
             "AutoRepairDisabled",
             |view| annotate(view, 1, "false"),

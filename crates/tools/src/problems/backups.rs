@@ -24,9 +24,9 @@ pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
             let status = backup.status.as_ref()?;
             let scheduled = status.last_schedule_time.as_ref()?.0;
             let success = status.last_successful_time.as_ref().map(|time| time.0);
-            let runs = status.active.iter().flatten().next().is_some()
+            let is_running = status.active.iter().flatten().next().is_some()
                 && view.now.duration_since(scheduled) < RUN_TIMEOUT;
-            if runs || success >= Some(scheduled) {
+            if is_running || success >= Some(scheduled) {
                 return None;
             }
             // Backups from an earlier CronJob may still exist.
@@ -47,7 +47,7 @@ pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
 /// Finds backups on a volume that would be deleted with its PVC. No annotation prevents `kubectl`
 /// from pruning the PVC.
 pub fn backups_prunable(view: &ClusterState) -> Option<Finding> {
-    let volume = view.objects.prunable.as_ref()?;
+    let volume = view.objects.prunable_volume.as_ref()?;
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
     let name = volume.name_any();
     let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
@@ -63,7 +63,7 @@ pub(super) mod tests {
     use crate::problems::fixtures::*;
     use k8s_openapi::api::batch::v1::CronJob;
 
-    pub const CASES: &[Case] = &[
+    pub const CASES: &[CheckCase] = &[
         (
             "BackupOverdue",
             |view| backup(view, json!({"lastSuccessfulTime": LONG_AGO})),
@@ -106,7 +106,7 @@ pub(super) mod tests {
         for (policy, expected) in [("Delete", &["ClaimsDeleted"][..]), ("Retain", &[])] {
             let mut view = deploy_server(3);
             let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
-            view.objects.prunable = Some(typed(volume));
+            view.objects.prunable_volume = Some(typed(volume));
             assert_eq!(reasons(&view), expected);
         }
     }

@@ -28,6 +28,7 @@ pub enum OutageRelevance {
     NotUrgent,
 }
 
+/// A problem that a check has found, with its fix.
 #[derive(Debug)]
 pub struct Finding {
     /// The affected objects in `kubectl` notation, such as `statefulset/consul-server`.
@@ -35,9 +36,11 @@ pub struct Finding {
     /// The check's description, followed by details. A check function returns only the details,
     /// which may be empty, and [`Check::run`] prepends the description.
     pub message: String,
+    /// Shell commands or instructions, one per line.
     pub fix: String,
 }
 
+/// Whether a check has found its problem.
 #[derive(Debug)]
 pub enum CheckOutcome {
     No,
@@ -48,7 +51,7 @@ pub enum CheckOutcome {
 
 /// An input that a check needs in order to rule out its problem.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Need {
+pub(super) enum CheckInput {
     /// Agent state that is readable without a token.
     Agents,
     /// Agent state that ACLs can hide.
@@ -75,6 +78,7 @@ pub(super) enum Need {
     CronJobs,
 }
 
+/// One row of the table in `table.rs`.
 #[derive(Debug)]
 pub struct Check {
     pub problem: Problem,
@@ -84,7 +88,7 @@ pub struct Check {
     pub kind: OutageRelevance,
     /// The problem and its consequence, as shown in every finding and in the docs.
     pub description: &'static str,
-    pub(super) needs: &'static [Need],
+    pub(super) needs: &'static [CheckInput],
     pub(super) find: fn(&ClusterState) -> Option<Finding>,
 }
 
@@ -108,7 +112,7 @@ impl Check {
     }
 }
 
-impl Need {
+impl CheckInput {
     /// Returns why this input is unavailable, or `None` if it is available.
     fn missing(self, view: &ClusterState) -> Option<String> {
         let objects = &view.objects;

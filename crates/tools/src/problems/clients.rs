@@ -58,8 +58,9 @@ fn client_container(view: &ClusterState, pod: &Pod) -> Option<String> {
             both.is_none_or(|(servers, client)| servers == client)
         })
     } else {
-        let names_it = |source: &String| source.split('.').skip(1).any(|part| part == namespace);
-        sources(&objects).iter().any(names_it)
+        let names_our_namespace =
+            |source: &String| source.split('.').skip(1).any(|part| part == namespace);
+        sources(&objects).iter().any(names_our_namespace)
     };
     is_ours.then_some(objects.container.name)
 }
@@ -68,13 +69,13 @@ fn client_container(view: &ClusterState, pod: &Pod) -> Option<String> {
 /// terminated.
 fn is_in_crash_loop(status: &ContainerStatus) -> bool {
     status.state.as_ref().is_some_and(|state| {
-        let waits = (state.waiting.iter())
+        let is_in_backoff = (state.waiting.iter())
             .any(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"));
         let has_failed = state
             .terminated
             .iter()
             .any(|terminated| terminated.exit_code != 0);
-        waits || has_failed && status.restart_count > 0
+        is_in_backoff || has_failed && status.restart_count > 0
     })
 }
 
@@ -82,7 +83,7 @@ fn is_in_crash_loop(status: &ContainerStatus) -> bool {
 pub(super) mod tests {
     use crate::problems::fixtures::*;
 
-    pub const CASES: &[Case] = &[
+    pub const CASES: &[CheckCase] = &[
         (
             "ClientsCrash",
             |view| client(view, "default", "consul-server", crash_loop()),

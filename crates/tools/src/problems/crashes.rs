@@ -1,7 +1,7 @@
 //! Explains why a container exited: an OOM kill, or an error in its last log lines.
 
 use super::check::Finding;
-use super::diagnosis::probe_kills_servers;
+use super::failures::probe_kills_servers;
 use super::fixes::doubled;
 use crate::cluster::slow::missing_object;
 use crate::cluster::{ClusterState, PodState, Server};
@@ -35,11 +35,11 @@ pub fn out_of_memory(view: &ClusterState) -> Option<Finding> {
     let limit = resources.limits.unwrap_or_default().remove("memory");
     let advice = "see docs/operate.md#how-much-memory-and-disk";
     let (details, fix) = match limit.and_then(|limit| Some((doubled(&limit.0)?, limit.0))) {
-        Some((more, limit)) => (
+        Some((doubled_limit, limit)) => (
             format!("OOMKilled, with a memory limit of {limit}"),
             format!(
                 "# doubling the memory may not be enough: {advice}\n{}",
-                view.patch_container("resources", &json!({"limits": {"memory": more}}))
+                view.patch_container("resources", &json!({"limits": {"memory": doubled_limit}}))
             ),
         ),
         None => (
@@ -47,7 +47,7 @@ pub fn out_of_memory(view: &ClusterState) -> Option<Finding> {
             format!("request more memory for the servers, or give them larger nodes: {advice}"),
         ),
     };
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         was_oom_killed(view, server).then(|| (details.clone(), fix.clone()))
     })
 }
@@ -84,13 +84,14 @@ pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str>
     if why.contains("Image") || why.contains("CreateContainer") {
         return Some("its container cannot be created");
     }
-    let mut harmless = NON_DATA_ERRORS.into_iter();
-    if let Some((_, cause)) = harmless.find(|(logged, _)| server.has_logged(*logged)) {
+    let mut errors = NON_DATA_ERRORS.into_iter();
+    if let Some((_, cause)) = errors.find(|(pattern, _)| server.has_logged(*pattern)) {
         return Some(cause);
     }
     let mut events = server.events.items_or_empty().iter();
-    let is_probed = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
-    (is_probed && probe_kills_servers(view).is_some()).then_some("its liveness probe kills it")
+    let has_failed_probe = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
+    (has_failed_probe && probe_kills_servers(view).is_some())
+        .then_some("its liveness probe kills it")
 }
 
 /// Returns what keeps Kubernetes from starting a server's container, unless the cause may be the
@@ -121,6 +122,7 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
     }
 }
 
+/// Returns the cause if an Event shows that the kubelet cannot set up the Pod's volumes or network.
 fn why_not_set_up(event: &Event) -> Option<&'static str> {
     let message = event.message.as_deref()?;
     if missing_object(event).is_some() || message.contains("references non-existent") {
@@ -145,6 +147,7 @@ pub(super) fn exit_message(log: &str) -> String {
         LogPattern::Error.matches(line) || LogPattern::InvalidConfig.matches(line)
     });
     let Some((first, rest)) = last.and_then(|at| lines.get(at..)?.split_first()) else {
+        // Without a recognizable error, quote the last three lines.
         return lines.rchunks(3).next().unwrap_or_default().join(" ");
     };
     // An error's continuation lines start with `|`, `*` or `error=`.
@@ -164,7 +167,7 @@ pub(super) fn exit_message(log: &str) -> String {
 pub(super) mod tests {
     use crate::problems::fixtures::*;
 
-    pub const CASES: &[Case] = &[(
+    pub const CASES: &[CheckCase] = &[(
         "OutOfMemory",
         |view| killed(view, TWO_MINUTES_AGO),
         |view| killed(view, "2026-01-01T11:40:00Z"),

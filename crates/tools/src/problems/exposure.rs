@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use serde_json::json;
 
 /// Substrings of the Ingress annotations that require authentication or restrict source networks.
-const GUARDS: [&str; 7] = [
+const ACCESS_CONTROL_ANNOTATIONS: [&str; 7] = [
     "auth",
     "whitelist",
     "allowlist",
@@ -20,7 +20,7 @@ const GUARDS: [&str; 7] = [
     "middlewares",
     "client-ca",
 ];
-const SECURE: &str =
+const ENABLE_ACLS_HINT: &str =
     "# or enable ACLs to deny requests without a token: docs/security.md#turn-on-security";
 
 /// Finds a Service or Ingress that exposes the API without any restriction.
@@ -28,6 +28,7 @@ pub fn open_api(view: &ClusterState) -> Option<Finding> {
     open_service(view, |spec| !limits_networks(spec)).or_else(|| open_ingress(view))
 }
 
+/// Finds a load balancer that exposes the API, but only to its `loadBalancerSourceRanges`.
 pub fn open_to_some_networks(view: &ClusterState) -> Option<Finding> {
     open_service(view, limits_networks).filter(|_| open_api(view).is_none())
 }
@@ -38,7 +39,7 @@ fn limits_networks(spec: &ServiceSpec) -> bool {
     !ranges.is_empty() && !ranges.iter().any(|range| range.trim().ends_with("/0"))
 }
 
-fn open_service(view: &ClusterState, counts: fn(&ServiceSpec) -> bool) -> Option<Finding> {
+fn open_service(view: &ClusterState, is_relevant: fn(&ServiceSpec) -> bool) -> Option<Finding> {
     let service = view
         .objects
         .services
@@ -46,21 +47,26 @@ fn open_service(view: &ClusterState, counts: fn(&ServiceSpec) -> bool) -> Option
         .iter()
         .find(|service| {
             service.spec.as_ref().is_some_and(|spec| {
-                let is_outside = matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
-                    || spec.external_ips.iter().flatten().count() > 0;
-                is_outside && counts(spec) && open_ports(view, service).next().is_some()
+                let is_external =
+                    matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
+                        || spec.external_ips.iter().flatten().count() > 0;
+                is_external && is_relevant(spec) && open_ports(view, service).next().is_some()
             })
         })?;
     let object = format!("service/{}", service.name_any());
     // A server may advertise the address of its per-Pod load balancer.
-    let close = if view.server(&service.name_any()).is_some() {
+    let restrict = if view.server(&service.name_any()).is_some() {
         "# the servers may need this load balancer, so restrict it to your own networks".to_owned()
     } else {
-        let inside =
+        let internal_only =
             json!({"type": "ClusterIP", "externalIPs": null, "loadBalancerSourceRanges": null});
-        view.patch(&object, &json!({ "spec": inside }))
+        view.patch(&object, &json!({ "spec": internal_only }))
     };
-    Some(Finding::new(object, "", format!("{close}\n{SECURE}")))
+    Some(Finding::new(
+        object,
+        "",
+        format!("{restrict}\n{ENABLE_ACLS_HINT}"),
+    ))
 }
 
 fn open_ingress(view: &ClusterState) -> Option<Finding> {
@@ -71,11 +77,16 @@ fn open_ingress(view: &ClusterState) -> Option<Finding> {
         .iter()
         .find(|ingress| {
             let mut annotations = ingress.annotations().keys();
-            let is_guarded = annotations.any(|key| GUARDS.iter().any(|guard| key.contains(guard)));
+            let is_guarded = annotations.any(|key| {
+                ACCESS_CONTROL_ANNOTATIONS
+                    .iter()
+                    .any(|guard| key.contains(guard))
+            });
             !is_guarded && backends(ingress).any(|backend| is_open(view, backend))
         })?;
     let fix = format!(
-        "# require authentication on this Ingress, or remove its rule for Consul\n{SECURE}"
+        "# require authentication on this Ingress, or remove its rule for Consul\n\
+         {ENABLE_ACLS_HINT}"
     );
     let object = format!("ingress/{}", ingress.name_any());
     Some(Finding::new(object, "", fix))
@@ -114,7 +125,7 @@ fn open_ports<'a>(
         .iter()
         .flat_map(|spec| spec.ports.iter().flatten());
     ports.filter(move |port| {
-        let Some((runtime_config, target)) = runtime_config.zip(target(view, port)) else {
+        let Some((runtime_config, target)) = runtime_config.zip(target_port(view, port)) else {
             return false;
         };
         if selects_servers(view, service) {
@@ -133,7 +144,7 @@ fn selects_servers(view: &ClusterState, service: &Service) -> bool {
 }
 
 /// Resolves a Service port to its container port.
-pub(super) fn target(view: &ClusterState, port: &ServicePort) -> Option<u16> {
+pub(super) fn target_port(view: &ClusterState, port: &ServicePort) -> Option<u16> {
     let mut declared = view.objects.container.ports.iter().flatten();
     let number = match &port.target_port {
         Some(IntOrString::Int(number)) => *number,

@@ -4,7 +4,7 @@
 //! recognize comments by default, and would pass a trailing one to the command as arguments.
 
 use super::check::Finding;
-use super::logged::SETTLE_TIME;
+use super::log_search::SETTLE_TIME;
 use crate::cluster::objects::dedicated_claim;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::cluster::{ClusterState, Server, WriteAvailability};
@@ -30,7 +30,8 @@ pub fn commented_out(commands: &str) -> String {
 
 /// Doubles a Kubernetes quantity, such as `1.5Gi`.
 pub fn doubled(quantity: &str) -> Option<String> {
-    let unit = quantity.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
+    let unit = quantity
+        .trim_start_matches(|character: char| character.is_ascii_digit() || character == '.');
     let number: f64 = quantity.strip_suffix(unit)?.parse().ok()?;
     Some(format!("{}{unit}", 2.0 * number))
 }
@@ -49,12 +50,14 @@ fn program() -> String {
 }
 
 impl ClusterState {
+    /// Returns a finding about the StatefulSet as a whole.
     pub(super) fn finding(&self, details: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding::new(self.object(), details, fix)
+        Finding::new(self.stateful_set_ref(), details, fix)
     }
 
     /// Runs `problem` for each server, and merges the resulting details and fixes into one finding.
-    pub(super) fn each(
+    /// `kind` is the kind of object, named after the server, that the finding refers to.
+    pub(super) fn per_server_finding(
         &self,
         kind: &str,
         problem: impl Fn(&Server) -> Option<(String, String)>,
@@ -67,11 +70,11 @@ impl ClusterState {
             objects.push(format!("{kind}/{}", server.name));
             details.push(format!("{}: {detail}", server.name));
             // The fixes of several servers often have lines in common.
-            let known = fixes.clone();
+            let earlier = fixes.clone();
             fixes.extend(
                 fix.lines()
                     .map(str::to_owned)
-                    .filter(|line| !known.contains(line)),
+                    .filter(|line| !earlier.contains(line)),
             );
         }
         objects.first()?;
@@ -82,10 +85,12 @@ impl ClusterState {
         ))
     }
 
-    pub(super) fn object(&self) -> String {
+    /// Returns the StatefulSet in `kubectl` notation.
+    pub(super) fn stateful_set_ref(&self) -> String {
         format!("statefulset/{}", self.name)
     }
 
+    /// Returns a `kubectl` command for the servers' cluster and namespace.
     pub(super) fn kubectl(&self, arguments: &str) -> String {
         format!(
             "{} -n {} {arguments}",
@@ -120,10 +125,10 @@ impl ClusterState {
         ))
     }
 
-    /// Returns the command that runs `command` in the Consul container of a server, with the
-    /// management token if its Secret is known.
-    pub(super) fn manage(&self, server: &str, command: &str) -> String {
-        if self.objects.secure.is_none() {
+    /// Like [`Self::exec`], but passes the management token if `consul-secure` keeps it in a
+    /// Secret.
+    pub(super) fn exec_with_token(&self, server: &str, command: &str) -> String {
+        if self.objects.secure_pod.is_none() {
             return self.exec(server, command);
         }
         let read = "get secret consul-management-acl -o jsonpath='{.data.token}'";
@@ -137,7 +142,7 @@ impl ClusterState {
 
     /// Returns the command that runs the Consul CLI in the Pod of a reachable server.
     pub(super) fn consul_cli(&self, arguments: &str) -> String {
-        self.manage(self.reachable_server(), &format!("consul {arguments}"))
+        self.exec_with_token(self.reachable_server(), &format!("consul {arguments}"))
     }
 
     /// Returns the name of the most up-to-date server, or else of any reachable one.
@@ -174,7 +179,7 @@ impl ClusterState {
         if !slow.is_empty() && !is_majority(others.count(), self.servers.len()) {
             return self.wait_for(&slow);
         }
-        if self.changing().is_empty() {
+        if self.settling_servers().is_empty() {
             return self.rescue_command();
         }
         format!(
@@ -184,19 +189,24 @@ impl ClusterState {
         )
     }
 
-    pub(super) fn secure_log(&self) -> String {
+    pub(super) fn secure_log_command(&self) -> String {
         self.kubectl("logs deployment/consul-secure --tail=3")
     }
 
-    pub(super) fn logs(&self, pod: &str) -> String {
+    pub(super) fn logs_command(&self, pod: &str) -> String {
         // Include all containers, because convene may be waiting in an init container.
         self.kubectl(&format!(
             "logs {pod} --all-containers --ignore-errors --tail=20"
         ))
     }
 
-    pub(super) fn scale(&self, replicas: usize) -> String {
-        let scale = self.kubectl(&format!("scale {} --replicas={replicas}", self.object()));
+    /// Returns the command that scales the StatefulSet, preceded by one that retains the PVCs if
+    /// the scale-down would delete them.
+    pub(super) fn scale_command(&self, replicas: usize) -> String {
+        let scale = self.kubectl(&format!(
+            "scale {} --replicas={replicas}",
+            self.stateful_set_ref()
+        ));
         let policy = &self
             .objects
             .stateful_set
@@ -205,16 +215,16 @@ impl ClusterState {
             .as_ref()
             .and_then(|policy| policy.when_scaled.as_deref());
         if replicas < self.servers.len() && when == Some("Delete") {
-            return format!("{}\n{scale}", self.keep_claims());
+            return format!("{}\n{scale}", self.retain_claims_command());
         }
         scale
     }
 
     /// Returns the command that sets the StatefulSet's PVC retention policy to `Retain`.
-    pub(super) fn keep_claims(&self) -> String {
+    pub(super) fn retain_claims_command(&self) -> String {
         let policy = json!({"whenScaled": "Retain", "whenDeleted": "Retain"});
         let change = json!({"spec": {"persistentVolumeClaimRetentionPolicy": policy}});
-        self.patch(&self.object(), &change)
+        self.patch(&self.stateful_set_ref(), &change)
     }
 
     /// Returns a `kubectl patch` command, preceded by a reminder to update the manifest.
@@ -234,17 +244,22 @@ impl ClusterState {
 
     /// Returns the commands that take a snapshot on a server and download it. Without `-stale`, the
     /// request would go to the leader, which may belong to another cluster.
-    pub(super) fn save(&self, server: &str) -> String {
+    pub(super) fn snapshot_commands(&self, server: &str) -> String {
         let (file, container) = (format!("{server}.snap"), &self.objects.container.name);
         format!(
             "{} &&\n{}",
-            self.manage(server, &format!("consul snapshot save -stale /tmp/{file}")),
+            self.exec_with_token(server, &format!("consul snapshot save -stale /tmp/{file}")),
             self.kubectl(&format!("cp -c {container} {server}:/tmp/{file} {file}"))
         )
     }
 
+    /// Returns the commands that patch the Pod template and get the change rolled out. They are
+    /// commented out if replacing the Pods would lose the data.
     pub(super) fn patch_pods(&self, change: &Value) -> String {
-        let patch = self.patch(&self.object(), &json!({"spec": {"template": change}}));
+        let patch = self.patch(
+            &self.stateful_set_ref(),
+            &json!({"spec": {"template": change}}),
+        );
         if !self.objects.keeps_data() {
             return commented_out(&format!(
                 "# save a snapshot first: the servers lose their data when their Pods are \
@@ -252,9 +267,9 @@ impl ClusterState {
                  {patch}"
             ));
         }
-        let works = self.writes() != WriteAvailability::Refused
+        let is_available = self.writes() != WriteAvailability::Refused
             && self.servers.iter().any(|server| server.is_ready);
-        if works || !self.has_claim_templates || self.servers.is_empty() {
+        if is_available || !self.has_claim_templates || self.servers.is_empty() {
             return patch;
         }
         format!(
@@ -291,13 +306,15 @@ impl ClusterState {
         )
     }
 
+    /// Like [`Self::patch_pods`], for one field of the Consul container.
     pub(super) fn patch_container(&self, key: &str, value: &Value) -> String {
         self.patch_pods(
             &json!({"spec": {"containers": [{"name": self.objects.container.name, key: value}]}}),
         )
     }
 
-    pub(super) fn replace_flag(&self, flag: &str, by: &[&str]) -> String {
+    /// Returns the commands that replace one of the agent's flags with the flags in `replacement`.
+    pub(super) fn replace_flag(&self, flag: &str, replacement: &[&str]) -> String {
         let Container { command, args, .. } = &self.objects.container;
         let (key, words) = if args.is_some() {
             ("args", args)
@@ -307,22 +324,22 @@ impl ClusterState {
         let mut new: Vec<String> = Vec::new();
         for word in words.iter().flatten() {
             if word == flag {
-                new.extend(by.iter().map(ToString::to_string));
+                new.extend(replacement.iter().map(ToString::to_string));
             } else {
                 // This word may be a whole shell script that contains the flag.
-                new.push(word.replace(&format!(" {flag}"), &format!(" {}", by.join(" "))));
+                new.push(word.replace(&format!(" {flag}"), &format!(" {}", replacement.join(" "))));
             }
         }
         if words.as_ref().is_none_or(|words| *words == new) {
-            let edit = self.kubectl(&format!("edit {}", self.object()));
-            return format!("# replace {flag} with: {}\n{edit}", by.join(" "));
+            let edit = self.kubectl(&format!("edit {}", self.stateful_set_ref()));
+            return format!("# replace {flag} with: {}\n{edit}", replacement.join(" "));
         }
         self.patch_container(key, &json!(new))
     }
 
     /// Returns the command that deletes a server's PVC and Pod, so that it rejoins with an empty
     /// disk.
-    pub(super) fn empty(&self, server: &str) -> String {
+    pub(super) fn wipe_server_command(&self, server: &str) -> String {
         let volume = self.objects.data_volume(&self.objects.pod_spec_of(server));
         let claim = volume.and_then(|(_, volume)| dedicated_claim(&volume, server));
         let claim = claim.map(|name| format!("pvc/{name} ")).unwrap_or_default();

@@ -16,12 +16,13 @@ use serde::de::DeserializeOwned;
 pub use serde_json::{Value, json};
 use std::net::SocketAddr;
 
-pub type Change = fn(&mut ClusterState);
+/// A change that a test applies to a healthy cluster.
+pub type ViewMutation = fn(&mut ClusterState);
 /// A check's name, a fault that only this check reports, and a similar but harmless change that no
 /// check reports.
-pub type Case = (&'static str, Change, Change);
+pub type CheckCase = (&'static str, ViewMutation, ViewMutation);
 /// A fault, and a substring of its expected fix.
-pub type Fix = (Change, &'static str);
+pub type FixCase = (ViewMutation, &'static str);
 
 pub const NOW: &str = "2026-01-01T12:00:00Z";
 pub const LONG_AGO: &str = "2026-01-01T11:50:00Z";
@@ -136,6 +137,7 @@ pub fn manifests<T: DeserializeOwned>(text: &str) -> Vec<T> {
         .collect()
 }
 
+/// A healthy cluster built from the manifests in `deploy/server`.
 pub fn deploy_server(replicas: u32) -> ClusterState {
     let mut stateful_set: Value =
         manifests(include_str!("../../../../deploy/server/statefulset.yaml")).remove(0);
@@ -150,6 +152,7 @@ pub fn deploy_server(replicas: u32) -> ClusterState {
     )
 }
 
+/// Returns the names of the checks that have findings.
 pub fn reasons(view: &ClusterState) -> Vec<&'static str> {
     findings(view)
         .into_iter()
@@ -169,6 +172,7 @@ pub fn runtime_config(view: &mut ClusterState, number: usize) -> &mut RuntimeCon
     agent(view, number).runtime_config.as_mut().unwrap()
 }
 
+/// Applies a merge patch to a server's Pod.
 pub fn pod(view: &mut ClusterState, number: usize, change: Value) {
     change_pod(&mut view.servers[number], &change);
 }
@@ -247,12 +251,13 @@ pub fn unscheduled(view: &mut ClusterState, message: &str) {
 /// Adds deploy/components/secure, which creates the Secrets and tokens.
 pub fn secure(view: &mut ClusterState) {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-    view.objects.secure = Some(typed(ready));
+    view.objects.secure_pod = Some(typed(ready));
     let secret = json!({"secret": {"name": "consul-gossip"}});
     let volume = json!({"name": "config", "projected": {"sources": [secret]}});
     view.objects.pod_spec.volumes.as_mut().unwrap()[0] = typed(volume);
 }
 
+/// Sets the CPU limit of server 1.
 pub fn cpu(view: &mut ClusterState, limit: &str) {
     let container = json!({"name": "consul", "resources": {"limits": {"cpu": limit}}});
     pod(view, 1, json!({"spec": {"containers": [container]}}));
@@ -272,6 +277,7 @@ pub fn log_at(view: &mut ClusterState, times: &[&str], message: &str) {
     view.servers[1].log = Known::Is(times.iter().flat_map(at).collect());
 }
 
+/// Enables autopilot's dead server cleanup.
 pub fn cleanup(view: &mut ClusterState, convene_can_remove_peers: bool) {
     agent(view, 0).cleanup_dead_servers = Some(true);
     runtime_config(view, 0).convene_can_remove_peers = convene_can_remove_peers;
@@ -344,6 +350,7 @@ pub fn replace(view: &mut ClusterState, number: usize, created: &str, reason: &s
     (server.events, server.agent) = (Known::Is(vec![event]), Known::default());
 }
 
+/// Whether any finding's fix contains `words`.
 pub fn advises(view: &ClusterState, words: &str) -> bool {
     (findings(view).iter()).any(|(_, finding)| finding.fix.contains(words))
 }

@@ -10,8 +10,9 @@ use convene_kubernetes::pod::{addresses, has_terminated};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-/// A cluster can legitimately span several StatefulSets or VMs. So this reports only Pods in
-/// another namespace, and only if neither manifest discovers servers outside its own namespace.
+/// Finds Raft peers that are Pods of another cluster. A cluster can legitimately span several
+/// StatefulSets or VMs, so this reports only Pods in another namespace, and only if neither
+/// manifest discovers servers outside its own namespace.
 pub fn foreign_servers(view: &ClusterState) -> Option<Finding> {
     let own = &view.objects;
     let service = own.stateful_set.service_name.as_deref();
@@ -96,7 +97,7 @@ fn is_local_name(name: &str, namespace: &str, service: Option<&str>) -> bool {
 pub(super) mod tests {
     use crate::problems::fixtures::*;
 
-    pub const CASES: &[Case] = &[(
+    pub const CASES: &[CheckCase] = &[(
         "ForeignServers",
         |view| merge_with(view, "statefulset", "-retry-join=consul"),
         // The other namespace's servers join this cluster on purpose.
@@ -146,6 +147,6 @@ pub(super) mod tests {
         }
         assert_eq!(reasons(&view), [""; 0], "a second StatefulSet");
         known(&mut view.objects.all_pods).clear();
-        assert_eq!(reasons(&view), [""; 0], "machines");
+        assert_eq!(reasons(&view), [""; 0], "servers on VMs");
     }
 }

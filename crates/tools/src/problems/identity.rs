@@ -11,7 +11,7 @@ use convene_report::Reason;
 const REMOVE_ID: &str = "remove -node-id or node_id from the Consul configuration";
 
 pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
-    let waiting = view.names(|server| server.is_waiting_for(Reason::NodeIdChanged));
+    let waiting = view.server_names_where(|server| server.is_waiting_for(Reason::NodeIdChanged));
     waiting.first()?;
     Some(view.finding(
         format!("the data of {} is untouched", waiting.join(", ")),
@@ -21,7 +21,7 @@ pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
 
 pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::NodeIdChanged.to_string();
-    let started = view.names(|server| {
+    let started = view.server_names_where(|server| {
         let mut log = server.log.items_or_empty().iter();
         server.has_data() && log.any(|line| line.text.contains(&reason))
     });
@@ -31,7 +31,7 @@ pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
-    let configured = sharing(view, |settings| settings.node_id.as_ref());
+    let configured = servers_sharing(view, |settings| settings.node_id.as_ref());
     let flag = view.objects.flag(" -node-id");
     let removal = flag.map(|id| view.replace_flag(&format!("-node-id={id}"), &[]));
     if !configured.is_empty() {
@@ -52,7 +52,7 @@ pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
              remove that flag first\n\
              # only if the other server still has its data: this server then rejoins with an \
              empty disk\n{}",
-            view.empty(name)
+            view.wipe_server_command(name)
         ))
     });
     Some(view.finding(line, fix))
@@ -67,7 +67,7 @@ fn remove_id_command(view: &ClusterState, server: &Server) -> Option<String> {
 }
 
 pub fn same_node_name(view: &ClusterState) -> Option<Finding> {
-    let servers = sharing(view, |settings| settings.node_name.as_ref());
+    let servers = servers_sharing(view, |settings| settings.node_name.as_ref());
     servers.first()?;
     Some(view.finding(
         format!("-node or node_name is the same on {}", names(servers)),
@@ -77,7 +77,7 @@ pub fn same_node_name(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the servers that share the value of `setting` with another server.
-fn sharing(view: &ClusterState, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
+fn servers_sharing(view: &ClusterState, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
     view.servers
         .iter()
         .filter(|server| {
@@ -96,7 +96,7 @@ pub(super) mod tests {
     use crate::problems::fixtures::*;
     use crate::problems::known_cause;
 
-    pub const CASES: &[Case] = &[
+    pub const CASES: &[CheckCase] = &[
         (
             "SameNodeId",
             |view| set_ids(view, ["a", "b", "a"]),

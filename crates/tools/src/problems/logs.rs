@@ -2,7 +2,7 @@
 //! API reports.
 
 use super::check::Finding;
-use super::keys::KeySplit;
+use super::gossip_keys::KeySplit;
 use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
 use crate::cluster::ClusterState;
 use crate::cluster::objects::runs_consul;
@@ -146,9 +146,12 @@ fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
 fn copy_gossip_secret(view: &ClusterState, namespace: &str) -> String {
     let read = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
     // The API server would reject a copy that has these three fields.
-    let drop = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
+    let strip_fields = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
     let kubectl = view.plain_kubectl();
-    format!("{read} | {drop} | {kubectl} -n {namespace} apply --server-side --force-conflicts -f -")
+    format!(
+        "{read} | {strip_fields} | {kubectl} -n {namespace} apply --server-side --force-conflicts \
+         -f -"
+    )
 }
 
 pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
@@ -156,17 +159,17 @@ pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {
         return None;
     }
-    let line = view.repeated(|line| LogPattern::TokenUnknown.matches(line))?;
+    let line = view.repeated_log_line(|line| LogPattern::TokenUnknown.matches(line))?;
     let mut variables = view.objects.container.env.iter().flatten();
     let file = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
-    let fix = if view.objects.secure.is_some() {
-        let restart = view.kubectl(&format!("rollout restart {}", view.object()));
+    let fix = if view.objects.secure_pod.is_some() {
+        let restart = view.kubectl(&format!("rollout restart {}", view.stateful_set_ref()));
         format!(
             "# consul-secure creates this token in Consul. Check what it is waiting for\n\
              {}\n\
              # if the token of consul-secure is also missing from Consul\n\
              {restart}",
-            view.secure_log()
+            view.secure_log_command()
         )
     } else if let Some(file) = file.and_then(|variable| variable.value.as_ref()) {
         let create = format!(

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
-use super::setup::{Setup, has_stable_addresses, lacks_token, option};
+use super::setup::{LaunchMode, has_stable_addresses, lacks_token, option};
 use crate::cluster::ClusterState;
 use crate::cluster::objects::{is_temporary, joined_command};
 use crate::kubectl::quoted;
@@ -15,7 +15,8 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// How many seconds after joining a server is certainly a voter. Promotion takes 10 to 25 s.
+/// The `minReadySeconds` after which a server that has joined is certainly a voter. Promotion takes
+/// 10 to 25 s.
 const MIN_READY_SECONDS: i32 = 30;
 /// The probe paths of `convene run` that report whether the server is a voter. Like `/joined`, they
 /// fail without a leader.
@@ -42,7 +43,7 @@ pub fn has_multiple_servers(view: &ClusterState) -> bool {
 
 pub fn updates_paused(view: &ClusterState) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
-    let patch = view.kubectl(&format!("patch {} -p '{change}'", view.object()));
+    let patch = view.kubectl(&format!("patch {} -p '{change}'", view.stateful_set_ref()));
     Some(view.finding("", format!("# once all servers are voters\n{patch}")))
 }
 
@@ -76,6 +77,8 @@ pub fn needs_leader(probe: &Option<Probe>) -> bool {
         || probe_target == "/joined"
 }
 
+/// Finds `OrderedReady` combined with a readiness probe that needs a leader. `wiring.rs` decides
+/// whether that is an error or a warning.
 pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
     let is_parallel =
         view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
@@ -86,7 +89,7 @@ pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
         return None;
     }
     // The field is immutable, so the StatefulSet must be replaced. Its Pods keep running.
-    let get = view.kubectl(&format!("get {} -o yaml", view.object()));
+    let get = view.kubectl(&format!("get {} -o yaml", view.stateful_set_ref()));
     let replace = view.kubectl("replace --force --cascade=orphan -f -");
     Some(view.finding(
         "",
@@ -97,31 +100,33 @@ pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
     ))
 }
 
+/// Finds a readiness probe that lets a rollout continue before the restarted server is a voter.
 pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
     let probe = probe_target(&view.objects.container.readiness_probe);
     let checks_voter = ["check ready", "operator"]
         .iter()
         .any(|word| probe.contains(word))
         || VOTER_PROBES.contains(&probe.as_str());
-    let waits = view
+    let has_min_ready_delay = view
         .objects
         .stateful_set
         .min_ready_seconds
         .unwrap_or_default()
         >= MIN_READY_SECONDS;
     // A server with a per-Pod Service remains a voter across restarts.
-    let is_blind = lacks_token(view) && !has_stable_addresses(view);
+    let is_ready_too_early = lacks_token(view) && !has_stable_addresses(view);
     // With convene, an early restart is safe regardless of the probe: the next server waits until
     // the previous one is a voter again.
-    let is_guarded = checks_voter || view.has_marker != Some(false);
-    if waits || is_guarded && !is_blind || !has_multiple_servers(view) {
+    let is_rollout_safe = checks_voter || view.has_marker != Some(false);
+    if has_min_ready_delay || is_rollout_safe && !is_ready_too_early || !has_multiple_servers(view)
+    {
         return None;
     }
     let fix = view.patch(
-        &view.object(),
+        &view.stateful_set_ref(),
         &json!({"spec": {"minReadySeconds": MIN_READY_SECONDS}}),
     );
-    let details = if is_blind {
+    let details = if is_ready_too_early {
         "with ACLs enabled and no token for convene, a server reports ready before it is a voter"
     } else {
         ""
@@ -129,6 +134,7 @@ pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(details, fix))
 }
 
+/// Finds an HTTP probe that targets convene on a port where convene does not listen.
 pub fn probe_port(view: &ClusterState) -> Option<Finding> {
     let probes = [
         &view.objects.container.liveness_probe,
@@ -141,7 +147,7 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
     let path = get.path.as_deref()?;
     let targets_convene = (path == "/live" || VOTER_PROBES.contains(&path))
         && joined_command(&view.objects.container).contains("convene");
-    if targets_convene && Setup::of(&view.objects).exits_before_agent() {
+    if targets_convene && LaunchMode::of(&view.objects).exits_before_agent() {
         return Some(view.finding(
             "with init or run --exec, no convene process remains to serve HTTP probes",
             "use exec probes with convene check, as in \
@@ -152,11 +158,11 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
         return None;
     };
     // The value may include an address.
-    let opened = option(&view.objects, "probe-port").pop();
-    let opened = opened.and_then(|value| value.rsplit(':').next()?.parse::<i32>().ok());
-    if let Some(opened) = opened.filter(|opened| targets_convene && *opened != port) {
+    let listening = option(&view.objects, "probe-port").pop();
+    let listening = listening.and_then(|value| value.rsplit(':').next()?.parse::<i32>().ok());
+    if let Some(listening) = listening.filter(|listening| targets_convene && *listening != port) {
         return Some(view.finding(
-            format!("the probe uses port {port}, but --probe-port is {opened}"),
+            format!("the probe uses port {port}, but --probe-port is {listening}"),
             "use the same port in the probes and in --probe-port",
         ));
     }
@@ -207,16 +213,17 @@ pub fn host_network_dns(view: &ClusterState) -> Option<Finding> {
 
 pub fn even_servers(view: &ClusterState) -> Option<Finding> {
     let replicas = view.servers.len();
-    // A scale-down removes the server with the highest ordinal.
-    let runs = view
+    // If only the last server is unscheduled, suggest removing it, since a scale-down removes the
+    // highest ordinal. Otherwise suggest one more server.
+    let scheduled = view
         .servers
         .iter()
         .take_while(|server| server.node.is_some());
-    let odd = match runs.count() {
-        runs if runs > 1 && runs + 1 == replicas => runs,
+    let odd = match scheduled.count() {
+        scheduled if scheduled > 1 && scheduled + 1 == replicas => scheduled,
         _ => replicas + 1,
     };
-    let scale = format!("# {UPDATE_MANIFEST_HINT}\n{}", view.scale(odd));
+    let scale = format!("# {UPDATE_MANIFEST_HINT}\n{}", view.scale_command(odd));
     let fix = view.chart_value_or(&format!("server.replicas: {odd}"), scale);
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
 }
@@ -279,11 +286,11 @@ fn keeps_data_in_memory(view: &ClusterState) -> Finding {
     let steps = [
         view.replace_flag("-dev", &["-server", &expect, &join]),
         view.delete_pods(),
-        view.kubectl(&format!("rollout status {}", view.object())),
+        view.kubectl(&format!("rollout status {}", view.stateful_set_ref())),
     ];
     let fix = format!(
         "{}\n{}\n# restore the data with consul snapshot restore",
-        view.save(view.reachable_server()),
+        view.snapshot_commands(view.reachable_server()),
         commented_out(&steps.join("\n"))
     );
     view.finding("with -dev, Consul keeps all data only in memory", fix)
@@ -299,7 +306,7 @@ pub fn claims_deleted(view: &ClusterState) -> Option<Finding> {
         .into_iter()
         .flatten()
         .find(|when| *when == "Delete")?;
-    let patch = view.keep_claims();
+    let patch = view.retain_claims_command();
     Some(view.finding(
         "",
         view.chart_value_or("server.persistentVolumeClaimRetentionPolicy: null", patch),
@@ -355,12 +362,12 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
         .status
         .as_ref()
         .filter(|status| status.expected_pods > 0)?;
-    let (servers, stay) = (status.expected_pods, status.desired_healthy);
-    let stop = servers - stay;
-    if stop == 1
-        || stop > 1
+    let (servers, must_stay) = (status.expected_pods, status.desired_healthy);
+    let evictable = servers - must_stay;
+    if evictable == 1
+        || evictable > 1
             && is_majority(
-                stay.unsigned_abs() as usize,
+                must_stay.unsigned_abs() as usize,
                 servers.unsigned_abs() as usize,
             )
     {
@@ -382,7 +389,7 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
     Some(Finding::new(
         object,
         format!(
-            "this PodDisruptionBudget allows {stop} of {servers} servers to be evicted at the \
+            "this PodDisruptionBudget allows {evictable} of {servers} servers to be evicted at the \
                  same time"
         ),
         fix,

@@ -2,9 +2,9 @@
 
 use super::check::Finding;
 use super::crashes::{exit_message, was_oom_killed};
-use super::diagnosis::{data_permission_error, shared_nodes};
+use super::failures::{data_permission_error, shared_nodes};
 use super::fixes::commented_out;
-use super::logged::{SETTLE_TIME, not_ready_since};
+use super::log_search::{SETTLE_TIME, not_ready_since};
 use super::zones;
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{ClusterState, InitContainer, PodState, RaftRole, Server};
@@ -77,7 +77,7 @@ pub const SIDECARS: [(&str, &str, &str); 3] = [
 ];
 
 pub fn not_running(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         // These findings are more specific.
         if data_permission_error(view, server).is_some()
             || shared_nodes(view, server).is_some()
@@ -96,8 +96,8 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
         {
             return Some(missing);
         }
-        let lacks = server.last_event().and_then(missing_object);
-        if lacks.is_some_and(|name| view.is_created_by_secure(name)) {
+        let missing_name = server.last_event().and_then(missing_object);
+        if missing_name.is_some_and(|name| view.is_created_by_secure(name)) {
             return Some(waits_for_secure(view, &why));
         }
         if view.is_slow(server) {
@@ -111,21 +111,25 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
             let why = "no volume was provisioned for the PersistentVolumeClaim".to_owned();
             return Some((why, view.kubectl("describe pvc")));
         } else if lost_volume.iter().any(|words| why.contains(words)) && view.accepts_writes() {
-            let empty = view.empty(&server.name);
+            let empty = view.wipe_server_command(&server.name);
             commented_out(&format!(
                 "# only if the node or zone of this volume is permanently lost. The server then \
                  rejoins with an empty disk\n\
                  {empty}"
             ))
         } else {
-            view.kubectl(&format!("describe {} pod/{}", view.object(), server.name))
+            view.kubectl(&format!(
+                "describe {} pod/{}",
+                view.stateful_set_ref(),
+                server.name
+            ))
         };
         Some((why, fix))
     })
 }
 
 pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let mut claims = view.objects.claims.items_or_empty().iter();
         let claim = claims.find(|claim| {
             claim.metadata.deletion_timestamp.is_some()
@@ -154,10 +158,10 @@ pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
 /// Returns the fix for a Pod that is unschedulable because every node already runs a server.
 fn too_few_nodes_fix(view: &ClusterState) -> String {
     // A scale-down removes the highest ordinals. Without a leader, their data may be needed.
-    let are_last = view
+    let unscheduled_are_last = view
         .servers
         .is_sorted_by_key(|server| server.node.is_none());
-    if !are_last || !view.accepts_writes() {
+    if !unscheduled_are_last || !view.accepts_writes() {
         return "add a node. Do not reduce the number of replicas, because that could remove a \
                 server that Consul needs"
             .to_owned();
@@ -176,17 +180,20 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
     // The anti-affinity of running Pods also repels new Pods, so replace the running ones first.
     let steps = [
         "# add a node, or let servers share a node".to_owned(),
-        view.scale(view.names(|server| server.node.is_some()).len()),
+        view.scale_command(
+            view.server_names_where(|server| server.node.is_some())
+                .len(),
+        ),
         view.patch_pods(&json!({"spec": {"affinity": affinity}})),
-        view.kubectl(&format!("rollout status {}", view.object())),
-        view.scale(view.servers.len()),
+        view.kubectl(&format!("rollout status {}", view.stateful_set_ref())),
+        view.scale_command(view.servers.len()),
     ];
     steps.join("\n")
 }
 
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
 fn waits_for_secure(view: &ClusterState, why: &str) -> (String, String) {
-    let secure = view.objects.secure.as_ref();
+    let secure = view.objects.secure_pod.as_ref();
     let unscheduled =
         secure.and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
     let details = match unscheduled {
@@ -240,6 +247,8 @@ fn missing_class(view: &ClusterState) -> Option<(String, String)> {
     Some((format!("no StorageClass is the default. {existing}"), fix))
 }
 
+/// Explains why a server's Pod is missing, unscheduled or failing. `None` if it runs or is starting
+/// normally.
 fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
     if server.pod.is_none() {
         // Kubernetes reports the cause only for the first missing Pod.
@@ -253,11 +262,11 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
             return Some(format!("the Pod cannot be created: {cause}"));
         }
         // Kubernetes may still be creating the Pods in order.
-        let is_missing = view.changing().is_empty();
+        let is_missing = view.settling_servers().is_empty();
         return is_missing.then(|| "the Pod does not exist".to_owned());
     }
     // A new Pod can wait for its volume, or for a Secret that another Pod creates.
-    let is_new = view.has_changed(server);
+    let is_new = view.has_changed_recently(server);
     if matches!(server.state, PodState::Unscheduled(_)) && !is_new {
         return Some(server.state.text().to_owned());
     }
@@ -270,6 +279,8 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
     containers.find_map(|container| why_waiting(view, container, server, is_new))
 }
 
+/// Explains why a container is not running. `is_new` means that the Pod has changed too recently
+/// for a missing object to count.
 fn why_waiting(
     view: &ClusterState,
     container: &ContainerStatus,
@@ -327,8 +338,8 @@ fn why_waiting(
 }
 
 pub fn not_deleted(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
-        let late = view
+    view.per_server_finding("pod", |server| {
+        let overdue = view
             .now
             .duration_since(server.pod.as_ref()?.metadata.deletion_timestamp.as_ref()?.0);
         let node = server.node.as_deref()?;
@@ -341,11 +352,11 @@ pub fn not_deleted(view: &ClusterState) -> Option<Finding> {
         let fix = commented_out(&format!(
             "# only if this node is powered off. Remove the taint when the node returns\n{taint}"
         ));
-        (late > SETTLE_TIME).then(|| {
+        (overdue > SETTLE_TIME).then(|| {
             (
                 format!(
                     "stuck for {} min, because its node is unreachable",
-                    late.as_mins()
+                    overdue.as_mins()
                 ),
                 fix,
             )
@@ -354,7 +365,7 @@ pub fn not_deleted(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn not_ready(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let pod = server
             .pod
             .as_ref()
@@ -386,7 +397,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
                 view.wait_for(&[server]),
             )
         } else {
-            (why, view.logs(&server.name))
+            (why, view.logs_command(&server.name))
         };
         (waited > SETTLE_TIME).then(|| {
             (
@@ -409,7 +420,7 @@ fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
 
 pub fn unprotected(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ConfigurationUnclear.to_string();
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let mut events = server.events.items_or_empty().iter();
         let event = events.rfind(|event| event.reason.as_ref() == Some(&reason));
         // The container may have restarted since the Event, with a repaired configuration.
@@ -424,7 +435,8 @@ pub fn unprotected(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn volumes_empty(view: &ClusterState) -> Option<Finding> {
-    let empty = view.names(|server| server.is_waiting_for(Reason::ClusterMarkerExists));
+    let empty =
+        view.server_names_where(|server| server.is_waiting_for(Reason::ClusterMarkerExists));
     if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
         return None;
     }
@@ -454,7 +466,7 @@ pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn same_node(view: &ClusterState) -> Option<Finding> {
-    let (node, servers) = zones::crowded(view, |server| server.node.as_ref())?;
+    let (node, servers) = zones::single_point_of_failure(view, |server| server.node.as_ref())?;
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOST) {
         move_server(view, &servers)
     } else {

@@ -1,6 +1,9 @@
 //! The problems that `doctor` can find.
 
 /// What a check looks for. Several checks can report the same problem with different severities.
+///
+/// The variant names are the check names that `doctor` prints, so they must not change. `table.rs`
+/// describes each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Problem {
     AuthorityEnds,

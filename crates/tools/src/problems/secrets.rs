@@ -16,16 +16,16 @@ const WARNING_REPEAT_WINDOW: SignedDuration = SignedDuration::from_secs(150);
 
 /// Reports a `SecretUnusable` warning from the log of `consul-secure`, which exits with the same
 /// reason if the problem keeps the servers from starting.
-pub fn secure_warns(view: &ClusterState) -> Option<Finding> {
+pub fn secure_reports_unusable_secret(view: &ClusterState) -> Option<Finding> {
     let (pod, reason) = (
-        view.objects.secure.as_ref()?,
+        view.objects.secure_pod.as_ref()?,
         Reason::SecretUnusable.to_string(),
     );
     let mut log = view.objects.secure_log.iter();
     let line = log.rfind(|line| line.text.contains(&reason))?;
     let fix = format!(
         "# correct the object as described in the message. consul-secure then reads it again\n{}",
-        view.secure_log()
+        view.secure_log_command()
     );
     (!is_ready(pod) || view.is_within(WARNING_REPEAT_WINDOW, line.time))
         .then(|| Finding::new("deployment/consul-secure", &line.text, fix))
@@ -80,13 +80,13 @@ fn is_locked_out(view: &ClusterState) -> bool {
 fn has_stale_key(server: &Server) -> bool {
     let used = server.disk.get().and_then(|disk| disk.keyring.first());
     used.zip(server.settings.gossip_key)
-        .is_some_and(|(used, set)| *used != set)
+        .is_some_and(|(used, configured)| *used != configured)
 }
 
 fn stale_keys(view: &ClusterState) -> Option<Finding> {
     let stale = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
     stale.first()?;
-    let fix = if view.objects.secure.is_some() {
+    let fix = if view.objects.secure_pod.is_some() {
         let read = format!(r"get secret {GOSSIP_SECRET} -o jsonpath='{{.data.gossip\.json}}'");
         let install = r#"exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); consul keyring -install="$key" && consul keyring -use="$key"'"#;
         format!(
@@ -108,14 +108,14 @@ pub(super) mod tests {
     use crate::problems::causes;
     use crate::problems::fixtures::*;
 
-    pub const CASES: &[Case] = &[(
+    pub const CASES: &[CheckCase] = &[(
         "SecretUnusable",
-        |view| secure_warns(view, JUST_NOW),
-        |view| secure_warns(view, LONG_AGO),
+        |view| add_secure_warning(view, JUST_NOW),
+        |view| add_secure_warning(view, LONG_AGO),
     )];
 
     /// Adds a ready `consul-secure` Pod that logged a warning at `time`.
-    fn secure_warns(view: &mut ClusterState, time: &str) {
+    fn add_secure_warning(view: &mut ClusterState, time: &str) {
         secure(view);
         view.objects.secure_log = vec![LogLine {
             time: time.parse().unwrap(),
@@ -137,7 +137,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_secret_without_a_key_is_found() {
+    fn reports_gossip_secret_without_a_key() {
         let mut view = with_keyrings([&[]; 3]);
         assert_eq!(reasons(&view), [""; 0]);
         for server in &mut view.servers {

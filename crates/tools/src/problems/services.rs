@@ -1,9 +1,9 @@
 //! Checks of the Services through which the servers discover and reach each other.
 
 use super::check::Finding;
-use super::exposure::target;
+use super::exposure::target_port;
 use super::manifests::{has_multiple_servers, needs_leader, selects};
-use super::setup::{self, Setup, has_stable_addresses, per_pod_service};
+use super::setup::{self, LaunchMode, has_stable_addresses, per_pod_service};
 use crate::cluster::ClusterState;
 use crate::cluster::objects::joined_command;
 use crate::collect::pod::cluster_ips;
@@ -28,7 +28,7 @@ fn is_headless(service: &Service) -> bool {
 }
 
 /// How the servers depend on a Service to find each other.
-enum Lookup {
+enum DiscoveryService {
     /// The manifest names this Service.
     Named(String),
     /// The discovery source comes from a default, an environment variable or a config file, and is
@@ -38,7 +38,7 @@ enum Lookup {
     NoService,
 }
 
-fn lookup(view: &ClusterState) -> Lookup {
+fn discovery_service(view: &ClusterState) -> DiscoveryService {
     let sources = setup::sources(&view.objects);
     let own = view.objects.stateful_set.service_name.as_deref();
 
@@ -58,7 +58,7 @@ fn lookup(view: &ClusterState) -> Lookup {
             .find(|label| !label.starts_with('_') && view.server(label).is_none())
     });
     if let Some(name) = named.find(|name| own == Some(*name) || selects_servers(view, name)) {
-        return Lookup::Named(name.to_owned());
+        return DiscoveryService::Named(name.to_owned());
     }
 
     if sources.is_empty()
@@ -66,9 +66,9 @@ fn lookup(view: &ClusterState) -> Lookup {
             .iter()
             .any(|source| source == "statefulset" || source.contains('$'))
     {
-        Lookup::Likely
+        DiscoveryService::Likely
     } else {
-        Lookup::NoService
+        DiscoveryService::NoService
     }
 }
 
@@ -88,12 +88,12 @@ fn selects_servers(view: &ClusterState, name: &str) -> bool {
 pub fn headless_service(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let own = objects.stateful_set.service_name.as_deref();
-    let lookup = lookup(view);
-    let name = match &lookup {
+    let discovery = discovery_service(view);
+    let name = match &discovery {
         _ if !has_multiple_servers(view) => return None,
-        Lookup::Named(name) => name,
-        Lookup::Likely => own?,
-        Lookup::NoService => return None,
+        DiscoveryService::Named(name) => name,
+        DiscoveryService::Likely => own?,
+        DiscoveryService::NoService => return None,
     };
     let service = if own == Some(name) {
         objects.headless.get()?.as_ref()
@@ -124,7 +124,7 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
             ),
         ),
         // Applications use this Service, so it must not route to servers that are not ready.
-        Some(_) if matches!(lookup, Lookup::Named(_)) => (
+        Some(_) if matches!(discovery, DiscoveryService::Named(_)) => (
             "this Service is not headless, and routes only to ready servers",
             format!(
                 "keep this Service for your applications. Create another one, {headless}, and \
@@ -137,7 +137,7 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn server_service(view: &ClusterState) -> Option<Finding> {
-    view.each("service", |server| {
+    view.per_server_finding("service", |server| {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
         // it stops.
@@ -181,30 +181,32 @@ pub fn moved_port(view: &ClusterState) -> Option<Finding> {
             }
             let ports = service.spec.as_ref()?.ports.iter().flatten();
             let targets: Vec<_> = ports
-                .filter_map(|port| Some((target(view, port)?, &port.protocol)))
+                .filter_map(|port| Some((target_port(view, port)?, &port.protocol)))
                 .collect();
-            let (usual, port) = targets.iter().find_map(|(usual, protocol)| {
-                let port = moved.get(usual)?;
-                let is_used = moved.values().any(|other| other == usual);
-                (!is_used && !targets.contains(&(*port, protocol))).then_some((usual, port))
+            let (default_port, port) = targets.iter().find_map(|(default_port, protocol)| {
+                let port = moved.get(default_port)?;
+                let is_used = moved.values().any(|other| other == default_port);
+                (!is_used && !targets.contains(&(*port, protocol))).then_some((default_port, port))
             })?;
             let fix = format!(
                 "# set targetPort to {port}, here and in your manifest\n{}",
                 view.kubectl(&format!("edit service {name}"))
             );
-            let details = format!("the servers listen on port {port} instead of {usual}");
+            let details = format!("the servers listen on port {port} instead of {default_port}");
             Some(Finding::new(format!("service/{name}"), details, fix))
         })
 }
 
+/// Finds servers without a per-Pod Service, whose address changes on every restart.
 pub fn server_address(view: &ClusterState) -> Option<Finding> {
-    let servers = view
-        .names(|server| server.service.get().is_some() && per_pod_service(view, server).is_none());
+    let servers = view.server_names_where(|server| {
+        server.service.get().is_some() && per_pod_service(view, server).is_none()
+    });
     if servers.is_empty() || !has_multiple_servers(view) {
         return None;
     }
-    let fix = match Setup::of(&view.objects) {
-        Setup::Plain => add_convene(view),
+    let fix = match LaunchMode::of(&view.objects) {
+        LaunchMode::Plain => add_convene(view),
         _ if view.is_hashicorps_chart() => {
             "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
         }
@@ -226,15 +228,15 @@ pub fn server_address(view: &ClusterState) -> Option<Finding> {
 /// Finds servers that advertise their Pod IP despite having a per-Pod Service. Uses the Raft peer
 /// list, which needs no token.
 pub fn service_not_advertised(view: &ClusterState) -> Option<Finding> {
-    if Setup::of(&view.objects) == Setup::Plain {
+    if LaunchMode::of(&view.objects) == LaunchMode::Plain {
         return None;
     }
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         let peers = &server.agent.get()?.peers;
         let is_peer = |address: &IpAddr| peers.iter().any(|peer| peer.ip() == *address);
-        let of_service = cluster_ips(service);
-        if of_service.is_empty() || of_service.iter().any(is_peer) || is_terminating(pod) {
+        let service_ips = cluster_ips(service);
+        if service_ips.is_empty() || service_ips.iter().any(is_peer) || is_terminating(pod) {
             return None;
         }
         let advertised = addresses(pod).into_iter().find(is_peer)?;
@@ -247,6 +249,7 @@ pub fn service_not_advertised(view: &ClusterState) -> Option<Finding> {
     })
 }
 
+/// Returns the advice for servers that do not use convene yet.
 fn add_convene(view: &ClusterState) -> String {
     // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
     // convene.
@@ -271,7 +274,7 @@ pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
     let hook = setup::pre_stop(&view.objects)?;
     let leaves =
         hook.contains("consul leave") && has_stable_addresses(view) && has_multiple_servers(view);
-    let fix = if Setup::of(&view.objects).exits_before_agent() {
+    let fix = if LaunchMode::of(&view.objects).exits_before_agent() {
         "replace consul leave with convene leave, as in \
          deploy/examples/init-container-selector.yaml"
             .to_owned()
@@ -285,7 +288,7 @@ pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
 pub(super) mod tests {
     use crate::problems::fixtures::*;
 
-    pub const CASES: &[Case] = &[
+    pub const CASES: &[CheckCase] = &[
         (
             "ServerService",
             |view| {

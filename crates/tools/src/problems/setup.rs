@@ -13,7 +13,7 @@ use kube::ResourceExt;
 use serde_json::{Map, json};
 
 /// The environment variables from which convene reads its ACL token.
-const TOKENS: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
+const TOKEN_VARIABLES: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
 /// The name that the suggested fix uses for the token's Secret and volume.
 const TOKEN_SECRET: &str = "convene-token";
 /// The default of `--grace-period`, in seconds, which is enough for any leave.
@@ -21,7 +21,7 @@ const GRACE_PERIOD_S: u64 = 30;
 
 /// How convene starts the servers, as inferred from the manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Setup {
+pub enum LaunchMode {
     /// The manifest does not mention convene.
     Plain,
     /// `convene run`, which also stops the agent.
@@ -32,7 +32,7 @@ pub enum Setup {
     Init,
 }
 
-impl Setup {
+impl LaunchMode {
     pub fn of(objects: &Objects) -> Self {
         let container = &objects.container;
         let arguments = arguments(container);
@@ -60,6 +60,7 @@ impl Setup {
     }
 }
 
+/// Returns the value of a container's environment variable.
 fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
     let mut variables = container.env.iter().flatten();
     let variable = variables.rfind(|variable| variable.name == name)?;
@@ -119,11 +120,11 @@ pub fn sources(objects: &Objects) -> Vec<String> {
 
 /// Whether convene handles the server's shutdown.
 pub fn convene_handles_shutdown(objects: &Objects) -> bool {
-    match Setup::of(objects) {
-        Setup::Plain => false,
-        Setup::Run => true,
+    match LaunchMode::of(objects) {
+        LaunchMode::Plain => false,
+        LaunchMode::Run => true,
         // A custom script may call `convene leave`.
-        Setup::Exec | Setup::Init => pre_stop(objects)
+        LaunchMode::Exec | LaunchMode::Init => pre_stop(objects)
             .is_some_and(|hook| calls(&split(&hook), "leave") || hook.ends_with(".sh")),
     }
 }
@@ -136,7 +137,7 @@ pub fn pre_stop(objects: &Objects) -> Option<String> {
 
 /// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set. `None` if
 /// they are unknown.
-fn inherited(view: &ClusterState) -> Option<&[String]> {
+fn variables_from_env_from(view: &ClusterState) -> Option<&[String]> {
     if view.objects.container.env_from.iter().flatten().count() == 0 {
         return Some(&[]);
     }
@@ -157,7 +158,7 @@ pub fn per_pod_service<'a>(view: &ClusterState, server: &'a Server) -> Option<&'
         !pod.labels().contains_key(REACHABLE)
     } else {
         let advertised = server.addresses.first();
-        Setup::of(&view.objects) == Setup::Plain
+        LaunchMode::of(&view.objects) == LaunchMode::Plain
             && server.agent.get().is_some()
             && advertised.is_some_and(|address| addresses(pod).contains(address))
     };
@@ -172,7 +173,10 @@ pub fn has_stable_addresses(view: &ClusterState) -> bool {
 }
 
 pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
-    let ignored = ignored_in(&view.objects.container, inherited(view).unwrap_or_default());
+    let ignored = ignored_in(
+        &view.objects.container,
+        variables_from_env_from(view).unwrap_or_default(),
+    );
     // Offer no command, because a rollout with different settings can split the cluster.
     let fix = "remove these environment variables, or move their settings to flags or a config \
                file. These settings are not in effect yet: changing the datacenter or data \
@@ -181,9 +185,9 @@ pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
     (!ignored.is_empty()).then(|| view.finding(ignored.join(", "), fix))
 }
 
-pub fn bootstrap_flag(view: &ClusterState) -> Option<Finding> {
+pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
     let replicas = view.servers.len();
-    if Setup::of(&view.objects) != Setup::Init || replicas < 2 {
+    if LaunchMode::of(&view.objects) != LaunchMode::Init || replicas < 2 {
         return None;
     }
     // Parse the command both as given, which keeps an `-hcl` value intact, and as a shell script.
@@ -195,11 +199,13 @@ pub fn bootstrap_flag(view: &ClusterState) -> Option<Finding> {
     let fix = format!(
         "# remove -bootstrap and -bootstrap-expect=1 from both containers, also in your manifest. \
          Give convene init --expect={replicas} instead\n{}",
-        view.kubectl(&format!("edit {}", view.object()))
+        view.kubectl(&format!("edit {}", view.stateful_set_ref()))
     );
     is_set.then(|| view.finding("", fix))
 }
 
+/// Finds a termination grace period that is shorter than the one convene assumes when it cannot
+/// read its own Pod.
 pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let actual = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
@@ -229,7 +235,7 @@ fn reads_pods(view: &ClusterState) -> bool {
 /// Returns the `--grace-period` that applies to shutdown, in seconds. `None` if the manifest does
 /// not reveal it.
 fn assumed_grace_period(objects: &Objects) -> Option<u64> {
-    let command = if Setup::of(objects).exits_before_agent() {
+    let command = if LaunchMode::of(objects).exits_before_agent() {
         split(&pre_stop(objects)?)
     } else {
         arguments(&objects.container)
@@ -249,7 +255,7 @@ fn assumed_grace_period(objects: &Objects) -> Option<u64> {
 pub fn lacks_token(view: &ClusterState) -> bool {
     let (objects, container) = (&view.objects, &view.objects.container);
     // In HashiCorp's chart, convene reads the chart's own token.
-    if Setup::of(objects) == Setup::Plain || view.is_hashicorps_chart() {
+    if LaunchMode::of(objects) == LaunchMode::Plain || view.is_hashicorps_chart() {
         return false;
     }
     let needs_token = view.agents().any(|(server, agent)| {
@@ -259,7 +265,7 @@ pub fn lacks_token(view: &ClusterState) -> bool {
             .map_or(agent.is_denied, |runtime_config| !runtime_config.is_open);
         denies && !server.settings.has_default_token
     });
-    let Some(inherited) = inherited(view) else {
+    let Some(inherited) = variables_from_env_from(view) else {
         return false;
     };
     let scripts = format!(
@@ -267,7 +273,7 @@ pub fn lacks_token(view: &ClusterState) -> bool {
         joined_command(container),
         pre_stop(objects).unwrap_or_default()
     );
-    let has_token = TOKENS.iter().any(|name| {
+    let has_token = TOKEN_VARIABLES.iter().any(|name| {
         variable(container, name).is_some_and(|value| !value.is_empty())
             || inherited.iter().any(|other| other == name)
             || scripts.contains(name)
@@ -285,8 +291,8 @@ pub fn token_missing(view: &ClusterState) -> Option<Finding> {
                        without operator:read, convene cannot check whether a server is a voter\n\
                        without agent:write, convene cannot make a server rejoin its peers"
         .to_owned();
-    let mut fix = give_token(view);
-    if Setup::of(&view.objects).exits_before_agent() {
+    let mut fix = mount_token_commands(view);
+    if LaunchMode::of(&view.objects).exits_before_agent() {
         details += "\n\
                     without agent:write, a server leaves on SIGINT. That leave can be \
                     interrupted, and with init or run --exec, no convene process remains to \
@@ -299,7 +305,7 @@ pub fn token_missing(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the commands that mount a token Secret into every container that runs convene.
-fn give_token(view: &ClusterState) -> String {
+fn mount_token_commands(view: &ClusterState) -> String {
     let with_token = |container: &Container| {
         json!([{
             "name": container.name,

@@ -1,10 +1,11 @@
 //! The table of all checks, and the functions that run them.
 
-use super::check::{Check, CheckOutcome, Finding, Need, OutageRelevance, Severity};
-use super::logged::SETTLE_TIME;
+use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Severity};
+use super::log_search::SETTLE_TIME;
 use super::{
-    Problem, agents, applications, auto_repair, backups, clients, coverage, crashes, diagnosis,
-    exposure, foreign, identity, logs, manifests, pods, secrets, services, setup, wiring, zones,
+    Problem, agents, applications, auto_repair, backups, clients, crashes, exposure, failures,
+    foreign, identity, logs, manifests, pods, role_coverage, secrets, services, setup, wiring,
+    zones,
 };
 use crate::cluster::ClusterState;
 
@@ -17,39 +18,41 @@ macro_rules! checks {
             severity: Severity::$severity,
             kind: OutageRelevance::$kind,
             description: $description,
-            needs: &[$(Need::$need),*],
+            needs: &[$(CheckInput::$need),*],
             find: $find,
         },)+];
     };
 }
 
+// Each row has the problem, its severity, its `OutageRelevance`, the inputs that are needed to rule
+// it out, the function that looks for it, and its description.
 checks! {
     TwoClusters Error Outage [Agents] agents::two_clusters,
         "The servers belong to different clusters.";
     ForeignServers Error Related [Agents, AllPods] foreign::foreign_servers,
         "Servers of another cluster are Raft peers of this one, so either cluster can overwrite \
          the other's data.";
-    DiskFull Error Cause [ContainerFiles, Logs] diagnosis::disk_full,
+    DiskFull Error Cause [ContainerFiles, Logs] failures::disk_full,
         "A server's disk is full, so it can neither vote nor persist writes.";
-    LogSealed Error Cause [Logs] diagnosis::log_sealed,
+    LogSealed Error Cause [Logs] failures::log_sealed,
         "A server's disk was full, and its Raft log rejects all writes until the agent restarts.";
-    NotStoring Error Related [Agents] diagnosis::not_storing,
+    NotStoring Error Related [Agents] failures::not_storing,
         "A server is not persisting writes, so it does not count toward the quorum. If it is the \
          leader, Consul accepts no writes.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "A server ran out of memory and was killed by the kernel.";
-    CertificateRejected Error Cause [Logs] diagnosis::certificate_rejected,
+    CertificateRejected Error Cause [Logs] failures::certificate_rejected,
         "The servers reject each other's TLS certificates.";
-    ServerPortClosed Error Cause [Logs] diagnosis::server_port_closed,
+    ServerPortClosed Error Cause [Logs] failures::server_port_closed,
         "The servers are running, but cannot connect to each other's RPC port.";
-    DataNotReadable Error Cause [Logs] diagnosis::data_not_readable,
+    DataNotReadable Error Cause [Logs] failures::data_not_readable,
         "The agent cannot start, because it lacks permission to open its data directory.";
-    ProbeKillsServers Error Cause [Events] diagnosis::probe_kills_servers,
+    ProbeKillsServers Error Cause [Events] failures::probe_kills_servers,
         "Kubernetes restarts healthy servers, because their liveness probe fails.";
-    VolumesOnOneNode Error Cause [VolumeNodeAffinity] diagnosis::volumes_on_one_node,
+    VolumesOnOneNode Error Cause [VolumeNodeAffinity] failures::volumes_on_one_node,
         "The volumes of several servers are bound to the same node, but Pod anti-affinity \
          forbids the servers from sharing it.";
-    DataDiverged Error Cause [Agents] diagnosis::data_diverged,
+    DataDiverged Error Cause [Agents] failures::data_diverged,
         "A server has data that the leader lacks. This happens when a stale disk returns after a \
          recovery.";
     LeaderNotTracked Error Cause [Agents] agents::leader_not_tracked,
@@ -66,7 +69,7 @@ checks! {
     ConfigNotLoaded Error Related [] wiring::config_not_loaded,
         "The agents do not load the config file that `convene init` writes.";
     InitMismatch Error Related [] wiring::init_mismatch,
-        "The init container and the agent differ in `-server` or in their data directory.";
+        "The init container and the agent disagree on `-server` or on the data directory.";
     KubernetesUnavailable Error Related [Logs] wiring::api_unavailable,
         "The servers cannot reach the Kubernetes API, which delays or blocks their start.";
     OrderedStart Error Related [] wiring::ordered_start,
@@ -75,11 +78,11 @@ checks! {
     DiscoveryFailed Error Related [Logs] wiring::discovery_failed,
         "The servers cannot look each other up, because DNS or the Kubernetes API returns an error.";
     NoServerFound Error Related [Logs] wiring::no_server_found,
-        "The DNS name or selector for discovery does not lead to the servers.";
+        "The DNS name or selector for discovery matches none of the servers.";
     GossipUnreachable Error Related [Logs] wiring::gossip_unreachable,
-        "The servers cannot join each other at their gossip port.";
+        "The servers cannot reach each other's gossip port, so they cannot join.";
     PeerUnreachable Error Related [Logs] wiring::peer_unreachable,
-        "The servers find each other, but get no response at the server port.";
+        "The servers discover each other, but get no response on the server RPC port.";
     TooFewServers Error Related [Logs] wiring::too_few_servers,
         "Discovery returns fewer servers than a new cluster needs.";
     ExpectUnknown Error Related [Logs] wiring::expect_unknown,
@@ -105,8 +108,9 @@ checks! {
         "Two servers have the same node name, so they cannot join each other.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
         "The servers use an ACL token that does not exist in Consul.";
-    SecretUnusable Error Related [] secrets::secure_warns,
-        "`consul-secure` cannot use a Secret or a certificate.";
+    SecretUnusable Error Related [] secrets::secure_reports_unusable_secret,
+        "The `consul-secure` Deployment, which manages the cluster's credentials, cannot use a \
+         Secret or a certificate.";
     SecretUnusable Error NotUrgent [ContainerFiles] secrets::gossip_not_encrypted,
         "Gossip is not encrypted, because the servers' Secret contains no usable key.";
     VolumesEmpty Error Outage [Events] pods::volumes_empty,
@@ -122,7 +126,7 @@ checks! {
         "The probes use a port that `convene run` does not listen on.";
     ServerService Error Related [Services] services::server_service,
         "A server is unreachable through its per-Pod Service.";
-    BootstrapForced Error Related [] setup::bootstrap_flag,
+    BootstrapForced Error Related [] setup::bootstrap_forced,
         "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
          override. A server with an empty disk would bootstrap a second cluster, so it cannot \
          start.";
@@ -131,12 +135,12 @@ checks! {
          when their Pods are deleted.";
     OpenApi Error NotUrgent [Token, Services, Ingresses] exposure::open_api,
         "Consul's API is reachable from outside the Kubernetes cluster without an ACL token.";
-    DiskNearlyFull Warning Related [ContainerFiles] diagnosis::disk_nearly_full,
+    DiskNearlyFull Warning Related [ContainerFiles] failures::disk_nearly_full,
         "A server's disk is nearly full. The server stops working when it fills up.";
-    AuthorityEnds Warning NotUrgent [ContainerFiles] diagnosis::ca_expiring,
+    AuthorityEnds Warning NotUrgent [ContainerFiles] failures::ca_expiring,
         "The CA certificate expires within 90 days. After that, the servers reject each other's \
          connections.";
-    CertificateEnds Warning NotUrgent [ContainerFiles] diagnosis::certificate_expiring,
+    CertificateEnds Warning NotUrgent [ContainerFiles] failures::certificate_expiring,
         "A server's certificate expires soon and has not been renewed.";
     NodeIdChanged Warning Related [Logs] identity::started_with_new_id,
         "`-node-id` has changed. If all node IDs change at the same time, the cluster may be \
@@ -185,7 +189,8 @@ checks! {
         "Raft still lists a non-voter that no longer exists, so autopilot reports the cluster as \
          unhealthy.";
     VoterMissing Warning NotUrgent [Token] agents::voter_missing,
-        "Some servers of the StatefulSet are not voters.";
+        "Some servers of the StatefulSet are not voters, so the cluster may tolerate fewer \
+         failures.";
     EvenServers Warning NotUrgent [] manifests::even_servers,
         "An even number of servers adds no fault tolerance: four servers tolerate one failure, \
          just like three.";
@@ -204,7 +209,7 @@ checks! {
     SameZone Warning Related [Nodes] zones::same_zone,
         "Most servers run in one zone, although other zones are available. If that zone fails, \
          the cluster loses quorum.";
-    ServerNotInRole Warning NotUrgent [Roles] coverage::server_not_in_role,
+    ServerNotInRole Warning NotUrgent [Roles] role_coverage::server_not_in_role,
         "The StatefulSet has more replicas than convene's Role covers. The additional servers \
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";
     ServerAddress Warning NotUrgent [Services] services::server_address,
@@ -216,7 +221,7 @@ checks! {
         "A Service targets one of Consul's default ports, but the servers listen on a different \
          port.";
     AutopilotCleanup Warning NotUrgent [Token] agents::autopilot_cleanup,
-        "Consul's autopilot can remove a server from the cluster while that server only restarts.";
+        "Consul's autopilot can remove a server from the cluster while that server is restarting.";
     GossipKeyDiffers Warning NotUrgent [Logs] logs::clients_gossip_key,
         "Clients cannot join, because their gossip key differs from the servers' key.";
     GossipKeyDiffers Warning NotUrgent [ContainerFiles] secrets::key_not_used,
@@ -241,18 +246,20 @@ checks! {
         "A load balancer exposes Consul's API, without an ACL token, to some networks outside \
          the Kubernetes cluster.";
     NotSynced Warning NotUrgent [AllPods] applications::not_synced,
-        "Pods with Consul service annotations run on nodes without `convene sync`.";
+        "Pods with Consul service annotations run on nodes without `convene sync`, so their \
+         services may not be registered.";
     CpuLimit Warning NotUrgent [] manifests::cpu_limit,
         "A low CPU limit can throttle the leader until it loses leadership.";
 }
 
-/// The findings that follow from any mistake in a new StatefulSet.
+/// The findings that any mistake in a new StatefulSet causes, and that are therefore listed last.
 const SYMPTOMS: [Problem; 3] = [
     Problem::NoLeader,
     Problem::NotBootstrapped,
     Problem::PodNotReady,
 ];
 
+/// The result of running all checks.
 #[derive(Debug, Default)]
 pub struct DoctorReport {
     pub findings: Vec<(&'static Check, Finding)>,
@@ -260,6 +267,7 @@ pub struct DoctorReport {
     pub not_checked: Vec<String>,
 }
 
+/// Runs all checks, and drops or reorders findings so that the most useful one comes first.
 pub fn examine(view: &ClusterState) -> DoctorReport {
     let mut report = DoctorReport::default();
     for check in CHECKS {
@@ -269,7 +277,7 @@ pub fn examine(view: &ClusterState) -> DoctorReport {
             CheckOutcome::Unknown(reasons) => report.not_checked.extend(reasons),
         }
     }
-    let changing = view.changing().join(", ");
+    let changing = view.settling_servers().join(", ");
     if !changing.is_empty() {
         let seconds = SETTLE_TIME.as_secs();
         report.not_checked.push(format!(

@@ -5,15 +5,15 @@ use super::*;
 use std::collections::BTreeSet;
 use std::process::Command;
 
-const CASES: &[&[Case]] = &[
+const CASES: &[&[CheckCase]] = &[
     agents::tests::CASES,
     applications::tests::CASES,
     auto_repair::tests::CASES,
     backups::tests::CASES,
     clients::tests::CASES,
-    coverage::tests::CASES,
+    role_coverage::tests::CASES,
     crashes::tests::CASES,
-    diagnosis::tests::CASES,
+    failures::tests::CASES,
     exposure::tests::CASES,
     foreign::tests::CASES,
     identity::tests::CASES,
@@ -25,9 +25,9 @@ const CASES: &[&[Case]] = &[
     setup::tests::CASES,
     zones::tests::CASES,
 ];
-const FIXES: &[&[Fix]] = &[
+const FIXES: &[&[FixCase]] = &[
     agents::tests::FIXES,
-    diagnosis::tests::FIXES,
+    failures::tests::FIXES,
     logs::tests::FIXES,
     manifests::tests::FIXES,
     pods::tests::FIXES,
@@ -55,15 +55,15 @@ fn fixes_contain_expected_text() {
 }
 
 #[test]
-fn a_fix_that_is_pasted_whole_destroys_no_data() {
+fn pasting_a_whole_fix_destroys_no_data() {
     for view in faulty_views() {
-        let mut destroys = vec!["pvc/", "delete configmap", "kubectl taint", " --yes"];
+        let mut destructive = vec!["pvc/", "delete configmap", "kubectl taint", " --yes"];
         if !view.objects.keeps_data() {
-            destroys.extend(["delete pod", "patch statefulset"]);
+            destructive.extend(["delete pod", "patch statefulset"]);
         }
         for (check, finding) in findings(&view) {
             let mut runs = finding.fix.lines().filter(|line| !line.starts_with('#'));
-            let found = runs.find(|line| destroys.iter().any(|words| line.contains(words)));
+            let found = runs.find(|line| destructive.iter().any(|words| line.contains(words)));
             assert_eq!(found, None, "{}", check.reason);
         }
     }
@@ -97,11 +97,11 @@ fn every_fix_is_valid_shell_syntax() {
 
 #[test]
 fn each_check_finds_its_case_and_no_other() {
-    for (reason, finds, finds_not) in CASES.concat() {
+    for (reason, apply_fault, apply_harmless_change) in CASES.concat() {
         let (mut found, mut harmless) = (deploy_server(3), deploy_server(3));
-        finds(&mut found);
+        apply_fault(&mut found);
         assert_eq!(reasons(&found), [reason]);
-        finds_not(&mut harmless);
+        apply_harmless_change(&mut harmless);
         assert_eq!(
             reasons(&harmless),
             [""; 0],
@@ -238,7 +238,7 @@ fn check_with_missing_inputs_is_unknown() {
             .unwrap()
             .run(view)
     };
-    let hidden: [(&str, Change); 4] = [
+    let hidden: [(&str, ViewMutation); 4] = [
         ("DisruptionBudget", |view| {
             view.objects.budgets = Known::Unknown("why".into())
         }),
@@ -274,7 +274,7 @@ fn non_urgent_findings_are_hidden_during_an_outage() {
 }
 
 #[test]
-fn nothing_is_found_where_only_pods_and_services_can_be_read() {
+fn no_findings_if_only_pods_and_services_are_readable() {
     let mut view = deploy_server(3);
     make_all_unreachable(&mut view);
     (view.objects.services, view.objects.budgets, view.has_marker) = Default::default();
@@ -283,7 +283,7 @@ fn nothing_is_found_where_only_pods_and_services_can_be_read() {
 }
 
 #[test]
-fn only_the_claim_with_the_data_is_deleted() {
+fn wiping_a_server_deletes_only_its_data_pvc() {
     let deleted = |command: &str, data: &str| {
         let mut view = deploy_server(3);
         args(&mut view, &[command]);
@@ -294,7 +294,7 @@ fn only_the_claim_with_the_data_is_deleted() {
         let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
         let mount = mounts.iter_mut().find(|mount| mount.name == "data");
         mount.unwrap().mount_path = data.to_owned();
-        let command = view.empty("consul-server-2");
+        let command = view.wipe_server_command("consul-server-2");
         let claim = command.split(' ').find(|word| word.starts_with("pvc/"));
         claim.map(str::to_owned)
     };

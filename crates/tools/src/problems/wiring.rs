@@ -4,8 +4,8 @@
 //! convene's own [`Diagnosis`], with the same reason and message as in the Pod's log.
 
 use super::check::Finding;
-use super::diagnosis::server_port_closed;
-use super::logged::not_ready_since;
+use super::failures::server_port_closed;
+use super::log_search::not_ready_since;
 use super::manifests;
 use crate::cluster::{ClusterState, Diagnosis, PodState, Server, Storage};
 use convene_consul::agent_command::check_pod;
@@ -65,7 +65,7 @@ pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
     manifests::ordered_start(view).filter(|_| is_deadlocked)
 }
 
-/// Reports `OrderedReady` while it does no harm yet.
+/// Reports `OrderedReady` while it is only a risk, and is not blocking any Pod.
 pub fn ordered_start_risk(view: &ClusterState) -> Option<Finding> {
     manifests::ordered_start(view).filter(|_| ordered_start(view).is_none())
 }

@@ -47,13 +47,13 @@ pub fn spreads(pod: &PodSpec, label: &str) -> bool {
 }
 
 /// Returns a node or zone whose failure would lose quorum, and the servers in it.
-pub fn crowded(
+pub fn single_point_of_failure(
     view: &ClusterState,
     place_of: fn(&Server) -> Option<&String>,
 ) -> Option<(&String, Vec<&str>)> {
     let replicas = view.servers.len();
     view.servers.iter().filter_map(place_of).find_map(|place| {
-        let servers = view.names(|server| place_of(server) == Some(place));
+        let servers = view.server_names_where(|server| place_of(server) == Some(place));
         let here = servers.len();
         // With exactly half of the servers in one place, moving one may not help: see
         // `EvenServers`.
@@ -69,13 +69,13 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
         .nodes
         .items_or_empty()
         .iter()
-        .filter(|node| accepts(view, node))
+        .filter(|node| is_eligible_node(view, node))
         .filter_map(|node| node.labels().get(ZONE))
         .collect();
     if zones.len() < ENOUGH_ZONES || view.servers.len() < ENOUGH_ZONES {
         return None;
     }
-    let (zone, servers) = crowded(view, |server| server.zone.as_ref())?;
+    let (zone, servers) = single_point_of_failure(view, |server| server.zone.as_ref())?;
     let rule = constraint(&view.objects.stateful_set.selector);
     let move_one = "# a volume cannot move between zones. While all servers are healthy, replace \
                     the volume of one server in this zone: \
@@ -96,7 +96,7 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
 
 /// Whether the servers could be scheduled on a node. Tainted nodes are assumed to be reserved for
 /// other workloads.
-fn accepts(view: &ClusterState, node: &Node) -> bool {
+fn is_eligible_node(view: &ClusterState, node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
     let selector = view.objects.pod_spec.node_selector.iter().flatten();
     spec.taints
@@ -112,7 +112,7 @@ fn accepts(view: &ClusterState, node: &Node) -> bool {
 pub(super) mod tests {
     use crate::problems::fixtures::*;
 
-    pub const CASES: &[Case] = &[
+    pub const CASES: &[CheckCase] = &[
         (
             "SameZone",
             |view| zones(view, &["a", "a", "b", "c"]),

@@ -41,22 +41,22 @@ async fn try_write(
         name: name.to_owned(),
     };
     let view = view_of(kube.get(name).await?.ok_or(missing)?);
-    let mut note = view.rescue.clone().unwrap_or_default();
-    if note.by != current_operator() && view.is_within(ABANDONED_AFTER, note.at) {
-        return Ok(Some(note.by));
+    let mut record = view.rescue.clone().unwrap_or_default();
+    if record.by != current_operator() && view.is_within(ABANDONED_AFTER, record.at) {
+        return Ok(Some(record.by));
     }
     // Record the StatefulSet's update strategy again, because it may have changed since an earlier
     // run. While a rescue has paused rollouts, keep the recorded original instead.
     if view.paused_strategy().is_none() {
-        note.strategy = json!(view.objects.stateful_set.update_strategy);
+        record.strategy = json!(view.objects.stateful_set.update_strategy);
     }
-    (note.by, note.at) = (current_operator(), view.now);
-    note.done.extend(milestone.map(Milestone::stored_name));
+    (record.by, record.at) = (current_operator(), view.now);
+    record.done.extend(milestone.map(Milestone::stored_name));
     let version = &view.objects.metadata.resource_version;
     patch(
         kube,
         &view,
-        &json!(json!(note).to_string()),
+        &json!(json!(record).to_string()),
         version.as_deref(),
     )
     .await?;
@@ -72,11 +72,11 @@ pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> 
     if view
         .rescue
         .as_ref()
-        .is_none_or(|note| note.by != current_operator())
+        .is_none_or(|record| record.by != current_operator())
     {
         return Ok(());
     }
-    let earlier = earlier.map(|note| json!(note).to_string());
+    let earlier = earlier.map(|record| json!(record).to_string());
     patch(kube, &view, &json!(earlier), None).await
 }
 
@@ -87,11 +87,11 @@ pub async fn remove(kube: &Kube, view: &ClusterState) -> Result<(), Error> {
 async fn patch(
     kube: &Kube,
     view: &ClusterState,
-    note: &Value,
+    record: &Value,
     version: Option<&str>,
 ) -> Result<(), Error> {
     let metadata =
-        json!({"resourceVersion": version, "annotations": {RescueRecord::ANNOTATION: note}});
+        json!({"resourceVersion": version, "annotations": {RescueRecord::ANNOTATION: record}});
     kube.patch::<StatefulSet>(&view.name, &json!({ "metadata": metadata }))
         .await
 }

@@ -7,11 +7,11 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 /// The gzip magic number.
-const GZIP: &[u8] = b"\x1f\x8b";
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// The files in an archive written by `consul snapshot save`.
-const SNAPSHOT: [&str; 3] = ["meta.json", "state.bin", "SHA256SUMS"];
+const SNAPSHOT_FILES: [&str; 3] = ["meta.json", "state.bin", "SHA256SUMS"];
 /// The tar block size. Two zero blocks terminate an archive.
-const BLOCK: u64 = 512;
+const TAR_BLOCK_SIZE: u64 = 512;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum ArchiveContent {
@@ -24,7 +24,7 @@ pub enum ArchiveContent {
 /// Identifies the content of a tar archive, which may be gzipped. Fails if it is truncated.
 pub fn content(file: &Path) -> io::Result<ArchiveContent> {
     let mut file = BufReader::new(File::open(file)?);
-    let is_compressed = file.fill_buf()?.starts_with(GZIP);
+    let is_compressed = file.fill_buf()?.starts_with(GZIP_MAGIC);
     let names = if is_compressed {
         let mut archive = tar::Archive::new(MultiGzDecoder::new(file));
         let names = names(archive.entries()?)?;
@@ -37,7 +37,9 @@ pub fn content(file: &Path) -> io::Result<ArchiveContent> {
         require_end(archive.into_inner())?;
         names
     };
-    let is_snapshot = SNAPSHOT.iter().all(|name| names.contains(&name.into()));
+    let is_snapshot = SNAPSHOT_FILES
+        .iter()
+        .all(|name| names.contains(&name.into()));
     Ok(if is_compressed && is_snapshot {
         ArchiveContent::Snapshot
     } else if names.iter().any(|name| name.starts_with("raft")) {
@@ -71,7 +73,7 @@ fn names(entries: tar::Entries<impl Read>) -> io::Result<Vec<PathBuf>> {
 /// Checks for the second zero block; iterating over the entries stops at the first. Reading to the
 /// end also verifies the gzip checksum.
 fn require_end(mut rest: impl Read) -> io::Result<()> {
-    if io::copy(&mut rest, &mut io::sink())? < BLOCK {
+    if io::copy(&mut rest, &mut io::sink())? < TAR_BLOCK_SIZE {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     Ok(())
@@ -112,9 +114,15 @@ mod tests {
     fn identifies_complete_archives_and_rejects_truncated_ones() {
         let saved = packed(&["raft/peers.info", "raft/wal/1.wal"]);
         for (bytes, expected) in [
-            (compressed(&packed(&SNAPSHOT)), ArchiveContent::Snapshot),
-            (compressed(&packed(&SNAPSHOT[..2])), ArchiveContent::Other),
-            (packed(&SNAPSHOT), ArchiveContent::Other),
+            (
+                compressed(&packed(&SNAPSHOT_FILES)),
+                ArchiveContent::Snapshot,
+            ),
+            (
+                compressed(&packed(&SNAPSHOT_FILES[..2])),
+                ArchiveContent::Other,
+            ),
+            (packed(&SNAPSHOT_FILES), ArchiveContent::Other),
             (compressed(&saved), ArchiveContent::SavedData),
             (saved, ArchiveContent::SavedData),
         ] {

@@ -1,7 +1,7 @@
 //! Translates actions into commands. The plan prints exactly the commands that `execute.rs` runs.
 
 use super::action::Action;
-use super::controller::GitOpsController;
+use super::gitops::GitOpsController;
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::template_with_corrected_expect;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
@@ -25,8 +25,9 @@ const AGENT_PID: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")
 const AND: &str = " &&\n       ";
 /// The container name in a helper Pod, which mounts a server's volume.
 const HELPER_CONTAINER: &str = "rescue";
-/// How long a helper Pod may run: for changing a file, and (below) for saving the data.
+/// How long a helper Pod may run to change a file.
 const CHANGE_DEADLINE_SECS: u32 = 60;
+/// How long a helper Pod may run to save the data.
 const SAVE_DEADLINE_SECS: u32 = 3600;
 /// Writes the `raft` directory to stdout as a tar archive. It is not compressed, because `gzip` is
 /// several times slower, especially under a CPU limit. GNU tar exits with 1 if a file grows while
@@ -131,7 +132,7 @@ impl CommandBuilder<'_> {
     /// needs.
     pub fn of(&self, action: &Action) -> Option<Vec<StepCommand>> {
         let view = self.view;
-        let set = &format!("statefulset/{}", view.name);
+        let stateful_set = &format!("statefulset/{}", view.name);
         let suffix = format!("before-rescue-{}", view.now.as_second());
         let aside = format!("raft.{suffix}");
         let leader = view.leader().map(|leader| leader.name.as_str());
@@ -174,7 +175,7 @@ impl CommandBuilder<'_> {
             }
             Action::Scale(count) => self.with_pause(vec![self.kubectl(&[
                 "scale",
-                set,
+                stateful_set,
                 &format!("--replicas={count}"),
             ])]),
             Action::Join { servers, to } => servers
@@ -195,7 +196,12 @@ impl CommandBuilder<'_> {
                 let mut delete = vec!["pod"];
                 delete.extend(servers.iter().map(String::as_str));
                 self.with_pause(vec![
-                    self.kubectl(&["rollout", "undo", set, &format!("--to-revision={revision}")]),
+                    self.kubectl(&[
+                        "rollout",
+                        "undo",
+                        stateful_set,
+                        &format!("--to-revision={revision}"),
+                    ]),
                     run(self.delete(&delete)),
                 ])
             }
@@ -222,12 +228,12 @@ impl CommandBuilder<'_> {
                 let pause = self.strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
                 let correct = match template_with_corrected_expect(view) {
                     Some(template) => self.apply(
-                        &["patch", set, "--type=merge", "--patch-file"],
+                        &["patch", stateful_set, "--type=merge", "--patch-file"],
                         "expect",
                         "contains the new Pod template",
                         json!({"spec": {"template": template}}),
                     ),
-                    None => vec![self.kubectl(&["rollout", "undo", set])],
+                    None => vec![self.kubectl(&["rollout", "undo", stateful_set])],
                 };
                 self.with_pause([vec![pause], correct].concat())
             }
@@ -326,10 +332,11 @@ impl CommandBuilder<'_> {
         commands
     }
 
+    /// Returns the command that sets the StatefulSet's update strategy.
     pub fn strategy(&self, strategy: &Value) -> StepCommand {
         let change = json!({"spec": {"updateStrategy": strategy}});
-        let set = format!("statefulset/{}", self.view.name);
-        self.kubectl(&["patch", &set, "-p", &change.to_string()])
+        let stateful_set = format!("statefulset/{}", self.view.name);
+        self.kubectl(&["patch", &stateful_set, "-p", &change.to_string()])
     }
 
     /// Returns the path for the `number`th version of a file that may be written repeatedly.
@@ -398,29 +405,30 @@ impl CommandBuilder<'_> {
         let replace = servers.iter().map(|server| {
             let swap = format!("mv raft {aside} && mv raft.new/raft . && rmdir raft.new");
             // A suspended process only reacts to SIGKILL.
-            let end = if stopped.contains(server) {
+            let kill = if stopped.contains(server) {
                 format!("kill -KILL {AGENT_PID}")
             } else {
                 quit_agent()
             };
-            run(self.script(server, &[&swap, &end]))
+            run(self.script(server, &[&swap, &kill]))
         });
         copy.chain(stop).chain(replace).collect()
     }
 
-    /// Runs `convene recover`, which has less information than `convene rescue`. Lost voters are
-    /// therefore also identified by their Raft address, which every version accepts.
+    /// Returns the `convene recover` command. It knows less about the voters than `convene rescue`
+    /// does, so lost voters are also identified by their Raft address, which every version accepts.
     fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> StepCommand {
         let (view, container) = (self.view, &self.view.objects.container);
         let addresses = view.voters_of(server).into_iter().filter_map(|voter| {
-            let is_there = view.server_of(&voter).is_some_and(|server| {
+            let needs_no_address = view.server_of(&voter).is_some_and(|server| {
                 if lost.contains(&server.name) {
                     server.addresses.contains(&voter.address)
                 } else {
                     voter.is(server)
                 }
             });
-            Some(voter.address.to_string()).filter(|address| !is_there && !lost.contains(address))
+            Some(voter.address.to_string())
+                .filter(|address| !needs_no_address && !lost.contains(address))
         });
         let names: Vec<_> = lost.iter().cloned().chain(addresses).collect();
         let stopped = format!("--stopped={}", names.join(","));
@@ -442,11 +450,11 @@ impl CommandBuilder<'_> {
             .filter(|line| !line.starts_with('#'))
             .collect();
         let script = format!("{{ {}; }}", lines.join("\n         "));
-        let mut make = self.script(&server.name, &[&script]);
-        make.push(single_peer_json(server)?);
+        let mut take_snapshot = self.script(&server.name, &[&script]);
+        take_snapshot.push(single_peer_json(server)?);
         // An OOM kill can terminate the container while `kubectl` appears to succeed.
         let check = self.script(&server.name, &["ls raft.snapshot"]);
-        Some(vec![run(make), run(check)])
+        Some(vec![run(take_snapshot), run(check)])
     }
 
     fn force_leader(
@@ -459,12 +467,12 @@ impl CommandBuilder<'_> {
         if server.uses_convene() {
             return Some(self.recover(server, lost, &["--yes"]));
         }
-        let end = quit_agent();
+        let quit = quit_agent();
         let mut script = vec![STAGE_PEERS];
         if uses_snapshot {
             script.push("mv raft.snapshot/* raft/snapshots/ && rmdir raft.snapshot");
         }
-        script.extend(["mv raft/peers.new raft/peers.json", &end]);
+        script.extend(["mv raft/peers.new raft/peers.json", &quit]);
         let mut arguments = self.script(&server.name, &script);
         arguments.push(single_peer_json(server)?);
         Some(run(arguments))
@@ -600,6 +608,8 @@ impl CommandBuilder<'_> {
         }))
     }
 
+    /// Retains the server's volume, and deletes its PVC and Pod so that Kubernetes creates new
+    /// ones.
     fn replace_disk(&self, server: &Server) -> Vec<StepCommand> {
         let mut commands = Vec::new();
         if let Some(claim) = server.claim() {

@@ -3,7 +3,7 @@
 use super::archive::{ArchiveContent, content};
 use super::commands::{Archive, StepCommand};
 use super::history::{ActionError, ActionErrorKind};
-use crate::agent::remote::{Bootstrap, Remote};
+use crate::agent::remote::{AclBootstrap, Remote};
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::collect::Collector;
 use crate::kubectl;
@@ -107,11 +107,11 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         } => {
             let api = api(collector, server)?;
             let mut response = api.bootstrap_acls().await?;
-            if let Bootstrap::ResetIndex(index) = response {
+            if let AclBootstrap::ResetIndex(index) = response {
                 run(&[reset.as_slice(), &[index.to_string()]].concat(), None).await?;
                 response = api.bootstrap_acls().await?;
             }
-            let Bootstrap::Token(token) = response else {
+            let AclBootstrap::Token(token) = response else {
                 return Err(io::Error::other("Consul rejected the ACL bootstrap reset").into());
             };
             create(file)?.write_all(token.0.as_bytes())?;
@@ -169,12 +169,12 @@ async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
 
 /// Waits until the archive is complete or the download stalls.
 async fn wait_for_download(file: &Path) {
-    let (mut size, mut grown) = (0, Instant::now());
-    while grown.elapsed() < STALL_TIMEOUT {
+    let (mut size, mut last_growth) = (0, Instant::now());
+    while last_growth.elapsed() < STALL_TIMEOUT {
         sleep(POLL_INTERVAL).await;
-        let now = fs::metadata(file).map_or(0, |file| file.len());
-        if now > size {
-            (size, grown) = (now, Instant::now());
+        let new_size = fs::metadata(file).map_or(0, |file| file.len());
+        if new_size > size {
+            (size, last_growth) = (new_size, Instant::now());
         } else if content_of(file).await.is_ok() {
             return;
         }

@@ -13,6 +13,7 @@ pub(super) const MAX_ATTEMPTS: usize = 2;
 /// The options of `convene rescue`.
 #[derive(Debug, Clone, Default)]
 pub struct RescueRequest {
+    /// Whether `--yes` was given. Without it, the plan is only printed.
     pub is_confirmed: bool,
     /// The names, addresses or node IDs of servers whose data is permanently lost.
     pub lost: BTreeSet<String>,
@@ -20,6 +21,7 @@ pub struct RescueRequest {
     pub restore: Option<PathBuf>,
     /// The losses accepted by flags, whether or not the plan shows them.
     pub allowed: BTreeSet<Consent>,
+    /// Whether the operator provided an ACL token.
     pub has_token: bool,
 }
 
@@ -175,6 +177,7 @@ impl RescueHistory {
             .filter(move |attempt| attempt.action == *action)
     }
 
+    /// Whether `action` has used up its attempts.
     pub(super) fn is_exhausted(&self, action: &Action) -> bool {
         self.attempts_at(action).count() >= MAX_ATTEMPTS
     }

@@ -51,7 +51,9 @@ pub fn next(
     request: &RescueRequest,
     history: &RescueHistory,
 ) -> RescueDecision {
-    let blocker = match plan(view, request, history).and_then(|steps| first(steps, view, history)) {
+    let blocker = match plan(view, request, history)
+        .and_then(|steps| first_runnable_step(steps, view, history))
+    {
         Ok(Some(step)) => return RescueDecision::Do(step),
         Ok(None) => match explain_unhealthy(view, history) {
             Some(blocker) => blocker,
@@ -77,7 +79,7 @@ pub fn next(
 
 /// Returns the plan's first step if it may run now. That requires consent to every step in the
 /// plan.
-fn first(
+fn first_runnable_step(
     steps: Vec<RescueStep>,
     view: &ClusterState,
     history: &RescueHistory,
@@ -109,8 +111,8 @@ fn first(
 
 /// Explains why the cluster is unhealthy when no rule applies. `None` if it is healthy.
 pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) -> Option<Blocker> {
-    let missing = health_problems(view, history);
-    missing.first()?;
+    let problems = health_problems(view, history);
+    problems.first()?;
     let causes = causes(view);
     // A Pod that is merely slow may be reported as `PodNotRunning`.
     if (causes.iter()).all(|(check, _)| check.problem == Problem::PodNotRunning)
@@ -123,7 +125,7 @@ pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) ->
         view.most_current()
             .and_then(|(_, agent)| agent.why_incomplete.clone()),
     );
-    let blocker = Blocker::needs_operator(missing.join("; "), advice.join("\n"));
+    let blocker = Blocker::needs_operator(problems.join("; "), advice.join("\n"));
     Some(if !causes.is_empty() {
         let crashed = view
             .servers

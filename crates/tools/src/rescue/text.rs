@@ -2,7 +2,7 @@
 
 use super::action::{Blocker, Consent, Loss, Milestone, RescueStep};
 use super::commands::{CommandBuilder, StepCommand};
-use super::controller::GitOpsController;
+use super::gitops::GitOpsController;
 use super::history::RescueHistory;
 use crate::cluster::{ClusterState, PodState, names};
 use crate::kubectl::quoted;
@@ -72,9 +72,9 @@ pub fn manual_steps(steps: &[RescueStep], commands: &CommandBuilder) -> String {
 /// is commented out.
 pub fn block(commands: &[StepCommand]) -> String {
     let (mut hints, mut chain, mut rest) = (Vec::new(), Vec::new(), Vec::new());
-    for one in commands {
-        let text = command(one);
-        match one {
+    for step_command in commands {
+        let text = command(step_command);
+        match step_command {
             StepCommand::Hint(_) => hints.push(text),
             _ if text.starts_with(COMMENT) => rest.push(text),
             _ if !rest.is_empty() => {

@@ -28,8 +28,8 @@ impl ServerSet<'_> {
         {
             return AgentRole::Server;
         }
-        let known = self.normalized_config();
-        let has = |setting: &str| known.contains(setting);
+        let config = self.normalized_config();
+        let has = |setting: &str| config.contains(setting);
         if has("bootstrap_expect") || has("server=true") {
             return AgentRole::Server;
         }
@@ -58,49 +58,49 @@ impl ServerSet<'_> {
 
     /// Whether Consul or convene finds the peers by listing Pods.
     pub fn discovers_by_selector(&self) -> bool {
-        let known = self.normalized_config();
-        known.contains("provider=k8s") || known.contains("discover") && known.contains("k8s=")
+        let config = self.normalized_config();
+        config.contains("provider=k8s") || config.contains("discover") && config.contains("k8s=")
     }
 
     /// Whether the way in which the servers find each other is configured outside the manifest.
     pub fn has_unknown_discovery(&self) -> bool {
-        let known = self.normalized_config().replace('-', "_");
+        let config = self.normalized_config().replace('-', "_");
         let is_visible = ["retry_join", "__discover", "convene_discover"]
             .iter()
-            .any(|setting| known.contains(setting));
+            .any(|setting| config.contains(setting));
         !is_visible && self.has_hidden_config()
     }
 
     /// Whether ACLs deny by default while the manifest gives convene no token.
     pub fn lacks_token(&self) -> bool {
-        let known = self.normalized_config();
+        let config = self.normalized_config();
         // `convene init` and the hook run in different containers, and both need the token.
         let has_token = |container: &Value| container.to_string().contains("CONSUL_HTTP_TOKEN");
-        let is_partial = self.init_container().is_some_and(|init| {
+        let only_one_has_token = self.init_container().is_some_and(|init| {
             [(init, self.container()), (self.container(), init)]
                 .iter()
                 .any(|(one, other)| {
                     has_token(one) && !has_token(other) && other["envFrom"].is_null()
                 })
         });
-        known.contains("default_policy=deny")
-            && (is_partial || !known.contains("consul_http_token"))
+        config.contains("default_policy=deny")
+            && (only_one_has_token || !config.contains("consul_http_token"))
     }
 
     /// Whether the servers join the WAN pool and advertise their LAN address there.
     pub fn advertises_lan_address_to_wan(&self) -> bool {
-        let known = self.normalized_config().replace('-', "_");
-        known.replace("join_wan=[]", "").contains("join_wan")
-            && !known.contains("advertise_wan")
-            && !known.contains("advertise_addr_wan")
+        let config = self.normalized_config().replace('-', "_");
+        config.replace("join_wan=[]", "").contains("join_wan")
+            && !config.contains("advertise_wan")
+            && !config.contains("advertise_addr_wan")
     }
 
     /// Whether `retry_join` uses cloud auto-join, which suggests agents on VMs.
     pub fn uses_cloud_auto_join(&self) -> bool {
-        let known = self.normalized_config();
+        let config = self.normalized_config();
         ["aws", "azure", "gce"]
             .iter()
-            .any(|cloud| known.contains(&format!("provider={cloud}")))
+            .any(|cloud| config.contains(&format!("provider={cloud}")))
     }
 
     /// Whether the agent is the Pod's main container and not a sidecar. The main container is the
@@ -134,10 +134,10 @@ impl ServerSet<'_> {
     fn config_maps(&self) -> impl Iterator<Item = &Value> {
         let volumes = &self.set["spec"]["template"]["spec"]["volumes"];
         let init = self.init_container().unwrap_or(&Value::Null);
-        let users = format!("{}{init}{volumes}", self.container());
+        let references = format!("{}{init}{volumes}", self.container());
         self.all.iter().filter(move |object| {
             let name = format!("\"name\":{}", object["metadata"]["name"]);
-            object["kind"] == "ConfigMap" && users.contains(&name)
+            object["kind"] == "ConfigMap" && references.contains(&name)
         })
     }
 }

@@ -7,13 +7,15 @@
 use crate::inject::form::calls_convene;
 use serde_json::{Value, json};
 
+/// The timing of a replaced probe. The timeout and the failure threshold are minimums.
 const PERIOD_S: u64 = 10;
 const TIMEOUT_S: u64 = 5;
-const FAILURES: u64 = 6;
+const MIN_FAILURE_THRESHOLD: u64 = 6;
 /// Kubernetes' defaults for `periodSeconds` and `failureThreshold`.
 const DEFAULT_PERIOD_S: u64 = 10;
-const DEFAULT_FAILURES: u64 = 3;
+const DEFAULT_FAILURE_THRESHOLD: u64 = 3;
 
+/// Points the probe at convene's HTTP port, unless it already uses that port.
 pub(super) fn use_http(probe: &mut Value, port: u16) {
     if probe.is_null() || probe["httpGet"]["port"] == port {
         return;
@@ -26,6 +28,7 @@ pub(super) fn use_http(probe: &mut Value, port: u16) {
     replace(probe, json!({"httpGet": {"path": "/live", "port": port}}));
 }
 
+/// Makes the probe run `convene check live`, unless it already runs `convene check`.
 pub(super) fn use_exec(probe: &mut Value, binary: &str) {
     if !probe.is_null() && !calls_convene(&probe["exec"], "check") {
         replace(
@@ -39,10 +42,10 @@ pub(super) fn use_exec(probe: &mut Value, binary: &str) {
 fn replace(probe: &mut Value, mut new: Value) {
     let number = |field: &str, default| probe[field].as_u64().unwrap_or(default);
     let tolerated_s = number("periodSeconds", DEFAULT_PERIOD_S)
-        .saturating_mul(number("failureThreshold", DEFAULT_FAILURES));
+        .saturating_mul(number("failureThreshold", DEFAULT_FAILURE_THRESHOLD));
     new["periodSeconds"] = json!(PERIOD_S);
     new["timeoutSeconds"] = json!(number("timeoutSeconds", 0).max(TIMEOUT_S));
-    new["failureThreshold"] = json!(tolerated_s.div_ceil(PERIOD_S).max(FAILURES));
+    new["failureThreshold"] = json!(tolerated_s.div_ceil(PERIOD_S).max(MIN_FAILURE_THRESHOLD));
     if let Some(delay) = probe.get("initialDelaySeconds") {
         new["initialDelaySeconds"] = delay.clone();
     }

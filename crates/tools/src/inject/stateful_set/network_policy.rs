@@ -18,6 +18,7 @@ enum Direction {
 }
 
 impl ServerSet<'_> {
+    /// Warns if the servers cannot reach the Kubernetes API.
     pub(super) fn blocked_api(&self) -> Option<String> {
         let policies = self.blocking_policies(Direction::Egress, |rule| {
             // The API server is not a Pod, so only an `ipBlock` can match it.
@@ -31,6 +32,7 @@ impl ServerSet<'_> {
         ))
     }
 
+    /// Warns if the servers cannot reach each other's probe port.
     pub(super) fn blocked_probe_port(&self) -> Option<String> {
         let port = self.probe_port()?;
         let port_name = items(&self.container()["ports"])

@@ -153,8 +153,8 @@ impl ServerSet<'_> {
         })
     }
 
-    /// Pods without `imagePullSecrets` inherit those of their ServiceAccount, which has just
-    /// changed.
+    /// Warns that the image may no longer be pullable: Pods without `imagePullSecrets` inherit
+    /// those of their ServiceAccount, which has just changed.
     fn lost_pull_secrets(&self, changes: &Changes) -> Option<String> {
         if !changes.has("serviceAccountName") || !self.pod()["imagePullSecrets"].is_null() {
             return None;
@@ -175,6 +175,7 @@ impl ServerSet<'_> {
         ))
     }
 
+    /// Warns about WAN federation, because other datacenters cannot reach a ClusterIP.
     fn other_datacenters(&self) -> Option<String> {
         if !self.advertises_lan_address_to_wan() || self.uses_host_network() {
             return None;

@@ -2,7 +2,7 @@
 
 use crate::problems::fixtures::*;
 
-pub const CASES: &[Case] = &[
+pub const CASES: &[CheckCase] = &[
     (
         "TwoClusters",
         |view| agent(view, 2).cluster_id = Some("other".to_owned()),
@@ -18,8 +18,8 @@ pub const CASES: &[Case] = &[
         },
     ),
     ("QuorumLost", lose_quorum, |view| {
-        down(view, 1);
-        down(view, 2);
+        make_pending(view, 1);
+        make_pending(view, 2);
     }),
     (
         "NoLeader",
@@ -105,13 +105,13 @@ pub const CASES: &[Case] = &[
     ),
     (
         "WritesFail",
-        |view| consul(view, "2.0.4", "5s"),
-        |view| consul(view, "2.0.4", "0s"),
+        |view| set_consul_version(view, "2.0.4", "5s"),
+        |view| set_consul_version(view, "2.0.4", "0s"),
     ),
     (
         "WritesFail",
-        |view| consul(view, "2.1.0", "1m0s"),
-        |view| consul(view, "1.22.6", "5s"),
+        |view| set_consul_version(view, "2.1.0", "1m0s"),
+        |view| set_consul_version(view, "1.22.6", "5s"),
     ),
     (
         "LocksWithClients",
@@ -123,7 +123,7 @@ pub const CASES: &[Case] = &[
     ),
 ];
 
-pub const FIXES: &[Fix] = &[
+pub const FIXES: &[FixCase] = &[
     (lose_leader, RESCUE),
     (
         |view| agent(view, 2).is_leader_untracked = true,
@@ -156,7 +156,7 @@ fn never_bootstrapped(view: &mut ClusterState, expect: u32) {
 }
 
 /// Makes a server's Pod pending.
-fn down(view: &mut ClusterState, number: usize) {
+fn make_pending(view: &mut ClusterState, number: usize) {
     pod(view, number, json!({"status": {"phase": "Pending"}}));
     view.servers[number].agent = Known::default();
 }
@@ -174,7 +174,7 @@ fn replaced_voter(view: &mut ClusterState, node: &str) {
     });
 }
 
-fn consul(view: &mut ClusterState, version: &str, handshake_timeout: &str) {
+fn set_consul_version(view: &mut ClusterState, version: &str, handshake_timeout: &str) {
     let runtime_config = runtime_config(view, 1);
     runtime_config.version = version.to_owned();
     runtime_config.handshake_timeout = handshake_timeout.to_owned();
@@ -182,8 +182,8 @@ fn consul(view: &mut ClusterState, version: &str, handshake_timeout: &str) {
 
 fn lose_quorum(view: &mut ClusterState) {
     lose_leader(view);
-    down(view, 1);
-    down(view, 2);
+    make_pending(view, 1);
+    make_pending(view, 2);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::problems::Severity::{self, Error, Warning};
 use crate::problems::fixtures::*;
 
-pub const CASES: &[Case] = &[("OpenApi", load_balancer, |view| {
+pub const CASES: &[CheckCase] = &[("OpenApi", load_balancer, |view| {
     load_balancer(view);
     acls(view);
     set_variable(view, "CONSUL_HTTP_TOKEN_FILE", "/token");

@@ -5,7 +5,7 @@ use crate::problems::fixtures::*;
 const UNKNOWN_TOKEN: &str =
     "agent.anti_entropy: failed to sync remote state: error=\"ACL not found\"";
 
-pub const CASES: &[Case] = &[
+pub const CASES: &[CheckCase] = &[
     (
         "WrongDatacenter",
         |view| other_datacenter(view, "consul-server-2"),
@@ -13,9 +13,15 @@ pub const CASES: &[Case] = &[
     ),
     (
         "GossipKeyDiffers",
-        |view| log(view, &refused("10.244.0.2")),
+        |view| log(view, &decrypt_error_line("10.244.0.2")),
         // The mismatched key has since been corrected.
-        |view| log_at(view, &[LONG_AGO, TWO_MINUTES_AGO], &refused("10.244.0.2")),
+        |view| {
+            log_at(
+                view,
+                &[LONG_AGO, TWO_MINUTES_AGO],
+                &decrypt_error_line("10.244.0.2"),
+            )
+        },
     ),
     (
         "TokenUnknown",
@@ -30,8 +36,8 @@ pub const CASES: &[Case] = &[
     (
         "GossipKeyDiffers",
         // Consul 2 starts its log messages in lowercase.
-        |view| log(view, &refused("[fd00::9]").to_lowercase()),
-        |view| log_at(view, &[JUST_NOW], &refused("[fd00::9]")),
+        |view| log(view, &decrypt_error_line("[fd00::9]").to_lowercase()),
+        |view| log_at(view, &[JUST_NOW], &decrypt_error_line("[fd00::9]")),
     ),
     (
         "TokenUnknown",
@@ -68,7 +74,7 @@ pub const CASES: &[Case] = &[
     ),
 ];
 
-pub const FIXES: &[Fix] = &[
+pub const FIXES: &[FixCase] = &[
     (
         client_with_other_key,
         "kubectl -n clients delete pod consul-client-1",
@@ -80,7 +86,7 @@ pub const FIXES: &[Fix] = &[
         },
         "| kubectl -n clients apply --server-side --force-conflicts -f -",
     ),
-    (|view| log(view, &refused("10.244.0.2")), RESCUE),
+    (|view| log(view, &decrypt_error_line("10.244.0.2")), RESCUE),
     (|view| log(view, UNKNOWN_TOKEN), "a token that Consul knows"),
     (
         |view| {
@@ -117,11 +123,11 @@ fn client_with_other_key(view: &mut ClusterState) {
         "status": {"podIPs": [{"ip": "10.244.9.9"}]},
     });
     known(&mut view.objects.all_pods).push(typed(pod));
-    log(view, &refused("10.244.9.9"));
+    log(view, &decrypt_error_line("10.244.9.9"));
 }
 
 /// The line that a server logs when it cannot decrypt a gossip message.
-fn refused(address: &str) -> String {
+fn decrypt_error_line(address: &str) -> String {
     format!(
         "memberlist: failed to receive: No installed keys could decrypt the message from={address}:35278"
     )
@@ -143,7 +149,11 @@ fn same_id(view: &mut ClusterState, member: &str) {
 fn join_error_explains_unready_server() {
     let found = |not_ready_since: &str| {
         let mut view = deploy_server(3);
-        log_at(&mut view, &[TWO_MINUTES_AGO], &refused("10.244.0.2"));
+        log_at(
+            &mut view,
+            &[TWO_MINUTES_AGO],
+            &decrypt_error_line("10.244.0.2"),
+        );
         waiting(&mut view.servers[2], not_ready_since, Reason::NoLeader);
         reasons(&view)
     };
@@ -164,7 +174,7 @@ fn unknown_token_is_ignored_without_a_leader() {
 fn errors_resolved_before_leader_loss_are_ignored() {
     let found = |last: &str| {
         let mut view = deploy_server(3);
-        let lines = format!("{}\n{last}", refused("10.244.0.2"));
+        let lines = format!("{}\n{last}", decrypt_error_line("10.244.0.2"));
         log_at(&mut view, &[LONG_AGO], &lines);
         agent(&mut view, 1).leader = None;
         reasons(&view)
@@ -177,7 +187,11 @@ fn errors_resolved_before_leader_loss_are_ignored() {
 fn reports_crash_looping_client_with_wrong_key() {
     let mut view = deploy_server(3);
     client_with_other_key(&mut view);
-    log_at(&mut view, &[TWO_MINUTES_AGO], &refused("10.244.9.9"));
+    log_at(
+        &mut view,
+        &[TWO_MINUTES_AGO],
+        &decrypt_error_line("10.244.9.9"),
+    );
     assert_eq!(reasons(&view), [""; 0]);
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO});
     merge(
@@ -197,7 +211,7 @@ fn sidecar_without_secret_is_reported_immediately_and_not_restarted() {
         "spec": {"initContainers": [sidecar], "containers": []},
         "status": {"podIPs": [{"ip": "10.244.9.9"}]},
     })));
-    log_at(&mut view, &[JUST_NOW], &refused("10.244.9.9"));
+    log_at(&mut view, &[JUST_NOW], &decrypt_error_line("10.244.9.9"));
     assert_eq!(reasons(&view), ["GossipKeyDiffers"]);
     let (_, finding) = &findings(&view)[0];
     assert_eq!(finding.object, "pod/app");

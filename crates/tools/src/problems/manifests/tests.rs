@@ -3,7 +3,7 @@
 use crate::problems::Severity::{self, Error, Warning};
 use crate::problems::fixtures::*;
 
-pub const CASES: &[Case] = &[
+pub const CASES: &[CheckCase] = &[
     (
         "HostNetworkDns",
         |view| view.objects.pod_spec.host_network = Some(true),
@@ -130,7 +130,7 @@ pub const CASES: &[Case] = &[
     ("CpuLimit", |view| cpu(view, "500m"), |view| cpu(view, "2")),
 ];
 
-pub const FIXES: &[Fix] = &[
+pub const FIXES: &[FixCase] = &[
     (
         |view| {
             let limit = json!({"maxUnavailable": null, "minAvailable": 1});
@@ -156,9 +156,9 @@ pub const FIXES: &[Fix] = &[
     ),
 ];
 
-/// Makes the PodDisruptionBudget require `stay` of the three servers to be available.
-fn budget(view: &mut ClusterState, stay: u32) {
-    let status = json!({"expectedPods": 3, "desiredHealthy": stay, "currentHealthy": 3, "disruptionsAllowed": 3 - stay});
+/// Makes the PodDisruptionBudget require `min_available` of the three servers to be available.
+fn budget(view: &mut ClusterState, min_available: u32) {
+    let status = json!({"expectedPods": 3, "desiredHealthy": min_available, "currentHealthy": 3, "disruptionsAllowed": 3 - min_available});
     merge(
         &mut known(&mut view.objects.budgets)[0],
         &json!({ "status": status }),
@@ -230,7 +230,7 @@ fn serving_probe_is_treated_like_ready() {
 }
 
 #[test]
-fn consuls_image_keeps_no_data_without_arguments() {
+fn consul_image_without_arguments_persists_no_data() {
     let keeps_data = |image: &str, path: &str| {
         let mount = json!({"name": "data", "mountPath": path});
         let container = json!({"name": "consul", "image": image, "volumeMounts": [mount]});

@@ -2,7 +2,7 @@
 
 use crate::problems::fixtures::*;
 
-pub const CASES: &[Case] = &[
+pub const CASES: &[CheckCase] = &[
     (
         "ClusterMarkerRefused",
         |view| all_waiting(view, Reason::ClusterMarkerRefused),
@@ -17,10 +17,10 @@ pub const CASES: &[Case] = &[
     ),
     (
         "Unprotected",
-        unclear,
+        record_unclear_config,
         // The configuration was repaired since.
         |view| {
-            unclear(view);
+            record_unclear_config(view);
             view.servers[1].is_unprotected = Some(false);
         },
     ),
@@ -31,8 +31,8 @@ pub const CASES: &[Case] = &[
     ),
     (
         "PodNotRunning",
-        |view| mounts(view, "secret \"consul-tls\" not found"),
-        |view| mounts(view, "failed to sync secret cache"),
+        |view| wait_for_mount(view, "secret \"consul-tls\" not found"),
+        |view| wait_for_mount(view, "failed to sync secret cache"),
     ),
     (
         "PodNotRunning",
@@ -96,7 +96,7 @@ pub const CASES: &[Case] = &[
     ("PodNotRunning", |view| volume_on(view, "node1"), |_| ()),
 ];
 
-pub const FIXES: &[Fix] = &[
+pub const FIXES: &[FixCase] = &[
     (
         |view| {
             one_node(view);
@@ -140,7 +140,7 @@ pub const FIXES: &[Fix] = &[
         "create the missing object",
     ),
     (
-        |view| mounts(view, "secret \"consul-tls\" not found"),
+        |view| wait_for_mount(view, "secret \"consul-tls\" not found"),
         "create the missing object",
     ),
     (
@@ -163,7 +163,7 @@ pub const FIXES: &[Fix] = &[
 ];
 
 /// Makes server 1 wait for a volume mount, with the kubelet's Event.
-fn mounts(view: &mut ClusterState, message: &str) {
+fn wait_for_mount(view: &mut ClusterState, message: &str) {
     container_waits(view, "ContainerCreating");
     let message = format!("MountVolume.SetUp failed for volume \"tls\" : {message}");
     view.servers[1].events = Known::Is(vec![warning(&message)]);
@@ -205,7 +205,7 @@ fn sidecar(view: &mut ClusterState, name: &str) {
 }
 
 /// Records a `ConfigurationUnclear` Event for server 1.
-fn unclear(view: &mut ClusterState) {
+fn record_unclear_config(view: &mut ClusterState) {
     view.servers[1].events = Known::Is(vec![convene_warning(Reason::ConfigurationUnclear)]);
 }
 
@@ -270,7 +270,7 @@ fn crash_finding_quotes_last_log_lines() {
 }
 
 #[test]
-fn the_line_that_names_the_cause_is_quoted() {
+fn crash_finding_quotes_the_line_with_the_cause() {
     let trace = "goroutine 1 [running]:\nmain.main()\n\t/consul/main.go:53 +0x1\nexit";
     for message in [
         format!("[ERROR] agent: earlier\npanic: CAUSE\n\n{trace}"),

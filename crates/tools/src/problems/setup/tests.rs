@@ -6,14 +6,14 @@ pub const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dn
 pub const INIT: &str = include_str!("../../../../../deploy/examples/init-container-selector.yaml");
 
 /// Search-and-replace pairs for a manifest.
-type Changes<'a> = &'a [(&'a str, &'a str)];
+type ManifestEdits<'a> = &'a [(&'a str, &'a str)];
 
-const ONE: (&str, &str) = ("replicas: 3", "replicas: 1");
-const FIVE: (&str, &str) = ("replicas: 3", "replicas: 5");
+const ONE_REPLICA: (&str, &str) = ("replicas: 3", "replicas: 1");
+const FIVE_REPLICAS: (&str, &str) = ("replicas: 3", "replicas: 5");
 const ORDERED: (&str, &str) = ("Policy: Parallel", "Policy: OrderedReady");
 const NO_BUDGET: (&str, &str) = ("kind: PodDisruptionBudget", "kind: Other");
 const NO_SERVICE: (&str, &str) = ("kind: Service", "kind: Other");
-const HIDES: (&str, &str) = ("Addresses: true", "Addresses: false");
+const NO_NOT_READY_ADDRESSES: (&str, &str) = ("Addresses: true", "Addresses: false");
 const EXEC: (&str, &str) = ("- --probe-port=8510", "- --exec");
 
 const BY_COMMAND: (&str, &str) = (
@@ -33,21 +33,26 @@ const HOOK: (&str, &str) = (
 const SELECTOR: &str = "k8s:app.kubernetes.io/name=consul,app.kubernetes.io/component=server";
 const LAST_FLAG: &str = "-config-file=/consul/data/convene/agent.json";
 
-const TEN_SECONDS: (&str, &str) = (
+const SHORT_GRACE_PERIOD: (&str, &str) = (
     "      initContainers:",
     "      terminationGracePeriodSeconds: 10\n      initContainers:",
 );
 
-pub const CASES: &[Case] = &[
+pub const CASES: &[CheckCase] = &[
     (
         "GracePeriod",
-        |view| *view = example(RUN, &[TEN_SECONDS]),
-        |view| *view = example(RUN, &[TEN_SECONDS, ("--expect=3", "--grace-period=10s")]),
+        |view| *view = example(RUN, &[SHORT_GRACE_PERIOD]),
+        |view| {
+            *view = example(
+                RUN,
+                &[SHORT_GRACE_PERIOD, ("--expect=3", "--grace-period=10s")],
+            )
+        },
     ),
     (
         "GracePeriod",
-        |view| *view = example(INIT, &[TEN_SECONDS, (SELECTOR, "static:a,b,c")]),
-        |view| *view = example(INIT, &[TEN_SECONDS]),
+        |view| *view = example(INIT, &[SHORT_GRACE_PERIOD, (SELECTOR, "static:a,b,c")]),
+        |view| *view = example(INIT, &[SHORT_GRACE_PERIOD]),
     ),
     ("TokenMissing", acls, |view| {
         acls(view);
@@ -72,7 +77,7 @@ fn after_init(view: &mut ClusterState, flag: &str) {
     args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 
-pub fn example(manifest: &str, changes: Changes<'_>) -> ClusterState {
+pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
     let mut text = manifest.to_owned();
     for (old, new) in changes {
         assert!(text.contains(old), "{old}");
@@ -90,7 +95,7 @@ pub fn example(manifest: &str, changes: Changes<'_>) -> ClusterState {
     )
 }
 
-fn inherit(view: &mut ClusterState, name: &str) {
+fn set_by_env_from(view: &mut ClusterState, name: &str) {
     let source = json!({"secretRef": {"name": "settings"}});
     view.objects.container.env_from = Some(vec![typed(source)]);
     disk(view, 0).variables = vec![name.to_owned()];
@@ -121,7 +126,7 @@ fn sidecar_with_consul_image_is_not_mistaken_for_the_agent() {
 }
 
 #[test]
-fn the_examples_have_no_findings_with_harmless_changes() {
+fn harmless_edits_to_the_examples_are_not_reported() {
     let renamed = [
         ("{name: consul}", "{name: kv}"),
         ("\n  name: consul", "\n  name: store"),
@@ -132,20 +137,23 @@ fn the_examples_have_no_findings_with_harmless_changes() {
     for manifest in [RUN, INIT] {
         for changes in [
             &[][..],
-            &[ONE],
-            &[FIVE],
+            &[ONE_REPLICA],
+            &[FIVE_REPLICAS],
             &renamed,
-            &[ONE, ORDERED, NO_BUDGET],
+            &[ONE_REPLICA, ORDERED, NO_BUDGET],
         ] {
             let found = reasons(&example(manifest, changes));
             assert_eq!(found, [""; 0], "{changes:?}");
         }
     }
-    let cases: [(&str, Changes<'_>); 6] = [
+    let cases: [(&str, ManifestEdits<'_>); 6] = [
         (RUN, &[EXEC, BY_COMMAND, HOOK]),
         (RUN, &[("serviceName: consul", "serviceName: none")]),
-        (RUN, &[("dns:consul", "k8s:app=consul"), HIDES]),
-        (RUN, &[ONE, HIDES]),
+        (
+            RUN,
+            &[("dns:consul", "k8s:app=consul"), NO_NOT_READY_ADDRESSES],
+        ),
+        (RUN, &[ONE_REPLICA, NO_NOT_READY_ADDRESSES]),
         (INIT, &[NO_SERVICE]),
         (INIT, &[(SELECTOR, "statefulset")]),
     ];
@@ -156,10 +164,10 @@ fn the_examples_have_no_findings_with_harmless_changes() {
 }
 
 #[test]
-fn a_harmful_change_of_an_example_has_its_finding() {
+fn harmful_edits_to_the_examples_are_reported() {
     let other_pods = "spec:\n  maxUnavailable: 1\n  selector: {matchExpressions: [{key: app, \
                       operator: In, values: [web]}]}\nold:\n  maxUnavailable";
-    let cases: [(&str, Changes<'_>, &str); 13] = [
+    let cases: [(&str, ManifestEdits<'_>, &str); 13] = [
         (RUN, &[ORDERED], "OrderedStart"),
         (INIT, &[ORDERED], "OrderedStart"),
         (RUN, &[NO_BUDGET], "DisruptionBudget"),
@@ -169,15 +177,21 @@ fn a_harmful_change_of_an_example_has_its_finding() {
             "DisruptionBudget",
         ),
         (RUN, &[NO_SERVICE], "HeadlessService"),
-        (RUN, &[HIDES], "HeadlessService"),
+        (RUN, &[NO_NOT_READY_ADDRESSES], "HeadlessService"),
         (
             RUN,
-            &[HIDES, ("dns:consul", "srv:_http._tcp.consul.default.svc")],
+            &[
+                NO_NOT_READY_ADDRESSES,
+                ("dns:consul", "srv:_http._tcp.consul.default.svc"),
+            ],
             "HeadlessService",
         ),
         (
             RUN,
-            &[HIDES, ("serviceName: consul", "serviceName: none")],
+            &[
+                NO_NOT_READY_ADDRESSES,
+                ("serviceName: consul", "serviceName: none"),
+            ],
             "HeadlessService",
         ),
         (INIT, &[(SELECTOR, "dns:consul")], "HeadlessService"),
@@ -198,16 +212,16 @@ fn a_harmful_change_of_an_example_has_its_finding() {
 
 #[test]
 fn no_fix_sends_applications_to_servers_that_are_not_ready() {
-    let is_patched = |manifest: &str, changes: Changes<'_>| {
+    let is_patched = |manifest: &str, changes: ManifestEdits<'_>| {
         let fix = findings(&example(manifest, changes)).remove(0).1.fix;
         fix.contains("patch service/consul ")
     };
-    assert!(is_patched(RUN, &[HIDES]));
+    assert!(is_patched(RUN, &[NO_NOT_READY_ADDRESSES]));
     assert!(!is_patched(INIT, &[(SELECTOR, "dns:consul")]));
 }
 
 #[test]
-fn a_service_for_applications_gives_plain_consul_no_address() {
+fn application_service_is_not_a_stable_address_without_convene() {
     let mut view = example(
         INIT,
         &[
@@ -237,7 +251,7 @@ fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
         let change = (LAST_FLAG, with_flags.as_str());
         let found = reasons(&example(INIT, &[change]));
         assert_eq!(found.contains(&"BootstrapForced"), is_found, "{flags}");
-        assert_eq!(reasons(&example(INIT, &[change, ONE])), [""; 0]);
+        assert_eq!(reasons(&example(INIT, &[change, ONE_REPLICA])), [""; 0]);
         // `run` overrides the flag.
         let with_flags = format!("-server, {flags},");
         let found = reasons(&example(RUN, &[("-server,", &with_flags)]));
@@ -248,7 +262,7 @@ fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
 #[test]
 fn reports_expect_above_replicas() {
     for manifest in [RUN, INIT] {
-        let mut view = example(manifest, &[ONE]);
+        let mut view = example(manifest, &[ONE_REPLICA]);
         agents(&mut view).for_each(|agent| *agent = AgentState::default());
         let (check, finding) = findings(&view).remove(0);
         assert_eq!(check.reason, "NotBootstrapped");
@@ -261,7 +275,7 @@ fn ignored_variables_are_named_without_their_values() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[]);
         set_variable(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"encrypt": "s3cret"}"#);
-        inherit(&mut view, "CONSUL_BIND_INTERFACE");
+        set_by_env_from(&mut view, "CONSUL_BIND_INTERFACE");
         assert_eq!(reasons(&view), ["VariableIgnored"]);
         let text = format!("{:?}", findings(&view));
         assert!(text.contains("CONSUL_LOCAL_CONFIG, CONSUL_BIND_INTERFACE"));
@@ -274,7 +288,7 @@ fn ignored_variables_are_named_without_their_values() {
 
 #[test]
 fn missing_token_is_reported_with_and_without_a_user_token() {
-    let cases: [(Change, bool); 6] = [
+    let cases: [(ViewMutation, bool); 6] = [
         (|_| (), true),
         // ACLs also hide the agent's config from the user.
         (
@@ -284,8 +298,8 @@ fn missing_token_is_reported_with_and_without_a_user_token() {
             },
             true,
         ),
-        (|view| inherit(view, "CONSUL_CACERT"), true),
-        (|view| inherit(view, "CONSUL_HTTP_TOKEN"), false),
+        (|view| set_by_env_from(view, "CONSUL_CACERT"), true),
+        (|view| set_by_env_from(view, "CONSUL_HTTP_TOKEN"), false),
         (|view| view.servers.truncate(1), false),
         (
             |view| {

@@ -98,7 +98,7 @@ fn diagnosis_of_a_waiting_server_is_read_from_its_log() {
 }
 
 #[test]
-fn starting_or_missing_pods_are_no_wiring_mistake() {
+fn starting_or_missing_pods_are_not_wiring_mistakes() {
     for reason in ["NoServerFound", "PeerUnreachable", "TooFewServers"] {
         let starting = new_cluster(example(RUN, &[]), JUST_NOW);
         let mut pending = new_cluster(example(RUN, &[]), LONG_AGO);
@@ -189,7 +189,7 @@ fn crash_comes_first_unless_the_volumes_may_have_data() {
 }
 
 #[test]
-fn probe_at_another_port_is_found() {
+fn reports_probe_on_the_wrong_port() {
     let view = example(RUN, &[("--probe-port=8510", "--probe-port=8511")]);
     assert_eq!(reasons(&view), ["ProbePort"]);
 }

@@ -57,16 +57,16 @@ pub fn adopt(situation: &Situation) -> RuleResult {
     let Some(kept) = choose(situation, &clusters) else {
         return Err(operator_choice(situation, &problem, &clusters));
     };
-    let main = clusters.remove(kept);
+    let survivor = clusters.remove(kept);
     let stopped = servers_to_suspend(situation, &problem, &clusters)?;
     let foreign = clusters.concat();
     foreign
         .iter()
         .try_for_each(|server| require_restartable(server))?;
-    let leader = main
+    let leader = survivor
         .iter()
         .find(|server| view.role(server) == RaftRole::Leader);
-    let source = leader.map_or_else(|| situation.newest(&main), |leader| Ok(*leader))?;
+    let source = leader.map_or_else(|| situation.newest(&survivor), |leader| Ok(*leader))?;
     if let Some(size) = source.disk.get().and_then(|disk| disk.raft_size) {
         let why = format!("it receives a copy of the data of {}", source.name);
         for server in &foreign {
@@ -101,21 +101,24 @@ fn choose(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
     let (kept, _) = clusters
         .iter()
         .enumerate()
-        .filter(|(kept, main)| {
-            let mut others = clusters.iter().enumerate().filter(|(at, _)| at != kept);
-            !is_declared_lost(main)
+        .filter(|(kept, survivor)| {
+            let mut others = clusters
+                .iter()
+                .enumerate()
+                .filter(|(index, _)| index != kept);
+            !is_declared_lost(survivor)
                 && others.all(|(_, other)| {
-                    is_declared_lost(other) || may_discard(situation, other, main)
+                    is_declared_lost(other) || may_discard(situation, other, survivor)
                 })
         })
-        .min_by_key(|(_, main)| Reverse(main.len()))?;
+        .min_by_key(|(_, survivor)| Reverse(survivor.len()))?;
     Some(kept)
 }
 
 /// Whether a cluster may be discarded even though `--lost` does not list its servers.
-fn may_discard(situation: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
+fn may_discard(situation: &Situation, cluster: &[&Server], survivor: &[&Server]) -> bool {
     // After a recovery, two clusters share an ID, and the emptier one may be the current one.
-    if id(cluster).is_some() && id(cluster) == id(main) {
+    if id(cluster).is_some() && id(cluster) == id(survivor) {
         return false;
     }
     let Some(own) = stored(cluster) else {
@@ -126,7 +129,7 @@ fn may_discard(situation: &Situation, cluster: &[&Server], main: &[&Server]) -> 
             .request
             .allowed
             .contains(&Consent::LoseSmallerCluster)
-            && stored(main).is_some_and(|main| own.is_smaller_than(&main))
+            && stored(survivor).is_some_and(|survivor| own.is_smaller_than(&survivor))
 }
 
 fn id<'a>(cluster: &[&'a Server]) -> Option<&'a String> {
@@ -164,6 +167,7 @@ fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server
     // A cluster that has just started needs time to elect a leader that can be queried.
     let is_counted = clusters.iter().all(|cluster| stored(cluster).is_some());
     Blocker::needs_operator(problem, advice)
+        // Two seconds are enough to confirm the problem with another view.
         .with_timeout(if is_counted { 2 } else { 15 }, Needs::Operator)
 }
 

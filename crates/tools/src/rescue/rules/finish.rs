@@ -25,21 +25,22 @@ const RECURRING_PROBLEMS: [Problem; 4] = [
 /// Lists the reasons why applications cannot rely on Consul yet. Empty if the cluster is healthy.
 /// Unscheduled Pods are ignored, unless a majority are unscheduled and may have data.
 pub fn health_problems(view: &ClusterState, history: &RescueHistory) -> Vec<String> {
-    let mut missing = Vec::from_iter(match view.writes() {
+    let mut problems = Vec::from_iter(match view.writes() {
         WriteAvailability::Accepted => None,
         WriteAvailability::Refused => Some("there is no leader".to_owned()),
         WriteAvailability::SeveralLeaders => Some("there are multiple leaders".to_owned()),
         WriteAvailability::Unknown => Some("cannot determine whether there is a leader".to_owned()),
     });
     if view.accepts_writes() {
-        let unseen = view.servers.iter().filter(|server| {
+        let unscheduled_with_data = view.servers.iter().filter(|server| {
             is_unscheduled(server) && view.old_volume(server) != OldVolume::Deleted
         });
-        let may_be_cluster = is_majority(unseen.count(), view.servers.len());
-        missing.extend(
+        let is_majority_unscheduled =
+            is_majority(unscheduled_with_data.count(), view.servers.len());
+        problems.extend(
             view.servers
                 .iter()
-                .filter(|server| may_be_cluster || !is_unscheduled(server))
+                .filter(|server| is_majority_unscheduled || !is_unscheduled(server))
                 .filter_map(|server| {
                     Some(format!(
                         "{} {}",
@@ -49,17 +50,17 @@ pub fn health_problems(view: &ClusterState, history: &RescueHistory) -> Vec<Stri
                 }),
         );
     }
-    missing.extend(
+    problems.extend(
         replaced_voters(view)
             .map(|voter| format!("the lost server at {} is still a voter", voter.address)),
     );
-    missing.extend(
+    problems.extend(
         RECURRING_PROBLEMS
             .iter()
             .filter(|cause| is_found(view, **cause))
             .map(|cause| format!("{cause:?} was detected")),
     );
-    missing
+    problems
 }
 
 fn is_unscheduled(server: &Server) -> bool {
@@ -89,7 +90,10 @@ fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server)
             .all(|node| Some(&node.address) != address.as_ref())
     }) {
         "is not in Consul's DNS"
-    } else if view.agents().any(|(_, agent)| has_failed(agent, server)) {
+    } else if view
+        .agents()
+        .any(|(_, agent)| lists_as_failed(agent, server))
+    {
         "is listed as failed in another server's gossip pool"
     } else if rolls_out && server.revision != view.rollout.newest {
         "runs an outdated revision"
@@ -99,7 +103,7 @@ fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server)
     Some(text.to_owned())
 }
 
-fn has_failed(agent: &AgentState, server: &Server) -> bool {
+fn lists_as_failed(agent: &AgentState, server: &Server) -> bool {
     let mut members = agent.members.iter().flatten();
     members.any(|member| member.name == server.node_name && member.status == SERF_FAILED)
 }
@@ -150,7 +154,8 @@ pub fn full_disk(situation: &Situation) -> RuleResult {
             "Free up space as described above. Then run the rescue again: it restarts the agents \
              that need it.",
         );
-        // A logged error counts for a minute, even if space has been freed since. Wait it out.
+        // A logged error counts for a minute, even if space has been freed since. Wait slightly
+        // longer than that.
         let mut disks = situation.view.servers.iter().map(|it| it.disk.get());
         if disks.all(|disk| disk.and_then(DiskState::has_room) == Some(true)) {
             return Err(blocker.with_timeout(70, Needs::Operator));

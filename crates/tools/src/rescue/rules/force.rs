@@ -1,7 +1,8 @@
 //! Rules that force a leader when the majority is lost, after fencing all other data.
 //!
-//! Consul has no fencing of its own. If old disks come back and elect a leader, the forced leader
-//! follows it, and every write since the rescue is lost.
+//! To fence a server is to keep it from starting with its old data, by moving that data aside or
+//! replacing its volume. Consul has no fencing of its own. If old disks come back and elect a
+//! leader, the forced leader follows it, and every write since the rescue is lost.
 
 use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
@@ -67,39 +68,41 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         view.all()
             .filter(|server| situation.data(server) != ServerData::Present),
     );
-    let outside = voters.iter().filter(|voter| match view.server_of(voter) {
+    // Also count as lost the voters that match no server, and those whose server now holds only a
+    // copy.
+    let lost_voters = voters.iter().filter(|voter| match view.server_of(voter) {
         Some(server) => is_copy(situation, server, chosen) && !lost.contains(&server.name),
         None => true,
     });
-    let outside: Vec<_> = outside.collect();
+    let lost_voters: Vec<_> = lost_voters.collect();
     lost.extend(
-        outside
+        lost_voters
             .into_iter()
-            .filter_map(|voter| voter.labels().next()),
+            .filter_map(|voter| voter.identifiers().next()),
     );
-    let count = voters
+    let with_data = voters
         .iter()
         .filter(|voter| situation.data_of_voter(voter) == ServerData::Present)
         .count();
-    let (server, all) = (chosen.name.clone(), voters.len());
+    let (server, voter_count) = (chosen.name.clone(), voters.len());
     let reason = format!(
-        "only {count} of {all} voters have their data, and {server} has the newest: make it the \
-         only member, so that the others can rejoin it{warning}"
+        "only {with_data} of {voter_count} voters have their data, and {server} has the newest: \
+         make it the only member, so that the others can rejoin it{warning}"
     );
     steps.splice(..0, check_recovery(situation, chosen, &steps, &lost));
-    let (preparation, entries) = replay::prepare(situation, chosen)?;
+    let (preparation, replay_outcome) = replay::prepare(situation, chosen)?;
     steps.splice(..0, preparation);
-    let loss = if entries == ReplayOutcome::Dropped {
+    let loss = if replay_outcome == ReplayOutcome::Dropped {
         Loss::WritesAndIntentions(lost.clone())
     } else {
         Loss::Writes(lost.clone())
     };
-    let lead = Action::ForceLeader {
+    let force = Action::ForceLeader {
         server,
         lost,
-        uses_snapshot: entries == ReplayOutcome::InCopy,
+        uses_snapshot: replay_outcome == ReplayOutcome::InCopy,
     };
-    steps.push(lead.because(reason).loses(loss));
+    steps.push(force.because(reason).loses(loss));
     match space_blocker(chosen) {
         Some(blocker) => Err(Blocker {
             manual_steps: steps,
@@ -160,9 +163,9 @@ fn require_all_accounted_for(
         .filter_map(|voter| {
             let is_taken = view.server_of(voter).is_some_and(Server::has_data);
             if is_taken {
-                voter.labels().last()
+                voter.identifiers().last()
             } else {
-                voter.labels().next()
+                voter.identifiers().next()
             }
         })
         .collect();
@@ -255,17 +258,17 @@ fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, 
         .filter(|server| server.is_empty() && view.old_volume(server) == OldVolume::Unknown)
         .map(|server| (server, server.claim().is_some_and(|it| it.is_replaceable)));
     // These PVCs can always be deleted, because no Pod would be left waiting for a new volume.
-    let beyond = view
+    let beyond_replicas = view
         .extra
         .iter()
         .filter(|server| server.state == PodState::Missing && server.claim().is_some())
         .map(|server| (server, true));
-    for (server, is_possible) in unmounted.chain(beyond) {
+    for (server, is_replaceable) in unmounted.chain(beyond_replicas) {
         let (name, action) = (&server.name, Action::ReplaceDisk(server.name.clone()));
         if !situation.is_declared_lost(server) {
             continue;
         }
-        if !is_possible || situation.history.is_exhausted(&action) {
+        if !is_replaceable || situation.history.is_exhausted(&action) {
             unfenced.push(server);
             continue;
         }
@@ -372,10 +375,10 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
     if !view.accepts_writes() {
         return Ok(Vec::new());
     }
-    let works = |server: &Server| server.reports_leader() && !view.has_diverged(server);
+    let is_healthy = |server: &Server| server.reports_leader() && !view.has_diverged(server);
     let voting = view
         .all()
-        .filter(|server| works(server) && view.votes(server));
+        .filter(|server| is_healthy(server) && view.votes(server));
     if !is_majority(voting.count(), view.voters().len()) {
         return Ok(Vec::new());
     }
@@ -383,7 +386,9 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
         .servers
         .iter()
         .filter(|server| {
-            situation.is_declared_lost(server) && may_have_data(situation, server) && !works(server)
+            situation.is_declared_lost(server)
+                && may_have_data(situation, server)
+                && !is_healthy(server)
         })
         .filter_map(|server| fence(situation, server).transpose())
         .collect::<Result<_, _>>()?;
@@ -399,7 +404,7 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
 /// cluster, convene does not let empty servers bootstrap a new one.
 pub fn new_cluster(situation: &Situation) -> RuleResult {
     let view = situation.view;
-    let all_wait = view
+    let all_are_waiting = view
         .servers
         .iter()
         .all(|server| server.uses_convene() && server.is_empty() && server.is_down());
@@ -410,7 +415,7 @@ pub fn new_cluster(situation: &Situation) -> RuleResult {
     if view.has_marker != Some(true) || situation.declared_lost.is_empty() || is_removed {
         return Ok(Vec::new());
     }
-    if !all_wait || !is_all_lost(situation) {
+    if !all_are_waiting || !is_all_lost(situation) {
         return Ok(Vec::new());
     }
     let step = Action::RemoveMarker.because(

@@ -76,7 +76,7 @@ pub fn join(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     };
     let safe_to_join = safe_to_join(view, hub, &isolated);
-    let (first, loss) = if !safe_to_join.is_empty() {
+    let (joining, loss) = if !safe_to_join.is_empty() {
         (safe_to_join, loss(situation, hub))
     } else if has_majority(view, &merged_pool(view, hub, &[]))
         && !situation.has_election_timed_out()
@@ -88,8 +88,8 @@ pub fn join(situation: &Situation) -> RuleResult {
     } else {
         (isolated.clone(), Loss::Entries(newest_entries(view, hub)))
     };
-    let both = format!("{} and {}", names(first.iter().copied()), hub.name);
-    let later = if first.len() < isolated.len() {
+    let both = format!("{} and {}", names(joining.iter().copied()), hub.name);
+    let remaining_note = if joining.len() < isolated.len() {
         format!(
             ". The others join once there is a leader, because their older logs could outvote {}",
             hub.name
@@ -97,7 +97,7 @@ pub fn join(situation: &Situation) -> RuleResult {
     } else {
         String::new()
     };
-    let servers = server_names(first);
+    let servers = server_names(joining);
     let failed = situation
         .history
         .attempts
@@ -112,7 +112,7 @@ pub fn join(situation: &Situation) -> RuleResult {
         ))
     } else {
         Action::Join { servers, to }.because(format!(
-            "{both} are not in the same gossip pool: join them{later}"
+            "{both} are not in the same gossip pool: join them{remaining_note}"
         ))
     };
     Ok(vec![step.loses(loss)])
@@ -199,14 +199,16 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
     for server in others {
         let name = &server.name;
         match server.last_log().zip(hub.last_log()) {
-            Some(((term, index), (newest, end))) if term != newest && index > end => {
+            Some(((term, index), (hub_term, hub_index)))
+                if term != hub_term && index > hub_index =>
+            {
                 return Loss::Entries(format!(
                     "the writes that {name} has persisted and {} has not, up to Raft index \
                      {index} of term {term}",
                     hub.name
                 ));
             }
-            Some(((term, _), (newest, _))) if term == newest => {}
+            Some(((term, _), (hub_term, _))) if term == hub_term => {}
             Some(_) => unknown.push(format!("the log of {name} ends in an earlier term")),
             None => unknown.push(format!("the log of {name} was not compared")),
         }

@@ -17,9 +17,11 @@ use convene_consul::survivors::{self, recovery_drops_entries};
 /// What happens to the intentions, proxies and configuration entries in the forced leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplayOutcome {
+    /// The entries survive the replay.
     Kept,
     /// Preserved, provided that the leader starts from the snapshot of [`Action::SnapshotLog`].
     InCopy,
+    /// Consul drops the entries during the replay.
     Dropped,
 }
 
@@ -121,6 +123,8 @@ fn why_no_extra_agents(
     )
 }
 
+/// Returns the step in which the running agent takes a snapshot, or a blocker if that has not
+/// helped. `why` is a phrase that follows the server's name.
 fn agent_snapshot(situation: &Situation, name: &str, why: &str) -> ReplayPreparation {
     let action = Action::SnapshotAgent(name.to_owned());
     if !situation.history.is_exhausted(&action) {
@@ -165,11 +169,11 @@ fn has_room_for_copy(server: &Server) -> Option<bool> {
 /// left to the operator, because the other servers' data may be considered stale by now.
 pub fn report_crashed_recovery(situation: &Situation) -> RuleResult {
     let found = situation.view.servers.iter().find(|server| {
-        let mut of_init = server.init.iter().flat_map(|init| &init.log);
+        let mut init_log = server.init.iter().flat_map(|init| &init.log);
         server.is_down()
             && !situation.is_declared_lost(server)
             && (server.has_logged(LogPattern::ChunkedEntry)
-                || of_init.any(|line| LogPattern::ChunkedEntry.matches(&line.text)))
+                || init_log.any(|line| LogPattern::ChunkedEntry.matches(&line.text)))
     });
     match found.filter(|_| !situation.has_leader()) {
         Some(server) => Err(Blocker::needs_operator(

@@ -4,7 +4,7 @@
 use super::rollout::template_with_corrected_expect;
 use super::situation::{RuleResult, Situation};
 use crate::rescue::action::{Action, Blocker};
-use crate::rescue::controller::GitOpsController;
+use crate::rescue::gitops::GitOpsController;
 
 pub fn reverted(situation: &Situation) -> RuleResult {
     let Some(change) = reverted_change(situation) else {
@@ -34,7 +34,8 @@ fn reverted_change(situation: &Situation) -> Option<String> {
         .successes()
         .rfind(|action| matches!(action, Action::RollBack { .. } | Action::CorrectExpect))?;
     if let Action::RollBack { from, .. } = last {
-        // Every template change, including a rollback, increments the revision number.
+        // Every template change increments the revision number. The rollback itself created `from +
+        // 1`, so a higher number is someone else's change.
         let newest = rollout.numbers.get(rollout.newest.as_ref()?)?;
         return (*newest > from + 1).then(|| "rolled back its last change".to_owned());
     }

@@ -32,14 +32,14 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
     // With `OnDelete`, Kubernetes may never mark a rollout as complete.
     let is_in_progress =
         rollout.current != rollout.newest && !(rollout.is_manual && old.is_empty());
-    let good = match old.iter().find(|server| view.votes(server)) {
+    let good_revision = match old.iter().find(|server| view.votes(server)) {
         Some(server) => server.revision.as_ref(),
         None => rollout
             .current
             .as_ref()
             .filter(|_| is_in_progress && new.iter().all(fails)),
     };
-    let Some(&revision) = good.and_then(|name| rollout.numbers.get(name)) else {
+    let Some(&revision) = good_revision.and_then(|name| rollout.numbers.get(name)) else {
         return Ok(Vec::new());
     };
     let from = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
@@ -83,20 +83,20 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
 /// are in bootstrap mode themselves.
 pub fn correct_expect(situation: &Situation) -> RuleResult {
     let view = situation.view;
-    let alone: Vec<_> = view
+    let in_bootstrap_mode: Vec<_> = view
         .with_data()
         .filter(|server| server.settings.bootstraps_alone)
         .collect();
     let all_vote = view.servers.iter().all(|server| view.votes(server));
-    let is_safe = alone
+    let is_safe = in_bootstrap_mode
         .iter()
         .all(|server| server.keeps_data() && !server.uses_convene());
     // Recreate the leader last.
-    let first = alone
+    let first = in_bootstrap_mode
         .iter()
         .min_by_key(|server| (view.votes(server), view.role(server) == RaftRole::Leader));
-    let Some(first) =
-        first.filter(|_| alone.len() > 1 && is_safe && !all_vote && view.accepts_writes())
+    let Some(first) = first
+        .filter(|_| in_bootstrap_mode.len() > 1 && is_safe && !all_vote && view.accepts_writes())
     else {
         return Ok(Vec::new());
     };
@@ -114,14 +114,14 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
     }
     let problem = format!(
         "{} have bootstrap_expect=1, so no leader adds them",
-        names(alone.iter().copied())
+        names(in_bootstrap_mode.iter().copied())
     );
-    let renew = Action::RecreatePod(first.name.clone()).because(format!(
+    let recreate = Action::RecreatePod(first.name.clone()).because(format!(
         "recreate the Pods one at a time, next {}",
         first.name
     ));
     if situation.history.has_milestone(Milestone::Expect) {
-        return Ok(vec![renew]);
+        return Ok(vec![recreate]);
     }
     let replicas = view.servers.len();
     let how = match template_with_corrected_expect(view) {
@@ -138,7 +138,7 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
     };
     Ok(vec![
         Action::CorrectExpect.because(format!("{problem}: {how}")),
-        renew,
+        recreate,
     ])
 }
 
@@ -151,6 +151,8 @@ pub fn template_with_corrected_expect(view: &ClusterState) -> Option<Value> {
     )
 }
 
+/// Edits the template as JSON text, so that it finds the setting in flags, scripts and inline
+/// config alike.
 fn corrected(template: &Value, replicas: usize) -> Option<Value> {
     // Only punctuation such as `=` or `": ` separates the name from its value.
     let is_punctuation = |next: char| !next.is_alphanumeric();

@@ -36,7 +36,8 @@ impl<'a> Situation<'a> {
         let mut declared_lost = request.lost.clone();
         for server in view.all() {
             if history.emptied.contains(&server.name) && !server.is_empty() {
-                declared_lost.retain(|name| server.labels().all(|label| label != *name));
+                declared_lost
+                    .retain(|name| server.identifiers().all(|identifier| identifier != *name));
             }
         }
         Self {
@@ -122,6 +123,8 @@ impl<'a> Situation<'a> {
         !self.view.is_within(ELECTION_TIMEOUT, since)
     }
 
+    /// Whether a server's Pod is starting or stopping, or its agent has not had time to respond
+    /// yet.
     pub fn is_starting(&self, server: &Server) -> bool {
         let is_young = server
             .started

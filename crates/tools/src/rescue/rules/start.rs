@@ -21,7 +21,7 @@ const BLOCKING_FILES: [(LogPattern, &str); 3] = [
 
 /// Restarts agents whose Raft log was sealed by a full disk, since nothing else makes them write
 /// again. They persist no entries, so the leader loses nothing while they are down.
-pub fn restart(situation: &Situation) -> RuleResult {
+pub fn restart_sealed_logs(situation: &Situation) -> RuleResult {
     let mut servers = servers_with_sealed_log(situation.view);
     servers.retain(|server| can_restart(server) && !situation.is_declared_lost(server));
     if servers.is_empty() {
@@ -89,7 +89,7 @@ fn starts_unread(view: &ClusterState, action: &Action, server: &Server) -> bool 
 }
 
 /// Removes a file that prevents an agent from starting, but only if the agent's log identifies it.
-pub fn repair(situation: &Situation) -> RuleResult {
+pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
     let (view, mut steps) = (situation.view, Vec::new());
     for server in view
         .servers
@@ -103,7 +103,7 @@ pub fn repair(situation: &Situation) -> RuleResult {
             || situation.history.was_voter(server);
         let found = BLOCKING_FILES
             .iter()
-            .find(|(logged, _)| server.has_logged(*logged));
+            .find(|(pattern, _)| server.has_logged(*pattern));
         if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(view, server)) {
             let reason = format!(
                 "{} cannot start because of {file}, which holds no data: remove it",
@@ -140,8 +140,8 @@ fn is_read_write_once_pod(view: &ClusterState, server: &Server) -> bool {
         .any(|modes| modes.iter().any(|mode| mode == "ReadWriteOncePod"))
 }
 
-/// Reports a file that [`repair`] cannot remove. The server's data is intact in that case.
-pub fn manual_repair(situation: &Situation) -> RuleResult {
+/// Reports a file that [`remove_blocking_file`] cannot remove. The server's data is intact.
+pub fn report_unremovable_file(situation: &Situation) -> RuleResult {
     let view = situation.view;
     for server in &view.servers {
         if server.is_down()
@@ -150,7 +150,7 @@ pub fn manual_repair(situation: &Situation) -> RuleResult {
             && is_read_write_once_pod(view, server)
             && let Some((_, file)) = BLOCKING_FILES
                 .iter()
-                .find(|(logged, _)| server.has_logged(*logged))
+                .find(|(pattern, _)| server.has_logged(*pattern))
         {
             return Err(Blocker::needs_operator(
                 format!("{} cannot start because of {file}", server.name),
@@ -217,11 +217,11 @@ pub fn bind_pods(situation: &Situation) -> RuleResult {
                 "{} is unschedulable because it may not share a node: start it on {node}",
                 server.name
             );
-            let place = Action::BindPod {
+            let bind = Action::BindPod {
                 server: server.name.clone(),
                 node,
             };
-            steps.push(situation.with_start_risk(place.because(reason), &server.name));
+            steps.push(situation.with_start_risk(bind.because(reason), &server.name));
         }
     }
     Ok(steps)

@@ -260,7 +260,7 @@ fn dry_runs_recover_before_moving_intact_data_aside() {
 }
 
 #[test]
-fn a_server_without_convene_gets_a_snapshot_unless_its_version_is_known_to_need_none() {
+fn plain_consul_is_snapshotted_unless_its_version_keeps_all_entries() {
     let with_snapshot = Ok(vec![
         save(&[0]),
         snapshot_log(),

@@ -9,17 +9,17 @@ const SMALL_POD: Option<ContainerMemory> = Some(ContainerMemory {
     used: 90 * MB,
 });
 
-fn own() -> Action {
+fn agent_snapshot() -> Action {
     Action::SnapshotAgent(name(0))
 }
 
 /// A rescue with `--lose-writes` that has saved a log with a snapshot at index 10 and an intention
 /// at index 90.
-fn saved(view: &ClusterState, last_split: u64) -> TestRescue {
+fn saved(view: &ClusterState, last_chunk_index: u64) -> TestRescue {
     let mut rescue = TestRescue::with(view, &allowing(Some(Consent::LoseWrites)));
     let log = Replay {
         snapshot: 10,
-        last_chunk: last_split,
+        last_chunk: last_chunk_index,
         last_droppable: Some(90),
         size: MB,
     };
@@ -37,8 +37,11 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
     for view in [two_disks_lost(), with_1_22(two_disks_lost()), with_convene] {
         let mut rescue = saved(&view, 95);
         for _ in 0..2 {
-            assert_eq!(rescue.next_step(), Ok((own(), Loss::DroppedAtStart)));
-            disk(&mut rescue.succeeded(own()).view, 0).snapshot_index = Some(94);
+            assert_eq!(
+                rescue.next_step(),
+                Ok((agent_snapshot(), Loss::DroppedAtStart))
+            );
+            disk(&mut rescue.succeeded(agent_snapshot()).view, 0).snapshot_index = Some(94);
         }
         let blocker = rescue.plan().unwrap_err();
         assert_eq!(
@@ -53,7 +56,7 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
 #[test]
 fn log_copy_preserves_entries_missing_from_the_agent_snapshot() {
     let mut rescue = saved(&with_1_22(two_disks_lost()), 50);
-    disk(&mut rescue.succeeded(own()).view, 0).snapshot_index = Some(89);
+    disk(&mut rescue.succeeded(agent_snapshot()).view, 0).snapshot_index = Some(89);
     assert_eq!(
         rescue.outcome(),
         Ok(vec![snapshot_log(), force_leader_with_snapshot()])
@@ -66,7 +69,7 @@ fn starts_no_extra_agent_when_memory_is_short() {
     (disk(&mut view, 0).memory, disk(&mut view, 0).snapshot_index) = (SMALL_POD, Some(10));
     assert_eq!(
         outcome(&view),
-        Ok(vec![save(&[0]), own(), force_leader(0, &[1, 2])])
+        Ok(vec![save(&[0]), agent_snapshot(), force_leader(0, &[1, 2])])
     );
     for (index, expected) in [
         (10, Err(Needs::Operator)),
@@ -76,8 +79,8 @@ fn starts_no_extra_agent_when_memory_is_short() {
         let mut rescue = saved(&view, 0);
         // Without a writable /tmp, Consul takes the snapshot but cannot send it.
         rescue
-            .failed(own(), ActionErrorKind::Other)
-            .failed(own(), ActionErrorKind::Other);
+            .failed(agent_snapshot(), ActionErrorKind::Other)
+            .failed(agent_snapshot(), ActionErrorKind::Other);
         disk(&mut rescue.view, 0).snapshot_index = Some(index);
         assert_eq!(rescue.next_step().map(|(_, loss)| loss), expected);
     }
@@ -89,7 +92,7 @@ fn recovery_that_failed_on_the_copy_is_not_applied_to_the_original() {
         (ActionErrorKind::Other, Err(Needs::Operator)),
         (
             ActionErrorKind::NoSecondAgent,
-            Ok((own(), Loss::DroppedAtStart)),
+            Ok((agent_snapshot(), Loss::DroppedAtStart)),
         ),
     ] {
         let mut rescue = saved(&with_1_22(two_disks_lost()), 0);

@@ -6,7 +6,14 @@ use crate::rescue::fixtures::*;
 
 /// Records that the server's container terminated `age` seconds ago, after running for `ran`
 /// seconds.
-fn ended(view: &mut ClusterState, number: usize, code: i32, reason: &str, age: i64, ran: i64) {
+fn record_termination(
+    view: &mut ClusterState,
+    number: usize,
+    code: i32,
+    reason: &str,
+    age: i64,
+    ran: i64,
+) {
     crash(view, number, "");
     let ended = json!({"exitCode": code, "reason": reason, "startedAt": ago(age + ran), "finishedAt": ago(age)});
     let status = json!({
@@ -106,10 +113,11 @@ fn lost_flag_is_not_suggested_for_a_crash_with_a_known_cause() {
         down.for_each(|number| change(&mut view, number));
         advice(&view).contains("--lost=")
     };
-    let fails: fn(&mut ClusterState, usize) = |view, at| ended(view, at, 1, "Error", 9, 1);
+    let fails: fn(&mut ClusterState, usize) =
+        |view, at| record_termination(view, at, 1, "Error", 9, 1);
     assert!(offers(leaderless(3), fails));
     let others: [fn(&mut ClusterState, usize); 2] = [
-        |view, at| ended(view, at, 137, "OOMKilled", 9, 9),
+        |view, at| record_termination(view, at, 137, "OOMKilled", 9, 9),
         |view, at| crash(view, at, "flag provided but not defined: -x"),
     ];
     for change in others {
@@ -126,7 +134,7 @@ fn waits_for_an_agent_restarted_by_an_earlier_run() {
         (137, "OOMKilled", 20, DAY, Needs::Operator),
     ] {
         let mut view = changed(two_disks_lost(), |view| {
-            ended(view, 0, code, reason, age, ran)
+            record_termination(view, 0, code, reason, age, ran)
         });
         attribute_exit_to_rescue(&mut view.servers[0], "consul", ago(21));
         assert_eq!(outcome(&view), Err(expected), "{code} {age} {ran}");

@@ -91,6 +91,7 @@ fn ignores_sigterm(container: &Value) -> bool {
     let program = last_command
         .and_then(|command| command.split_whitespace().find(|word| *word != "exec"))
         .and_then(|path| path.rsplit('/').next());
+    // `done` closes a shell loop.
     matches!(program, Some("done" | "sleep" | "tail"))
         && container["lifecycle"]["preStop"].is_null()
 }

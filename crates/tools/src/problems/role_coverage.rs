@@ -11,11 +11,15 @@ pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
     let roles = view.objects.roles.items_or_empty();
     let (marker, first) = (marker_name(&view.name), view.servers.first()?);
     // A Role that names no Pod applies to all of them.
-    let role = roles
-        .iter()
-        .find(|role| names(role, "configmaps", &marker) && names(role, "pods", &first.name))?;
+    let role = roles.iter().find(|role| {
+        lists_resource(role, "configmaps", &marker) && lists_resource(role, "pods", &first.name)
+    })?;
     // The user may have covered the remaining servers with a second Role.
-    let uncovered = view.names(|server| !roles.iter().any(|it| names(it, "pods", &server.name)));
+    let uncovered = view.server_names_where(|server| {
+        !roles
+            .iter()
+            .any(|it| lists_resource(it, "pods", &server.name))
+    });
     if uncovered.is_empty() {
         return None;
     }
@@ -39,7 +43,7 @@ pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Whether a rule of the Role lists this object in its `resourceNames`.
-fn names(role: &Role, resource: &str, name: &str) -> bool {
+fn lists_resource(role: &Role, resource: &str, name: &str) -> bool {
     role.rules.iter().flatten().any(|rule| {
         rule.resources.iter().flatten().any(|it| it == resource)
             && rule.resource_names.iter().flatten().any(|it| it == name)
@@ -51,7 +55,7 @@ pub(super) mod tests {
     use crate::problems::fixtures::*;
     use std::ops::Range;
 
-    pub const CASES: &[Case] = &[
+    pub const CASES: &[CheckCase] = &[
         (
             "ServerNotInRole",
             |view| roles(view, [role("consul-server", 0..2)]),

@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
 use std::net::{IpAddr, SocketAddr};
 
+/// Queries the servers' Pods with the user's Kubernetes credentials and ACL token.
 pub struct Inspector {
     pub kube: Kube,
     pub kubectl: Kubectl,
@@ -32,8 +33,10 @@ pub struct PodSession {
     /// The start time of the container that this cache is valid for.
     started: Option<Timestamp>,
     settings: Settings,
-    is_first_process: bool,
+    is_pid_1: bool,
+    /// The agent's certificate and private key, for use as a client certificate on the HTTP API.
     api_identity: Option<Secret>,
+    /// The same for the server RPC port.
     rpc_identity: Option<Secret>,
     api: Option<Tunnel>,
     rpc: Option<Tunnel>,
@@ -41,8 +44,11 @@ pub struct PodSession {
 
 /// A way to reach a Pod's port.
 enum PortAccess {
+    /// The tunnel that worked for the previous view.
     Open(Tunnel),
+    /// A new `kubectl port-forward`.
     Forward,
+    /// A new relay through `kubectl exec` to this address.
     Pipe(IpAddr),
 }
 
@@ -65,9 +71,9 @@ impl Inspector {
         mut session: PodSession,
     ) -> PodSession {
         let (pod, container) = (server.name.clone(), &objects.container);
-        let runs = server.state == PodState::Running
+        let is_running = server.state == PodState::Running
             || server.started.is_some() && server.state != PodState::NodeUnreachable;
-        if runs {
+        if is_running {
             let shell = Shell {
                 kubectl: &self.kubectl,
                 pod: &pod,
@@ -80,7 +86,7 @@ impl Inspector {
             identify(server);
         }
         server.log = match server.state {
-            PodState::Running | PodState::Down(_) if runs || server.starts > 0 => {
+            PodState::Running | PodState::Down(_) if is_running || server.starts > 0 => {
                 self.log(&pod, &container.name).await.into()
             }
             _ => Known::Is(Vec::new()),
@@ -111,27 +117,28 @@ impl Inspector {
         container: &Container,
         mut session: PodSession,
     ) -> PodSession {
-        let mut no_shell = None;
+        let mut shell_error = None;
         if session.started.is_none() || session.started != server.started {
             session = PodSession::default();
             match shell.settings().await {
                 Ok((settings, process)) => {
                     session.settings = settings;
-                    session.is_first_process = process.as_deref() == Some("1");
+                    session.is_pid_1 = process.as_deref() == Some("1");
                     server.lacks_agent = process.is_none();
                 }
                 Err(error) => {
-                    (session.settings, no_shell) = (settings_from_manifest(container), Some(error))
+                    (session.settings, shell_error) =
+                        (settings_from_manifest(container), Some(error))
                 }
             }
             session.api_identity = shell.identity(session.settings.api_tls.as_ref()).await;
         }
         server.settings = session.settings.clone();
-        server.is_pid_1 = session.is_first_process;
-        let has_shell = no_shell.is_none();
+        server.is_pid_1 = session.is_pid_1;
+        let has_shell = shell_error.is_none();
         let (disk, agent) = tokio::join!(
             async {
-                match no_shell {
+                match shell_error {
                     Some(error) => Err(error),
                     None => shell.disk(&server.settings, container).await,
                 }
@@ -143,6 +150,8 @@ impl Inspector {
         session
     }
 
+    /// Queries the agent over HTTP, through a tunnel or else through the API server proxy. Falls
+    /// back to the RPC port for whatever is still missing.
     async fn query_agent(
         &self,
         shell: &Shell<'_>,
@@ -203,10 +212,10 @@ impl Inspector {
             (
                 Ok(agent),
                 Ok(AgentState {
-                    last_log: log_end, ..
+                    last_log: from_rpc, ..
                 }),
             ) => Ok(AgentState {
-                last_log: log_end,
+                last_log: from_rpc,
                 ..agent
             }),
             (Ok(agent), Err(_)) | (Err(_), Ok(agent)) => Ok(agent),
@@ -214,6 +223,8 @@ impl Inspector {
         }
     }
 
+    /// Reads convene's metrics and, if the server is not ready, the response of its readiness
+    /// probe.
     async fn query_convene(&self, server: &mut Server, container: &Container) {
         let Some(pod) = convene_port(server, container) else {
             return;
@@ -248,7 +259,7 @@ async fn query_through_tunnel(
     shell: &Shell<'_>,
     ip: Option<IpAddr>,
     port: u16,
-    kept: &mut Option<Tunnel>,
+    cached: &mut Option<Tunnel>,
     query: impl AsyncFn(SocketAddr) -> Result<AgentState, consul::Error>,
 ) -> Result<AgentState, String> {
     let Shell {
@@ -256,9 +267,9 @@ async fn query_through_tunnel(
         pod,
         container,
     } = *shell;
-    let mut why = None;
+    let mut open_error = None;
     for transport in [
-        kept.take().map(PortAccess::Open),
+        cached.take().map(PortAccess::Open),
         Some(PortAccess::Forward),
         ip.map(PortAccess::Pipe),
     ]
@@ -271,10 +282,10 @@ async fn query_through_tunnel(
             PortAccess::Pipe(ip) => kubectl.pipe(pod, container, ip, port).await,
         };
         match tunnel {
-            Err(error) => _ = why.insert(error.to_string()),
+            Err(error) => _ = open_error.insert(error.to_string()),
             Ok(tunnel) => match query(tunnel.address).await {
                 Ok(agent) => {
-                    *kept = Some(tunnel);
+                    *cached = Some(tunnel);
                     return Ok(agent);
                 }
                 Err(error @ consul::Error::Timeout { .. }) => return Err(error.to_string()),
@@ -282,7 +293,7 @@ async fn query_through_tunnel(
             },
         }
     }
-    Err(why.unwrap_or(format!("no response on port {port}")))
+    Err(open_error.unwrap_or(format!("no response on port {port}")))
 }
 
 /// Records the node name, node ID and address by which peers identify this server.

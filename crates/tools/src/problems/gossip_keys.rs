@@ -4,6 +4,7 @@
 use crate::cluster::{ClusterState, Server, names};
 use convene_consul::quorum::is_majority;
 
+/// The responding servers, split into those with a gossip key and those without one.
 pub struct KeySplit<'a> {
     view: &'a ClusterState,
     with_key: Vec<&'a Server>,
@@ -13,11 +14,11 @@ pub struct KeySplit<'a> {
 impl<'a> KeySplit<'a> {
     /// Returns `None` unless there are servers of both kinds.
     pub fn of(view: &'a ClusterState) -> Option<Self> {
-        let those = |has_key| {
+        let servers_where = |has_key| {
             let servers = view.agents().map(|(server, _)| server);
             Vec::from_iter(servers.filter(|server| server.has_gossip_key() == Some(has_key)))
         };
-        let (with_key, without_key) = (those(true), those(false));
+        let (with_key, without_key) = (servers_where(true), servers_where(false));
         (!with_key.is_empty() && !without_key.is_empty()).then_some(Self {
             view,
             with_key,
@@ -28,14 +29,14 @@ impl<'a> KeySplit<'a> {
     /// Returns the servers whose key is left over from a reverted change: no server has a key
     /// configured, and the servers without one have a quorum on their own.
     pub fn left_over(&self) -> &[&'a Server] {
-        let is_set = self
+        let is_configured = self
             .view
             .all()
             .any(|server| server.settings.gossip_key.is_some());
         let voting = self.without_key.iter().filter(|it| self.view.votes(it));
-        let is_enough =
+        let has_quorum_without_key =
             self.view.accepts_writes() && is_majority(voting.count(), self.view.voters().len());
-        if is_set || !is_enough {
+        if is_configured || !has_quorum_without_key {
             return &[];
         }
         &self.with_key

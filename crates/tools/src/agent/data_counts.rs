@@ -10,9 +10,9 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The ID prefix of Consul's built-in policies and anonymous token.
-const BUILT_IN: &str = "00000000-0000-0000-0000-";
+const BUILT_IN_ID_PREFIX: &str = "00000000-0000-0000-0000-";
 /// The ID of the policy `global-management`.
-const MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
+const MANAGEMENT_POLICY_ID: &str = "00000000-0000-0000-0000-000000000001";
 
 /// The number of objects of each kind in a cluster, excluding Consul's built-in ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -105,19 +105,24 @@ async fn count(api: &Remote, path: &str) -> Option<usize> {
 /// Returns the token and policy counts. `None` unless ACLs are disabled or the caller has a
 /// management token.
 async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
-    let own: TokenSummary = match api.get("/v1/acl/token/self", TIMEOUT).await {
-        Ok(own) => own,
+    let caller: TokenSummary = match api.get("/v1/acl/token/self", TIMEOUT).await {
+        Ok(caller) => caller,
         Err(Error::Status { message, .. }) if message.contains("ACL support disabled") => {
             return Some((0, 0));
         }
         Err(_) => return None,
     };
-    own.policies?.iter().find(|one| one.id == MANAGEMENT)?;
+    caller
+        .policies?
+        .iter()
+        .find(|one| one.id == MANAGEMENT_POLICY_ID)?;
     let tokens: Vec<TokenSummary> = api.get("/v1/acl/tokens", TIMEOUT).await.ok()?;
     let policies: Vec<PolicyRef> = api.get("/v1/acl/policies", TIMEOUT).await.ok()?;
     let tokens = tokens
         .iter()
-        .filter(|token| token.id != own.id && !token.id.starts_with(BUILT_IN));
-    let policies = policies.iter().filter(|one| !one.id.starts_with(BUILT_IN));
+        .filter(|token| token.id != caller.id && !token.id.starts_with(BUILT_IN_ID_PREFIX));
+    let policies = policies
+        .iter()
+        .filter(|one| !one.id.starts_with(BUILT_IN_ID_PREFIX));
     Some((tokens.count(), policies.count()))
 }

@@ -27,19 +27,20 @@ pub fn last_errors(view: &ClusterState) -> Vec<String> {
     view.servers
         .iter()
         .filter_map(|server| {
-            let line = view.latest(server, LogPattern::Error)?;
+            let line = view.recent_log_line(server, LogPattern::Error)?;
             Some(format!("{}: {}", server.name, line.text))
         })
         .collect()
 }
 
 impl ClusterState {
+    /// Whether `time` is less than [`SETTLE_TIME`] ago.
     pub(super) fn is_recent(&self, time: Timestamp) -> bool {
         self.is_within(SETTLE_TIME, time)
     }
 
     /// Whether a server's Pod was created, or became ready or unready, less than a minute ago.
-    pub(super) fn has_changed(&self, server: &Server) -> bool {
+    pub(super) fn has_changed_recently(&self, server: &Server) -> bool {
         let status = server.pod.iter().flat_map(|pod| &pod.status);
         let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
         let ready = conditions.find(|one| one.type_ == "Ready");
@@ -51,18 +52,25 @@ impl ClusterState {
 
     /// Returns the servers that started or failed less than a minute ago. Many checks hold off
     /// during that time, because a healthy server can look the same.
-    pub(super) fn changing(&self) -> Vec<&str> {
-        self.names(|server| !(server.is_ready && server.has_data()) && self.has_changed(server))
+    pub(super) fn settling_servers(&self) -> Vec<&str> {
+        self.server_names_where(|server| {
+            !(server.is_ready && server.has_data()) && self.has_changed_recently(server)
+        })
     }
 
-    pub(super) fn names(&self, is: impl Fn(&Server) -> bool) -> Vec<&str> {
-        let servers = self.servers.iter().filter(|server| is(server));
+    /// Returns the names of the StatefulSet's servers that match `predicate`.
+    pub(super) fn server_names_where(&self, predicate: impl Fn(&Server) -> bool) -> Vec<&str> {
+        let servers = self.servers.iter().filter(|server| predicate(server));
         servers.map(|server| server.name.as_str()).collect()
     }
 
     /// Returns a server's latest log line of this kind, if it is unresolved and from the last
     /// minute.
-    pub(super) fn latest<'a>(&self, server: &'a Server, kind: LogPattern) -> Option<&'a LogLine> {
+    pub(super) fn recent_log_line<'a>(
+        &self,
+        server: &'a Server,
+        kind: LogPattern,
+    ) -> Option<&'a LogLine> {
         let line = server
             .unresolved_log()
             .iter()
@@ -70,48 +78,52 @@ impl ClusterState {
         self.is_recent(line.time).then_some(line)
     }
 
-    /// Returns the latest log line that matches `is`, if a server has been repeating it for over a
-    /// minute and still is.
-    pub(super) fn repeated(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
+    /// Returns the latest log line that matches `predicate`, if a server has been repeating it for
+    /// over a minute and still is.
+    pub(super) fn repeated_log_line(&self, predicate: impl Fn(&str) -> bool) -> Option<&str> {
         self.servers.iter().find_map(|server| {
             let mut lines = server
                 .unresolved_log()
                 .iter()
                 .rev()
-                .filter(|line| is(&line.text));
+                .filter(|line| predicate(&line.text));
             let last = lines.next().filter(|line| self.is_recent(line.time))?;
-            // An older line could be about an earlier problem.
+            // Require an occurrence one to two minutes earlier. An older line could be about a
+            // different problem.
             lines.find(|line| last.time.duration_since(line.time).as_mins() == 1)?;
             Some(last.text.as_str())
         })
     }
 
-    /// Like [`Self::repeated`], for join errors. Consul may log these only once or at long
+    /// Like [`Self::repeated_log_line`], for join errors. Consul may log these only once or at long
     /// intervals, so a line also counts if one of the Pods in `agents` has not been ready since it
     /// was logged.
     pub(super) fn ongoing_join_error<'a>(
         &self,
         agents: impl IntoIterator<Item = &'a Pod>,
-        is: impl Fn(&str) -> bool,
+        predicate: impl Fn(&str) -> bool,
     ) -> Option<&str> {
-        self.repeated(&is).or_else(|| {
+        self.repeated_log_line(&predicate).or_else(|| {
             let since = agents.into_iter().filter_map(not_ready_since).min()?;
             let mut lines = self
                 .servers
                 .iter()
                 .flat_map(|server| server.log.items_or_empty());
-            let line = lines.find(|line| since <= line.time && is(&line.text))?;
+            let line = lines.find(|line| since <= line.time && predicate(&line.text))?;
             (!self.is_recent(since)).then_some(line.text.as_str())
         })
     }
 
-    /// Like [`Self::ongoing_join_error`], for the servers. A Pod without a readiness probe is always ready, so
-    /// while any server reports no leader, every unresolved line counts.
-    pub(super) fn server_join_error(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
+    /// Like [`Self::ongoing_join_error`], for the servers. A Pod without a readiness probe is
+    /// always ready, so while any server reports no leader, every unresolved line counts.
+    pub(super) fn server_join_error(&self, predicate: impl Fn(&str) -> bool) -> Option<&str> {
         if self.agents().all(|(server, _)| server.reports_leader()) {
-            return self.ongoing_join_error(self.servers.iter().flat_map(|server| &server.pod), is);
+            return self.ongoing_join_error(
+                self.servers.iter().flat_map(|server| &server.pod),
+                predicate,
+            );
         }
         let mut lines = self.servers.iter().flat_map(Server::unresolved_log);
-        Some(&lines.find(|line| is(&line.text))?.text)
+        Some(&lines.find(|line| predicate(&line.text))?.text)
     }
 }

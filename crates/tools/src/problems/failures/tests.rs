@@ -2,7 +2,7 @@
 
 use crate::problems::fixtures::*;
 
-pub const CASES: &[Case] = &[
+pub const CASES: &[CheckCase] = &[
     (
         "NotStoring",
         |view| view.servers[2].is_stalled = true,
@@ -133,7 +133,7 @@ pub const CASES: &[Case] = &[
     ),
 ];
 
-pub const FIXES: &[Fix] = &[
+pub const FIXES: &[FixCase] = &[
     (
         |view| crash(view, "open /consul/data/node-id: permission denied"),
         r#"["chown","-R","100","/consul/data"]"#,
@@ -207,7 +207,7 @@ fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
 
 #[test]
 fn server_that_is_not_persisting_reduces_failure_tolerance() {
-    let changes: [Change; 2] = [
+    let changes: [ViewMutation; 2] = [
         |view| view.servers[2].is_stalled = true,
         |view| view.servers[2].disk_wait = Some(10),
     ];
@@ -260,9 +260,9 @@ fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
     assert!(findings(&view)[0].1.fix.contains("consul acl bootstrap"));
 }
 
-/// Gives server 1 a certificate that expires after `rest`, out of a total `lifetime`.
-fn certificate(view: &mut ClusterState, rest: &str, lifetime: &str) {
-    let rest: k8s_openapi::jiff::SignedDuration = rest.parse().unwrap();
-    disk(view, 1).certificate_expiry = Some(view.now + rest);
+/// Gives server 1 a certificate that expires after `remaining`, out of a total `lifetime`.
+fn certificate(view: &mut ClusterState, remaining: &str, lifetime: &str) {
+    let remaining: k8s_openapi::jiff::SignedDuration = remaining.parse().unwrap();
+    disk(view, 1).certificate_expiry = Some(view.now + remaining);
     disk(view, 1).certificate_lifetime = lifetime.parse().ok();
 }

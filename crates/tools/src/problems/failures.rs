@@ -33,22 +33,23 @@ const PROBE_FAILURE_WINDOW: SignedDuration = SignedDuration::from_mins(6);
 const DEFAULT_FAILURE_THRESHOLD: i32 = 3;
 
 pub fn disk_full(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         Some((why_full(view, server)?, disk_space_fix(view, server)))
     })
 }
 
+/// Returns the evidence that a server's disk is full, if there is any.
 fn why_full(view: &ClusterState, server: &Server) -> Option<String> {
     // The Raft log tries to create its next segment only once, so the error may be stale. Check the
     // current free space.
-    let line = view.latest(server, LogPattern::NoSpace);
-    let is_over = |line: &&LogLine| {
+    let line = view.recent_log_line(server, LogPattern::NoSpace);
+    let is_resolved = |line: &&LogLine| {
         LogPattern::WalSealed.matches(&line.text) && has_room(server) == Some(true)
     };
-    if let Some(line) = line.filter(|line| !is_over(line)) {
+    if let Some(line) = line.filter(|line| !is_resolved(line)) {
         return Some(line.text.clone());
     }
-    if used(server) == Some(100) {
+    if used_percent(server) == Some(100) {
         return Some("the disk is 100% full".to_owned());
     }
     let lacks_room = why_sealed(view, server).is_some() && has_room(server) == Some(false);
@@ -94,7 +95,7 @@ pub fn log_sealed(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn not_storing(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         // After a server restarts, the leader's backoff can delay replication by 10 s.
         let has_just_started = server.started.is_some_and(|time| view.is_recent(time));
         let is_explained = why_full(view, server).is_some() || why_sealed(view, server).is_some();
@@ -116,13 +117,13 @@ pub fn not_storing(view: &ClusterState) -> Option<Finding> {
     })
 }
 
-fn used(server: &Server) -> Option<u8> {
+fn used_percent(server: &Server) -> Option<u8> {
     server.disk.get()?.used
 }
 
 pub fn disk_nearly_full(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
-        let used = used(server)
+    view.per_server_finding("pod", |server| {
+        let used = used_percent(server)
             .filter(|used| *used >= NEARLY_FULL_PERCENT && why_full(view, server).is_none())?;
         Some((
             format!("the disk is {used}% full"),
@@ -141,7 +142,7 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
          docs/runbook.md#the-disk-is-full\n\
          {} >{name}-keys.json\n\
          {} >{name}.tar && tar tf {name}.tar >/dev/null",
-        view.manage(name, "consul kv export -stale"),
+        view.exec_with_token(name, "consul kv export -stale"),
         view.exec(name, &format!("tar c -h -C {data} raft")),
     );
     let mut claims = view.objects.claims.items_or_empty().iter();
@@ -161,13 +162,13 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
             .get("storage")
     });
     let Some((claim, size)) = claim.zip(size.and_then(|size| doubled(&size.0))) else {
-        let then = if server.keeps_data() {
+        let next_step = if server.keeps_data() {
             "then free space on this volume"
         } else {
             "then give the StatefulSet a larger volume. The new Pods start empty, so import the \
              KV entries: consul kv import @FILE"
         };
-        return format!("{save}\n# {then}");
+        return format!("{save}\n# {next_step}");
     };
     let larger = json!({"spec": {"resources": {"requests": {"storage": size}}}});
     let enlarge = view.kubectl(&format!("patch pvc {} -p '{larger}'", claim.name_any()));
@@ -182,30 +183,30 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
     // A healthy cluster can log this briefly during certificate rotation.
     let line = match view.writes() {
         WriteAvailability::Accepted => {
-            view.repeated(|line| LogPattern::CertificateRejected.matches(line))
+            view.repeated_log_line(|line| LogPattern::CertificateRejected.matches(line))
         }
         _ => view.servers.iter().find_map(|server| {
             Some(
-                view.latest(server, LogPattern::CertificateRejected)?
+                view.recent_log_line(server, LogPattern::CertificateRejected)?
                     .text
                     .as_str(),
             )
         }),
     };
     let expired = view.servers.iter().find_map(|server| {
-        let end = server
+        let expiry = server
             .disk
             .get()?
             .certificate_expiry
-            .filter(|end| *end < view.now)?;
+            .filter(|expiry| *expiry < view.now)?;
         Some(format!(
-            "the certificate of {} expired at {end}",
+            "the certificate of {} expired at {expiry}",
             server.name
         ))
     });
     let details: Vec<_> = expired.as_deref().into_iter().chain(line).collect();
     details.first()?;
-    let fix = if view.objects.secure.is_some() {
+    let fix = if view.objects.secure_pod.is_some() {
         let delete = view.kubectl(
             "delete secret -l app.kubernetes.io/managed-by=consul-secure \
              --field-selector metadata.name=consul-server-tls",
@@ -217,10 +218,10 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
              reload it\n\
              {delete}\n\
              # if this does not help, check what consul-secure is waiting for\n{}",
-            view.secure_log()
+            view.secure_log_command()
         )
     } else {
-        let suspects = suspects(view);
+        let suspects = servers_with_suspect_certificate(view);
         format!(
             "# put a valid certificate into {}, signed by a CA that all servers trust. If you \
              have the CA files, create one with: consul tls cert create -server\n\
@@ -234,13 +235,13 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the servers whose certificates may be invalid: those with an expired certificate or
 /// without a leader, or else all servers.
-fn suspects(view: &ClusterState) -> Vec<&Server> {
+fn servers_with_suspect_certificate(view: &ClusterState) -> Vec<&Server> {
     let suspects: Vec<_> = view
         .servers
         .iter()
         .filter(|server| {
-            let end = server.disk.get().and_then(|disk| disk.certificate_expiry);
-            !server.reports_leader() || end.is_some_and(|end| end < view.now)
+            let expiry = server.disk.get().and_then(|disk| disk.certificate_expiry);
+            !server.reports_leader() || expiry.is_some_and(|expiry| expiry < view.now)
         })
         .collect();
     if suspects.is_empty() {
@@ -289,28 +290,31 @@ fn certificate_location(view: &ClusterState, server: &Server) -> Option<String> 
 /// Finds a certificate in the last quarter of its lifetime. cert-manager renews when a third is
 /// left, so short-lived certificates alone do not trigger this.
 pub fn certificate_expiring(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let disk = server.disk.get()?;
-        let end = disk.certificate_expiry.filter(|end| *end >= view.now)?;
+        let expiry = disk
+            .certificate_expiry
+            .filter(|expiry| *expiry >= view.now)?;
         let quarter = disk.certificate_lifetime? / 4;
         let warning = quarter.clamp(MIN_CERTIFICATE_WARNING, MAX_CERTIFICATE_WARNING);
         let fix = format!(
             "renew {}: docs/security.md#a-new-certificate-or-agents-token",
             certificate_locations(view, &[server])
         );
-        (end.duration_since(view.now) < warning).then(|| (format!("it expires at {end}"), fix))
+        (expiry.duration_since(view.now) < warning)
+            .then(|| (format!("it expires at {expiry}"), fix))
     })
 }
 
 pub fn ca_expiring(view: &ClusterState) -> Option<Finding> {
-    let end = view
+    let expiry = view
         .servers
         .iter()
         .filter_map(|server| server.disk.get()?.ca_expiry)
         .min()
-        .filter(|end| end.duration_since(view.now) < CA_EXPIRY_WARNING)?;
+        .filter(|expiry| expiry.duration_since(view.now) < CA_EXPIRY_WARNING)?;
     Some(view.finding(
-        format!("it expires at {end}"),
+        format!("it expires at {expiry}"),
         "rotate the CA before it expires: docs/security.md#a-new-certificate-authority",
     ))
 }
@@ -402,18 +406,21 @@ pub fn data_permission_error<'a>(view: &ClusterState, server: &'a Server) -> Opt
 pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let (mount, _) = objects.data_volume(&objects.pod_spec_of(""))?;
-    let own = objects
+    let container_context = objects
         .container
         .security_context
         .clone()
         .unwrap_or_default();
-    let pod = objects
+    let pod_context = objects
         .pod_spec
         .security_context
         .clone()
         .unwrap_or_default();
     // The default is the UID that Consul's image uses.
-    let user = own.run_as_user.or(pod.run_as_user).unwrap_or(100);
+    let user = container_context
+        .run_as_user
+        .or(pod_context.run_as_user)
+        .unwrap_or(100);
     let chown = json!({
         "name": "own-data",
         "image": objects.container.image,
@@ -427,7 +434,7 @@ pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
          healthy\n{}",
         view.patch_pods(&json!({"spec": {"initContainers": [chown]}}))
     );
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let line = data_permission_error(view, server)?;
         Some((format!("runs as user {user}: {line}"), fix.clone()))
     })
@@ -509,7 +516,7 @@ pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
          docs/runbook.md#a-disk-or-node-is-gone-for-ever\n\
          {patch}"
     );
-    view.each("pod", |server| {
+    view.per_server_finding("pod", |server| {
         let nodes = shared_nodes(view, server)?;
         Some((
             format!("its volume requires a node with {nodes}"),
@@ -519,19 +526,20 @@ pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn data_diverged(view: &ClusterState) -> Option<Finding> {
-    view.each("pod", |server| {
-        let (own, leaders) = (server.last_log()?, view.leader()?.last_log()?);
-        let give_up = format!("{} --lost={}", view.rescue_command(), server.name);
+    view.per_server_finding("pod", |server| {
+        let (server_log, leader_log) = (server.last_log()?, view.leader()?.last_log()?);
+        let declare_lost = format!("{} --lost={}", view.rescue_command(), server.name);
         let fix = format!(
             "# export its KV entries and compare them with those on the leader\n\
              {} >{}-keys.json\n\
              # only then discard its data\n{}",
-            view.manage(&server.name, "consul kv export -stale"),
+            view.exec_with_token(&server.name, "consul kv export -stale"),
             server.name,
-            commented_out(&give_up)
+            commented_out(&declare_lost)
         );
-        let details =
-            format!("its last log entry is (term, index) {own:?}, but the leader's is {leaders:?}");
+        let details = format!(
+            "its last log entry is (term, index) {server_log:?}, but the leader's is {leader_log:?}"
+        );
         view.has_diverged(server).then_some((details, fix))
     })
 }
