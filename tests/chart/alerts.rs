@@ -46,12 +46,12 @@ fn each_alert_links_to_its_runbook() {
             rule["annotations"]["runbook"],
             format!("docs/monitoring.md#{}", name.to_lowercase())
         );
-        let mut about = rule["labels"]["severity"].as_str().unwrap().to_owned();
-        about[..1].make_ascii_uppercase();
+        let mut summary = rule["labels"]["severity"].as_str().unwrap().to_owned();
+        summary[..1].make_ascii_uppercase();
         if let Some(time) = rule["for"].as_str() {
-            about += &format!(", after {}", time.replace('m', " min"));
+            summary += &format!(", after {}", time.replace('m', " min"));
         }
-        let section = format!("\n### {name}\n\n{about}. ");
+        let section = format!("\n### {name}\n\n{summary}. ");
         assert!(
             page.contains(&section),
             "docs/monitoring.md lacks {section}"

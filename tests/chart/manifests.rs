@@ -41,7 +41,7 @@ const RELEASED_DIRECTORIES: [&str; 27] = [
 ];
 
 /// The components for `deploy/server`.
-const SERVERS: [&str; 15] = [
+const SERVER_COMPONENTS: [&str; 15] = [
     "backup",
     "backup-volume",
     "secure",
@@ -90,7 +90,7 @@ fn kustomize_builds_every_directory_with_its_components() {
         .filter_map(|file| file.strip_suffix("/kustomization.yaml"))
     {
         let components = match base {
-            "server" => &SERVERS[..],
+            "server" => &SERVER_COMPONENTS[..],
             "sync" => &["openshift"],
             "recover" => &["consul-for-recovery", "openshift"],
             "client" => &[
@@ -103,6 +103,7 @@ fn kustomize_builds_every_directory_with_its_components() {
             ],
             _ => &[],
         };
+        // Each bit of `combination` selects one component.
         let all = (1_u32 << components.len()) - 1;
         for combination in (0..=all).filter(|chosen| chosen.count_ones() <= 2 || *chosen == all) {
             let name = format!("{}-{combination}", base.replace('/', "-"));

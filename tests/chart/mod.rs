@@ -72,8 +72,8 @@ fn values_file(values: &Value) -> TempPath {
 /// `helm template` prints no notes, and Helm 3's `install --dry-run=client` needs a cluster.
 fn copy_with_notes(path: &Path) {
     run(Command::new("cp").args(["-r", DEPLOY]).arg(path)).unwrap();
-    let own = include_str!("notes.tpl");
-    fs::write(path.join("templates/notes-object.yaml"), own).unwrap();
+    let extra_template = include_str!("notes.tpl");
+    fs::write(path.join("templates/notes-object.yaml"), extra_template).unwrap();
 }
 
 /// Returns the notes of a first install. The chart or one of its subcharts must be a
@@ -124,7 +124,7 @@ fn objects(text: &str) -> BTreeMap<String, Value> {
 }
 
 /// Removes the labels that only Helm sets from an object, but not from its Pod template.
-fn remove_labels(object: &mut Value) {
+fn remove_helm_labels(object: &mut Value) {
     let metadata = object["metadata"].as_object_mut().unwrap();
     let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) else {
         return;
@@ -169,8 +169,8 @@ fn helm_renders_the_same_objects_as_kustomize() {
     // This copy of the chart also renders its values as a kustomization.
     let chart = path("chart").display().to_string();
     run(Command::new("cp").args(["-r", DEPLOY, &chart])).unwrap();
-    let own = include_str!("kustomization.tpl");
-    fs::write(path("chart/templates/kustomization.yaml"), own).unwrap();
+    let extra_template = include_str!("kustomization.tpl");
+    fs::write(path("chart/templates/kustomization.yaml"), extra_template).unwrap();
     let deploy = relative(directory.path(), "deploy");
 
     for values in COMPARED_VALUES {
@@ -195,7 +195,7 @@ fn helm_renders_the_same_objects_as_kustomize() {
         for (name, mut object) in objects(&text) {
             let mut rendered = helm.remove(&name).expect(&name);
             for object in [&mut rendered, &mut object] {
-                remove_labels(object);
+                remove_helm_labels(object);
                 object.sort_all_objects();
                 sort_volumes(object);
             }
@@ -213,8 +213,8 @@ fn helm_renders_the_same_objects_as_kustomize() {
 #[test]
 #[ignore = "needs helm"]
 fn chart_renders_deterministically() {
-    let make = || template(DEPLOY, &["--set", EVERYTHING]).unwrap();
-    assert_eq!(make(), make());
+    let render = || template(DEPLOY, &["--set", EVERYTHING]).unwrap();
+    assert_eq!(render(), render());
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn chart_versions_match_the_manifests() {
 #[test]
 #[ignore = "needs helm"]
 fn invalid_values_are_rejected_by_name() {
-    for (values, named) in [
+    for (values, expected_name) in [
         ("replica=5", "'replica'"),
         ("replicaCount=three", "/replicaCount"),
         ("replicaCount=0", "/replicaCount"),
@@ -314,9 +314,9 @@ fn invalid_values_are_rejected_by_name() {
     ] {
         let refused = template(DEPLOY, &["--set", values]).expect_err(values);
         // Older versions of Helm 3 print `a.b` for `/a/b`, and don't quote names.
-        let dotted = named.trim_matches(['/', '\'']).replace('/', ".");
+        let dotted = expected_name.trim_matches(['/', '\'']).replace('/', ".");
         assert!(
-            refused.contains(named) || refused.contains(&format!(" {dotted}")),
+            refused.contains(expected_name) || refused.contains(&format!(" {dotted}")),
             "{values}: {refused}"
         );
     }

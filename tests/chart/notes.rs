@@ -4,9 +4,9 @@
 use super::{copy_with_notes, render_notes, values_file};
 use serde_json::{Value, json};
 
-const OPEN: &[&str] = &["OpenApi"];
+const OPEN_API: &[&str] = &["OpenApi"];
 
-const LOST: &[&str] = &["DataNotPersistent"];
+const DATA_NOT_PERSISTENT: &[&str] = &["DataNotPersistent"];
 
 /// Returns the `convene doctor` checks that the notes warn about.
 fn warnings(values: &Value) -> Vec<String> {
@@ -16,11 +16,11 @@ fn warnings(values: &Value) -> Vec<String> {
     let file = values_file(values);
     let output = render_notes(&chart, &["-f", file.to_str().unwrap()]);
     let output = output.unwrap_or_else(|error| panic!("{values}: {error}"));
-    let named = output.lines().filter_map(|line| {
+    let checks = output.lines().filter_map(|line| {
         let (check, _) = line.strip_prefix("WARNING (")?.split_once(')')?;
         Some(check.to_owned())
     });
-    named.collect()
+    checks.collect()
 }
 
 #[test]
@@ -33,33 +33,33 @@ fn notes_warn_about_an_exposed_api() {
     let variable = json!([{"name": "POLICY", "value": "allow"}]);
     let by_variable = ["-hcl", "acl { default_policy = \"$(POLICY)\" }"];
     for (values, expected) in [
-        (json!({"service": balancer, "extraConfig": allow}), OPEN),
+        (json!({"service": balancer, "extraConfig": allow}), OPEN_API),
         (
             json!({"service": {"type": "NodePort"}, "extraConfig": allow}),
-            OPEN,
+            OPEN_API,
         ),
-        (json!({"ingress": on, "extraConfig": allow}), OPEN),
-        (json!({"external": on, "extraConfig": allow}), OPEN),
+        (json!({"ingress": on, "extraConfig": allow}), OPEN_API),
+        (json!({"external": on, "extraConfig": allow}), OPEN_API),
         (
             json!({"service": balancer, "extraConfig": {"ACL": [{"Enabled": false}]}}),
-            OPEN,
+            OPEN_API,
         ),
         (
             json!({"service": balancer, "extraConfig": {"acl_default_policy": "allow"}}),
-            OPEN,
+            OPEN_API,
         ),
-        (json!({"service": balancer, "extraArgs": [off]}), OPEN),
+        (json!({"service": balancer, "extraArgs": [off]}), OPEN_API),
         (
             json!({"service": balancer, "extraArgs": by_variable, "extraEnvVars": variable}),
-            OPEN,
+            OPEN_API,
         ),
         (
             json!({"service": {"type": "NodePort"}, "secure": false}),
-            OPEN,
+            OPEN_API,
         ),
         (
             json!({"ingress": on, "components": ["secure/step-1"]}),
-            OPEN,
+            OPEN_API,
         ),
         (json!({"service": balancer, "ingress": on}), &[]),
         (json!({"extraConfig": allow}), &[]),
@@ -91,13 +91,25 @@ fn notes_warn_about_a_data_directory_outside_the_volume() {
         })
     };
     for (values, expected) in [
-        (json!({"extraConfig": {"data_dir": "/tmp/consul"}}), LOST),
-        (json!({"extraConfig": {"data_dir": "/consul/data2"}}), LOST),
-        (json!({"extraArgs": ["-hcl=data_dir = \"/tmp\""]}), LOST),
-        (on_volume("/own/consul", "/own", "emptyDir"), LOST),
+        (
+            json!({"extraConfig": {"data_dir": "/tmp/consul"}}),
+            DATA_NOT_PERSISTENT,
+        ),
+        (
+            json!({"extraConfig": {"data_dir": "/consul/data2"}}),
+            DATA_NOT_PERSISTENT,
+        ),
+        (
+            json!({"extraArgs": ["-hcl=data_dir = \"/tmp\""]}),
+            DATA_NOT_PERSISTENT,
+        ),
+        (
+            on_volume("/own/consul", "/own", "emptyDir"),
+            DATA_NOT_PERSISTENT,
+        ),
         (
             on_volume("/consul/data", "/consul/data/raft", "emptyDir"),
-            LOST,
+            DATA_NOT_PERSISTENT,
         ),
         (on_volume("/own/consul", "/own/", "hostPath"), &[]),
         (

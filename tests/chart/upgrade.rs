@@ -84,7 +84,7 @@ fn upgrade(release: BTreeMap<String, Value>, values: &str) -> Result<String, Str
 #[test]
 #[ignore = "needs helm"]
 fn upgrade_that_would_break_running_agents_is_rejected() {
-    for (before, after, named) in [
+    for (before, after, expected_hint) in [
         ("", "persistence.size=2Gi", "persistence.size=1Gi"),
         ("", "secure=false", "secure=true"),
         ("", "components={pod-ip}", "pod-ip"),
@@ -114,7 +114,7 @@ fn upgrade_that_would_break_running_agents_is_rejected() {
     ] {
         let refused = upgrade(release(before), after).expect_err(after);
         assert!(
-            refused.contains(named),
+            refused.contains(expected_hint),
             "{before:?} to {after:?}: {refused}"
         );
     }
@@ -174,16 +174,16 @@ fn safe_upgrade_is_accepted() {
 #[test]
 #[ignore = "needs helm"]
 fn security_step_requires_a_finished_rollout() {
-    let open = || release("client.enabled=true,secure=false");
+    let insecure_release = || release("client.enabled=true,secure=false");
     let step = "client.enabled=true,components={secure/step-1}";
-    upgrade(open(), step).unwrap();
+    upgrade(insecure_release(), step).unwrap();
 
-    let mut restarting = open();
+    let mut restarting = insecure_release();
     restarting.get_mut(SERVERS).unwrap()["status"]["updatedReplicas"] = json!(2);
     let refused = upgrade(restarting, step).unwrap_err();
     assert!(refused.contains("statefulset consul-server"), "{refused}");
 
-    let mut restarting = open();
+    let mut restarting = insecure_release();
     restarting.get_mut(CLIENTS).unwrap()["status"]["updatedNumberScheduled"] = json!(2);
     let refused = upgrade(restarting, step).unwrap_err();
     assert!(refused.contains("daemonset consul-client"), "{refused}");
@@ -207,7 +207,7 @@ fn orphaned_servers_are_protected_too() {
         }
         objects
     };
-    for (before, after, named) in [
+    for (before, after, expected_hint) in [
         ("secure=false", "persistence.size=20Gi", "secure=false"),
         ("", "persistence.size=20Gi,secure=false", "secure=true"),
         (
@@ -228,7 +228,7 @@ fn orphaned_servers_are_protected_too() {
     ] {
         let refused = upgrade(orphans(before), after).expect_err(after);
         assert!(
-            refused.contains(named),
+            refused.contains(expected_hint),
             "{before:?} to {after:?}: {refused}"
         );
     }

@@ -6,15 +6,18 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The contents of `values.yaml`.
 #[derive(Deserialize)]
-struct Values {
-    cases: Vec<Case>,
+struct ValueCases {
+    cases: Vec<ValueCase>,
+    /// The base configurations that every combination is tested on.
     bases: Vec<Value>,
+    /// The values that are tested in pairs.
     combined: Vec<Value>,
 }
 
 #[derive(Deserialize)]
-struct Case {
+struct ValueCase {
     values: Value,
     /// The kind and name of an object.
     object: String,
@@ -23,7 +26,7 @@ struct Case {
     expected: Value,
 }
 
-fn values() -> Values {
+fn values() -> ValueCases {
     serde_saphyr::from_str(include_str!("values.yaml")).unwrap()
 }
 
@@ -125,8 +128,12 @@ fn check(values: &Value) {
     println!("{values}");
     for (key, object) in render(values) {
         let has_namespace = object["metadata"]["namespace"].is_string();
-        let is_own = key.starts_with("\"A\"");
-        assert!(has_namespace || is_own || key.contains("Cluster"), "{key}");
+        // `values.yaml` adds an object of the made-up kind `A` through `extraDeploy`.
+        let is_extra_object = key.starts_with("\"A\"");
+        assert!(
+            has_namespace || is_extra_object || key.contains("Cluster"),
+            "{key}"
+        );
         let templates = ["/spec/jobTemplate/spec/template", "/spec/template"];
         let template = templates.iter().find_map(|path| object.pointer(path));
         let Some(template) = template else { continue };
@@ -144,7 +151,7 @@ fn check(values: &Value) {
 #[test]
 #[ignore = "needs helm"]
 fn any_two_values_work_together() {
-    let Values {
+    let ValueCases {
         bases, combined, ..
     } = values();
     // Two numbers below 32 agree in at least one bit unless they are complements. So these groups,

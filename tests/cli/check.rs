@@ -1,4 +1,4 @@
-//! Tests `convene check` with simulated agents: HTTP servers with fixed answers.
+//! Tests `convene check` against mock agents, which are HTTP servers with fixed responses.
 
 use crate::common::commands::init;
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
@@ -13,12 +13,12 @@ use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
 
-/// How Consul refuses a token that it does not know, and one that lacks a right.
+/// Consul's errors for an unknown token, and for a token without the required permission.
 const UNKNOWN_TOKEN: &str = "ACL not found";
 
 const DENIED: &str = "Permission denied";
 
-/// Returns a server, and the address at which a test can simulate the server's agent.
+/// Returns a server, and the address at which a test can start a mock of its agent.
 fn server() -> (LocalServer, SocketAddr) {
     let mut server = LocalServer::new("consul-server-0");
     let address = SocketAddr::new(server.ip, 8500);
@@ -27,16 +27,16 @@ fn server() -> (LocalServer, SocketAddr) {
 }
 
 #[track_caller]
-fn assert_check(server: &mut LocalServer, what: &str, code: i32, prefix: &str) {
+fn assert_check(server: &mut LocalServer, probe: &str, code: i32, prefix: &str) {
     let before = server.output().len();
-    server.spawn(server.convene(["check", what]));
-    assert_eq!(server.wait_for_exit(), code, "{what}: {}", server.output());
+    server.spawn(server.convene(["check", probe]));
+    assert_eq!(server.wait_for_exit(), code, "{probe}: {}", server.output());
     let line = server.output().split_off(before);
-    assert!(line.starts_with(prefix), "{what}: {line}");
+    assert!(line.starts_with(prefix), "{probe}: {line}");
 }
 
 #[test]
-fn a_server_is_ready_as_a_healthy_voter() {
+fn healthy_voter_is_ready() {
     for (path, key, value, code, prefix) in [
         ("/v1/status/leader", "", json!("127.0.0.1:8300"), 0, "ready"),
         ("/v1/status/leader", "", json!(""), 1, "NoLeader"),
@@ -71,24 +71,24 @@ fn a_server_is_ready_as_a_healthy_voter() {
 }
 
 #[test]
-fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
+fn server_is_not_ready_until_its_token_has_replicated() {
     for (local, on_leader, code, prefix) in [
         (UNKNOWN_TOKEN, None, 1, "NotCaughtUp"),
         (UNKNOWN_TOKEN, Some(DENIED), 1, "NotCaughtUp"),
-        // The token does not exist yet, or lacks rights. No wait would change that.
+        // The token does not exist yet, or lacks permissions. Waiting would not change that.
         (UNKNOWN_TOKEN, Some(UNKNOWN_TOKEN), 0, "ready"),
         (DENIED, Some(DENIED), 0, "ready"),
     ] {
-        let server = started();
+        let server = initialized_server();
         serve_with_acls(&server, healthy(&server), local, on_leader);
         assert_ready_probe(&server, code, prefix);
     }
 }
 
-/// In the rollout that turns ACLs on, the leader has none yet, and answers any token.
+/// During the rollout that enables ACLs, the leader still has them disabled and accepts any token.
 #[test]
-fn a_server_with_acls_is_ready_beside_a_leader_without() {
-    let server = started();
+fn server_with_acls_is_ready_while_the_leader_has_acls_disabled() {
+    let server = initialized_server();
     let responses = healthy(&server);
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         Some(match request.path.as_str() {
@@ -102,16 +102,16 @@ fn a_server_with_acls_is_ready_beside_a_leader_without() {
 
 #[test]
 fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
-    // Where the server's own log ends, and where the leader's does. `None` if nothing answers.
+    // The last log index of the server and of the leader. `None` means that it does not respond.
     for (local, on_leader, code, prefix) in [
         (Some(8), Some(9), 1, "NotCaughtUp"),
         (Some(9), Some(9), 0, "ready"),
-        // What is unknown must not keep a server unready for ever.
+        // An unknown index must not keep a server unready forever.
         (Some(0), Some(9), 0, "ready"),
         (None, Some(9), 0, "ready"),
         (Some(8), None, 0, "ready"),
     ] {
-        let (server, leader) = (started(), new_ip());
+        let (server, leader) = (initialized_server(), new_ip());
         for (ip, last_index) in [(server.ip, local), (leader, on_leader)] {
             if let Some(last_index) = last_index {
                 serve_log(ip, last_index);
@@ -125,15 +125,15 @@ fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
 }
 
 /// Returns a server for which `convene init` has run.
-fn started() -> LocalServer {
+fn initialized_server() -> LocalServer {
     let mut server = fake("");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     server
 }
 
-/// Simulates an agent with ACLs. `local` is how it refuses the token, and `on_leader` is how its
-/// leader refuses it.
+/// Starts a mock agent with ACLs. `local` is the error with which the agent rejects the token, and
+/// `on_leader` is the leader's error, if any.
 fn serve_with_acls(
     server: &LocalServer,
     responses: Value,
@@ -153,7 +153,7 @@ fn serve_with_acls(
     });
 }
 
-/// Checks the result of `convene check ready`, beside the server's own process.
+/// Runs `convene check ready` as a separate process, and asserts its exit code and output.
 #[track_caller]
 fn assert_ready_probe(server: &LocalServer, code: i32, prefix: &str) {
     let output = server.convene(["check", "ready"]).output().unwrap();
@@ -161,11 +161,11 @@ fn assert_ready_probe(server: &LocalServer, code: i32, prefix: &str) {
     assert!(output.stdout.starts_with(prefix.as_bytes()), "{output:?}");
 }
 
-/// A server beside a leader whose log ends at entry 9.
+/// A mock follower whose leader's last log index is 9.
 struct Follower {
     server: LocalServer,
     responses: Arc<Mutex<Value>>,
-    /// The agent's server port. After a restart, it is another socket.
+    /// The agent's server RPC port. A new socket simulates a restart of the agent.
     port: Option<TcpListener>,
 }
 
@@ -198,8 +198,8 @@ impl Follower {
         self.port = Some(self.server.until("a free server port", open));
     }
 
-    /// Checks the result while the agent has applied its log up to `index`, with `pending` batches
-    /// in its queue.
+    /// Asserts the result of `convene check ready` while the agent's applied index is `index` and
+    /// `pending` batches are queued for its state machine.
     #[track_caller]
     fn assert_check(&mut self, index: u64, pending: u64, code: i32, prefix: &str) {
         let raft = json!({"commit_index": "9", "applied_index": index.to_string(), "fsm_pending": pending.to_string()});
@@ -208,27 +208,27 @@ impl Follower {
     }
 }
 
-/// Returns the address of a new leader whose log ends at this entry.
+/// Starts a mock leader with this last log index, and returns its address.
 fn leader(last_index: u64) -> String {
     let ip = new_ip();
     serve_log(ip, last_index);
     format!("{ip}:8300")
 }
 
-/// Serves the port of a server whose log ends at this entry.
+/// Starts a mock RPC port for a server with this last log index.
 fn serve_log(ip: IpAddr, last_index: u64) {
     let raft = json!({"last_log_term": "1", "last_log_index": last_index.to_string()});
     serve_peer(ip, json!({"/v1/agent/self": {"Stats": {"raft": raft}}}));
 }
 
 #[test]
-fn a_server_is_ready_when_it_has_applied_the_log_once_after_its_start() {
+fn server_stays_ready_after_catching_up_until_its_agent_restarts() {
     let mut follower = Follower::new();
     follower.assert_check(8, 0, 1, "NotCaughtUp");
-    // The entries have left the log, but are still in the queue.
+    // Raft reports the entries as applied, but they are still queued for the state machine.
     follower.assert_check(9, 1, 1, "NotCaughtUp");
     follower.assert_check(9, 0, 0, "ready");
-    // From now on, no load makes the server unready.
+    // Once the server has caught up, lagging under load does not make it unready.
     follower.assert_check(8, 5, 0, "ready");
     follower.responses.lock().unwrap()["/v1/status/leader"] = json!(leader(100));
     follower.assert_check(9, 5, 0, "ready");
@@ -243,12 +243,12 @@ fn a_server_is_ready_when_it_has_applied_the_log_once_after_its_start() {
 }
 
 #[test]
-fn a_failed_call_keeps_only_readiness_that_was_proved_for_this_start() {
+fn failed_request_keeps_readiness_only_if_confirmed_since_the_agent_started() {
     const RAFT_CONFIG: &str = "/v1/operator/raft/configuration";
     let mut follower = Follower::new();
     let listed = follower.responses.lock().unwrap()[RAFT_CONFIG].clone();
     let (removed, fails) = (json!({"Servers": []}), Value::Null);
-    for (restarts, votes, applied, code, prefix) in [
+    for (restarts, raft_config, applied, code, prefix) in [
         (false, &listed, 8, 1, "NotCaughtUp"),
         (false, &fails, 9, 1, "AgentUnavailable"),
         (false, &listed, 9, 0, "ready"),
@@ -261,15 +261,15 @@ fn a_failed_call_keeps_only_readiness_that_was_proved_for_this_start() {
         if restarts {
             follower.restart();
         }
-        follower.responses.lock().unwrap()[RAFT_CONFIG] = votes.clone();
+        follower.responses.lock().unwrap()[RAFT_CONFIG] = raft_config.clone();
         follower.assert_check(applied, 0, code, prefix);
     }
 }
 
 #[test]
-fn a_volume_that_cannot_be_written_keeps_no_server_from_being_ready() {
+fn unwritable_volume_does_not_block_readiness() {
     let mut follower = Follower::new();
-    // Nobody can write a file with the name of a directory.
+    // A directory at the file's path makes the write fail, even for root.
     std::fs::create_dir_all(follower.server.data.join("convene/log-applied.json")).unwrap();
     follower.assert_check(8, 0, 0, "ready");
 }
@@ -286,8 +286,8 @@ fn a_healthy_voter_is_ready_while_the_kubernetes_api_hangs() {
         assert_check(&mut server, "ready", 0, "ready");
         start.elapsed()
     });
-    // Kubernetes waits 5 s for the answer to a probe. Without the API, the probe takes as long as
-    // this machine is slow.
+    // The kubelet times out a probe after 5 s. The run without the Kubernetes API is the baseline,
+    // which accounts for a slow machine.
     assert!(took[1] < took[0] + Duration::from_secs(5), "{took:?}");
 }
 
@@ -319,7 +319,7 @@ fn a_longer_probe_timeout_lets_a_slow_api_server_record_readiness() {
 }
 
 #[test]
-fn a_leader_and_a_living_server_make_an_agent_joined() {
+fn joined_requires_a_leader_and_an_alive_server() {
     for (status, code, prefix) in [(1, 0, "joined"), (4, 1, "NoServerAlive")] {
         let (mut server, address) = server();
         let mut responses = healthy(&server);
@@ -330,11 +330,11 @@ fn a_leader_and_a_living_server_make_an_agent_joined() {
 }
 
 #[test]
-fn only_a_hanging_agent_is_not_live() {
+fn liveness_fails_only_for_a_hung_agent() {
     let (mut server, address) = server();
     assert_check(&mut server, "live", 0, "live");
     assert_check(&mut server, "ready", 1, "AgentUnavailable");
-    // From now on, the agent accepts connections but does not answer.
+    // From now on, the agent accepts connections but does not respond.
     accept(address, std::mem::forget);
     assert_check(&mut server, "live", 1, "AgentHangs");
     let (mut server, address) = self::server();
@@ -343,20 +343,20 @@ fn only_a_hanging_agent_is_not_live() {
 }
 
 #[test]
-fn the_address_of_a_service_is_for_applications() {
+fn remote_consul_http_addr_is_ignored() {
     let mut server = fake("");
     server.set("CONSUL_HTTP_ADDR", "https://consul.example");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
-    for what in ["ready", "joined"] {
-        let output = server.convene(["check", what]).output().unwrap();
+    for probe in ["ready", "joined"] {
+        let output = server.convene(["check", probe]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 }
 
 #[test]
-fn the_agent_of_another_server_is_a_configuration_error() {
+fn reaching_another_servers_agent_is_a_configuration_error() {
     let mut server = fake("");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     let address = SocketAddr::new(server.ip, 8500);

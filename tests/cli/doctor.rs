@@ -13,7 +13,7 @@ fn reports_servers_that_run_in_a_deployment() {
         let deployment = json!({"spec": {"selector": {}, "template": pod}});
         kubernetes.apply(&format!("deployments/{name}"), deployment);
     }
-    let mut workstation = LocalServer::new("person");
+    let mut workstation = LocalServer::new("workstation");
     let doctor = workstation.in_kubernetes(&kubernetes).convene(["doctor"]);
     workstation.spawn(doctor);
     assert_eq!(workstation.wait_for_exit(), 64);

@@ -13,7 +13,7 @@ fn run(server: &mut LocalServer, words: &[String]) -> i32 {
 
 /// Like [`run`], but with the wrapper command `wrapper` in front of the entrypoint.
 fn run_wrapped(server: &mut LocalServer, wrapper: &[&str], words: &[String]) -> i32 {
-    let image = "mount -t tmpfs none /usr/local && mkdir /usr/local/bin /usr/local/libexec && ln -s \"$1\" /usr/local/libexec && \
+    let set_up_image = "mount -t tmpfs none /usr/local && mkdir /usr/local/bin /usr/local/libexec && ln -s \"$1\" /usr/local/libexec && \
                  ln -s \"$2\" /usr/local/bin/docker-entrypoint.sh && shift 2 && exec \"$@\"";
     server
         .set("CONVENE_EXPECT", "1")
@@ -24,7 +24,7 @@ fn run_wrapped(server: &mut LocalServer, wrapper: &[&str], words: &[String]) -> 
         "-m",
         "sh",
         "-c",
-        image,
+        set_up_image,
         "sh",
         &format!("{BIN}/docker-entrypoint.sh"),
     ]);

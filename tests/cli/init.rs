@@ -13,7 +13,7 @@ use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
 
 /// Returns the files that convene wrote, with their content.
-fn written(server: &LocalServer) -> BTreeMap<PathBuf, String> {
+fn written_files(server: &LocalServer) -> BTreeMap<PathBuf, String> {
     let files = fs::read_dir(server.data.join("convene"))
         .unwrap()
         .map(|entry| entry.unwrap().path());
@@ -27,10 +27,10 @@ fn init_is_idempotent() {
     let mut server = fake("");
     let command = agent(&server);
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
-    let first = written(&server);
+    let first = written_files(&server);
     assert_eq!(server.rendered()["bootstrap_expect"], 1);
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
-    assert_eq!(written(&server), first);
+    assert_eq!(written_files(&server), first);
 }
 
 /// A hostname can end in a number, like the name of a StatefulSet Pod.
@@ -98,7 +98,7 @@ fn missing_volume_is_an_error_in_a_pod() {
 
 /// Returns the second server of a StatefulSet whose first server is the leader, and its
 /// `--discover` flag.
-fn next_to_leader() -> (LocalServer, String) {
+fn empty_server_with_running_leader() -> (LocalServer, String) {
     let first = LocalServer::new("consul-server-0");
     serve_peer(first.ip, healthy(&first));
     let mut second = LocalServer::new("consul-server-1");
@@ -113,7 +113,7 @@ fn empty_server_waits_if_a_flag_would_bootstrap_a_second_cluster() {
         "-bootstrap-expect=1",
         "-hcl=bootstrap_expect = 1",
     ] {
-        let (mut server, discover) = next_to_leader();
+        let (mut server, discover) = empty_server_with_running_leader();
         let command = [agent(&server), vec![flag.to_owned()]].concat();
         spawn_init(&mut server, &[&discover], &command);
         server.until_logged("BootstrapForced");
@@ -124,7 +124,7 @@ fn empty_server_waits_if_a_flag_would_bootstrap_a_second_cluster() {
 #[test]
 fn bootstrap_flag_is_detected_in_the_agent_containers_command() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let (mut server, discover) = next_to_leader();
+    let (mut server, discover) = empty_server_with_running_leader();
     let command = [
         "consul",
         "agent",
@@ -144,7 +144,7 @@ fn bootstrap_flag_is_detected_in_the_agent_containers_command() {
 
 #[test]
 fn other_ways_to_set_bootstrap_expect_still_work() {
-    let (mut server, discover) = next_to_leader();
+    let (mut server, discover) = empty_server_with_running_leader();
     let command = [agent(&server), vec!["-bootstrap-expect=3".to_owned()]].concat();
     assert_eq!(init(&mut server, &[&discover], &command), 0);
     assert_eq!(
@@ -153,7 +153,7 @@ fn other_ways_to_set_bootstrap_expect_still_work() {
     );
 
     // convene's config file overrides the user's.
-    let (mut server, discover) = next_to_leader();
+    let (mut server, discover) = empty_server_with_running_leader();
     let file = server.file("one.hcl");
     fs::write(&file, "bootstrap_expect = 1").unwrap();
     let command = [

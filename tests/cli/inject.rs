@@ -76,7 +76,7 @@ fn plain() -> Value {
 }
 
 /// Applies a merge patch to the Pod spec.
-fn with_pods(mut set: Value, change: Value) -> Value {
+fn with_pod_spec(mut set: Value, change: Value) -> Value {
     merge(&mut set["spec"]["template"]["spec"], &change);
     set
 }
@@ -328,11 +328,11 @@ fn report_mentions_assumed_role_and_missing_token() {
     let server = stateful_set(
         &json!({"args": ["agent", "-server"], "envFrom": [{"configMapRef": {"name": "acls"}}]}),
     );
-    for (policy, lacks) in [("deny", true), ("allow", false)] {
+    for (policy, lacks_token) in [("deny", true), ("allow", false)] {
         let data = json!({"a.json": format!(r#"{{"acl": {{"default_policy": "{policy}"}}}}"#)});
         let map = json!({"kind": "ConfigMap", "metadata": {"name": "acls"}, "data": data});
         let report = inject(&format!("{server}\n---\n{map}")).report.concat();
-        assert_eq!(report.contains(token), lacks, "{data}");
+        assert_eq!(report.contains(token), lacks_token, "{data}");
     }
 }
 
@@ -357,14 +357,14 @@ fn warnings_appear_only_when_they_apply() {
 
     let private = json!({"args": ["agent", "-server"], "image": "a.example/consul:1.22.6"});
     let cloud = json!({"args": ["agent", "-server", "-retry-join=provider=aws tag_key=a"]});
-    for (manifest, named) in [
+    for (manifest, expected_text) in [
         (format!("{plain}\n---\n{}", service("NodePort")), "consul-0"),
         (stateful_set(&cloud).to_string(), "consul-0"),
         (stateful_set(&private).to_string(), "imagePullSecrets"),
     ] {
         let warnings = warnings(&manifest);
         assert!(
-            matches!(&warnings[..], [only] if only.contains(named)),
+            matches!(&warnings[..], [only] if only.contains(expected_text)),
             "{warnings:?}"
         );
     }
@@ -462,7 +462,7 @@ fn custom_probe_port_is_kept() {
 #[test]
 fn grace_period_variable_matches_the_pod() {
     for given in [json!(null), json!(10), json!(600)] {
-        let set = with_pods(plain(), json!({"terminationGracePeriodSeconds": given}));
+        let set = with_pod_spec(plain(), json!({"terminationGracePeriodSeconds": given}));
         let mut changed = injected(&set);
         check_grace_period(&changed["spec"]["template"]);
         // The user changes only `terminationGracePeriodSeconds`, and runs `inject` again.
@@ -679,7 +679,7 @@ fn role_is_restricted_to_the_servers_pvcs() {
             ),
         ),
     ] {
-        let mut set = with_pods(plain(), json!({ "volumes": volumes }));
+        let mut set = with_pod_spec(plain(), json!({ "volumes": volumes }));
         set["spec"]["volumeClaimTemplates"] = templates;
         let objects = objects(&set.to_string());
         let rules = find(&objects, "Role", "consul-convene")["rules"]
@@ -690,11 +690,11 @@ fn role_is_restricted_to_the_servers_pvcs() {
             "{rules:?}"
         );
         let is_pvc_rule = |rule: &&Value| rule["resources"] == json!(["persistentvolumeclaims"]);
-        let named = rules
+        let expected_text = rules
             .iter()
             .find(is_pvc_rule)
             .map(|rule| rule["resourceNames"].clone());
-        assert_eq!(named, claims);
+        assert_eq!(expected_text, claims);
     }
     // Earlier versions wrote an empty list.
     let mut set = plain();
@@ -712,7 +712,7 @@ fn role_is_restricted_to_the_servers_pvcs() {
 #[test]
 fn missing_persistent_volume_is_reported() {
     let report = |container: Value, volumes: Value| {
-        let set = with_pods(stateful_set(&container), json!({ "volumes": volumes }));
+        let set = with_pod_spec(stateful_set(&container), json!({ "volumes": volumes }));
         inject(&set.to_string()).report.concat()
     };
     let note = "volumeClaimTemplates";
@@ -723,11 +723,11 @@ fn missing_persistent_volume_is_reported() {
         json!([{"name": "data", "mountPath": "/consul"}, {"name": "tmp", "mountPath": "/tmp"}]);
     assert!(!report(args("/consul/data"), json!([])).contains(note));
     assert!(report(elsewhere, temporary.clone()).contains(note));
-    let mut none = args("/consul/data");
-    none["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/consul/data"}]);
-    assert!(report(none.clone(), temporary).contains(note));
+    let mut without_pvc = args("/consul/data");
+    without_pvc["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/consul/data"}]);
+    assert!(report(without_pvc.clone(), temporary).contains(note));
     let disk = json!([{"name": "tmp", "hostPath": {"path": "/data"}}]);
-    assert!(!report(none, disk).contains(note));
+    assert!(!report(without_pvc, disk).contains(note));
 }
 
 #[test]
@@ -736,7 +736,7 @@ fn host_spread_constraint_gets_a_zone_constraint() {
     const ZONE: &str = "topology.kubernetes.io/zone";
     let rule = |key: &str, when: &str| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": when, "labelSelector": {"matchLabels": {"app": "consul"}}});
     let spread = |pod: Value| {
-        let pod = &injected(&with_pods(plain(), pod))["spec"]["template"]["spec"];
+        let pod = &injected(&with_pod_spec(plain(), pod))["spec"]["template"]["spec"];
         (
             pod["topologySpreadConstraints"].clone(),
             pod["affinity"].clone(),
@@ -767,7 +767,7 @@ fn host_spread_constraint_gets_a_zone_constraint() {
 #[test]
 fn host_network_servers_keep_node_addresses() {
     let pods = json!({"hostNetwork": true, "serviceAccountName": "mine"});
-    let set = with_pods(plain(), pods);
+    let set = with_pod_spec(plain(), pods);
     let objects = objects(&set.to_string());
     assert!(!objects.iter().any(|object| ["Service", "ServiceAccount"].contains(&object["kind"].as_str().unwrap())));
     assert_eq!(

@@ -117,14 +117,22 @@ fn server_retries_its_removal_while_peers_still_list_it() {
     });
 }
 
-/// Stops the leader of three servers, and returns the leadership transfer targets in order. `data`
-/// is the index of the last applied change on each server. The first `losers` targets lose their
+/// Stops the leader of three servers, and returns the leadership transfer targets in order. `applied_indexes`
+/// is the index of the last applied change on each server. The first `failed_elections` targets lose their
 /// election.
-fn transfer_targets(data: [u64; 3], losers: usize) -> Vec<String> {
-    transfer_targets_of(LocalServer::new("consul-server-0"), data, losers)
+fn transfer_targets(applied_indexes: [u64; 3], failed_elections: usize) -> Vec<String> {
+    transfer_targets_of(
+        LocalServer::new("consul-server-0"),
+        applied_indexes,
+        failed_elections,
+    )
 }
 
-fn transfer_targets_of(mut server: LocalServer, data: [u64; 3], losers: usize) -> Vec<String> {
+fn transfer_targets_of(
+    mut server: LocalServer,
+    applied_indexes: [u64; 3],
+    failed_elections: usize,
+) -> Vec<String> {
     let ips = [server.ip, new_ip(), new_ip()];
     let addresses = ips.map(|ip| format!("{ip}:8300"));
     let raft = |(number, address): (usize, &String)| json!({"ID": number.to_string(), "Node": format!("consul-server-{number}"), "Address": address, "Leader": number == 0, "Voter": true});
@@ -133,7 +141,7 @@ fn transfer_targets_of(mut server: LocalServer, data: [u64; 3], losers: usize) -
     responses["/v1/status/leader"] = json!(addresses[0]);
     responses["/v1/status/peers"] = json!(addresses);
     responses["/v1/operator/raft/configuration"] = json!({"Servers": configuration});
-    for (ip, index) in ips.into_iter().zip(data) {
+    for (ip, index) in ips.into_iter().zip(applied_indexes) {
         serve_peer(
             ip,
             json!({
@@ -153,7 +161,7 @@ fn transfer_targets_of(mut server: LocalServer, data: [u64; 3], losers: usize) -
         if request.path.contains("transfer-leader") {
             seen.push(request.query.clone());
         }
-        if request.path == "/v1/status/leader" && seen.len() > losers {
+        if request.path == "/v1/status/leader" && seen.len() > failed_elections {
             return Some((200, new_leader.clone()));
         }
         Some((200, responses[&request.path].clone()))

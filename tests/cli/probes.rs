@@ -7,7 +7,7 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use support::http::{accept, exchange, request};
 use support::server::{LocalServer, new_ip};
 
-const RUNS: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";
+const AGENT_SCRIPT: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";
 
 /// Returns a port that is free on all addresses of this machine.
 fn free_port() -> u16 {
@@ -21,21 +21,22 @@ fn free_port() -> u16 {
 /// Starts a server with a fake agent, and returns it with the address of its HTTP probes. The fake
 /// agent has no HTTP API, so a test can start a mock in its place.
 pub fn start(options: &[&str], command: &[&str]) -> (LocalServer, SocketAddr) {
-    let mut server = fake(RUNS);
+    let mut server = fake(AGENT_SCRIPT);
     server.in_namespace("demo");
     let port = free_port();
     server.set("CONVENE_PROBE_PORT", &port.to_string());
-    let own = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    let default_command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     if command.is_empty() {
-        server.run(options, &own)
+        server.run(options, &default_command)
     } else {
         server.run(options, command)
     }
     let probes = SocketAddr::new(server.ip, port);
-    server.until("its probes", || request(probes, "GET", "/live", ""));
+    server.until("the probe port", || request(probes, "GET", "/live", ""));
     (server, probes)
 }
 
+/// Returns the HTTP status of a probe and the reason at the start of its body.
 pub fn get_probe(probes: SocketAddr, path: &str) -> (u16, String) {
     let (status, body) = request(probes, "GET", path, "").unwrap();
     assert!(path == "/metrics" || body.lines().count() == 1, "{body}");
@@ -57,9 +58,9 @@ fn waiting_server_is_live_and_reports_why_it_is_not_ready() {
     }
     let (head, metrics) = exchange(probes, "GET", "/metrics", "").unwrap();
     // Prometheus 3 rejects a response without this header.
-    let kind = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8";
+    let content_type = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8";
     assert!(
-        head.to_lowercase().lines().any(|line| line == kind),
+        head.to_lowercase().lines().any(|line| line == content_type),
         "{head}"
     );
     assert!(metrics.ends_with("# EOF\n"), "{metrics}");
@@ -77,7 +78,7 @@ fn waiting_server_is_live_and_reports_why_it_is_not_ready() {
 #[test]
 fn probes_reflect_agent_health() {
     let (server, probes) = start(&SINGLE_SERVER, &[]);
-    server.until("its start", || {
+    server.until("the server to start", || {
         server.output().contains("up\n").then_some(())
     });
     assert_eq!(
@@ -107,7 +108,7 @@ fn probes_reflect_agent_health() {
 #[test]
 fn hung_agent_does_not_delay_probe_responses() {
     let (server, probes) = start(&SINGLE_SERVER, &[]);
-    server.until("its start", || {
+    server.until("the server to start", || {
         server.output().contains("up\n").then_some(())
     });
     accept(SocketAddr::new(server.ip, 8500), std::mem::forget);
@@ -130,6 +131,6 @@ fn probes_listen_only_on_the_given_address() {
     let probes = SocketAddr::new(server.ip, free_port());
     server.set("CONVENE_PROBE_PORT", &probes.to_string());
     server.run(&[], &["sh", "-c", "exec sleep 60"]);
-    server.until("its probes", || request(probes, "GET", "/live", ""));
+    server.until("the probe port", || request(probes, "GET", "/live", ""));
     assert!(TcpStream::connect((new_ip(), probes.port())).is_err());
 }

@@ -21,7 +21,7 @@ const MARKER: &str = "configmaps/consul-server-cluster";
 
 /// Returns three stopped servers of one StatefulSet. Their volumes hold the data of one cluster,
 /// with the node IDs "0", "1" and "2".
-fn three() -> (Kubernetes, [LocalServer; 3]) {
+fn three_stopped_servers() -> (Kubernetes, [LocalServer; 3]) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let mut servers = [0, 1, 2].map(|number| LocalServer::new(&format!("consul-server-{number}")));
     let ips = servers.each_ref().map(|server| server.ip);
@@ -76,11 +76,11 @@ fn leaderless(server: &LocalServer, last_log_index: u32) -> Value {
     })
 }
 
-const BOTH: &str = "--stopped=consul-server-1,consul-server-2";
+const BOTH_PEERS_STOPPED: &str = "--stopped=consul-server-1,consul-server-2";
 
 #[test]
 fn server_that_joined_during_the_downtime_may_have_newer_data() {
-    let (_kubernetes, servers) = three();
+    let (_kubernetes, servers) = three_stopped_servers();
     let [first, _, last] = &servers;
     let peers: Vec<Value> = first.json("convene/state.json")["raft_peers"]
         .as_array()
@@ -96,7 +96,7 @@ fn server_that_joined_during_the_downtime_may_have_newer_data() {
 
 #[test]
 fn server_that_joined_during_the_downtime_must_be_declared_stopped() {
-    let (kubernetes, servers) = three();
+    let (kubernetes, servers) = three_stopped_servers();
     let peers: Vec<Value> = servers[0].json("convene/state.json")["raft_peers"]
         .as_array()
         .unwrap()[..2]
@@ -121,16 +121,17 @@ fn server_that_joined_during_the_downtime_must_be_declared_stopped() {
         recover(&servers[0], &["--stopped=consul-server-1"]),
         refused(&["OthersKnown"])
     );
-    assert_eq!(recover(&servers[0], &[BOTH]), (0, vec![]));
+    assert_eq!(recover(&servers[0], &[BOTH_PEERS_STOPPED]), (0, vec![]));
 }
 
 #[test]
 fn waiting_server_may_become_leader_before_the_marker_records_the_recovery() {
-    let (kubernetes, [first, ..]) = three();
+    let (kubernetes, [first, ..]) = three_stopped_servers();
     let (peers, address) = (
         first.data.join("raft/peers.json"),
         SocketAddr::new(first.ip, 8500),
     );
+    // The responses of the agent once it has become the leader.
     let mut leads = leaderless(&first, 9);
     leads["/v1/status/leader"] = leads["/v1/status/peers"][0].clone();
     leads["/v1/agent/self"]["Config"]["NodeID"] = json!("0");
@@ -140,7 +141,7 @@ fn waiting_server_may_become_leader_before_the_marker_records_the_recovery() {
         }
         serve_agent(address, leads);
     });
-    assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]));
+    assert_eq!(recover(&first, &["--yes", BOTH_PEERS_STOPPED]), (0, vec![]));
     agent.join().unwrap();
     assert_eq!(
         kubernetes.get(MARKER)["data"]["id"],
@@ -152,7 +153,7 @@ fn waiting_server_may_become_leader_before_the_marker_records_the_recovery() {
 #[test]
 fn agent_that_reports_a_leader_is_recovered_only_as_a_candidate() {
     for (state, recovers) in [("Follower", false), ("Candidate", true)] {
-        let (_kubernetes, [first, second, _]) = three();
+        let (_kubernetes, [first, second, _]) = three_stopped_servers();
         let mut responses = leaderless(&first, 9);
         responses["/v1/status/leader"] = json!(format!("{}:8300", second.ip));
         responses["/v1/agent/self"]["Stats"]["raft"]["state"] = json!(state);
@@ -161,7 +162,11 @@ fn agent_that_reports_a_leader_is_recovered_only_as_a_candidate() {
             first.ip, second.ip
         ));
         serve_agent(SocketAddr::new(first.ip, 8500), responses);
-        assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]), "{state}");
+        assert_eq!(
+            recover(&first, &["--yes", BOTH_PEERS_STOPPED]),
+            (0, vec![]),
+            "{state}"
+        );
         let has_peers_json = first.data.join("raft/peers.json").exists();
         assert_eq!(has_peers_json, recovers, "{state}");
     }
@@ -169,7 +174,7 @@ fn agent_that_reports_a_leader_is_recovered_only_as_a_candidate() {
 
 #[test]
 fn recovery_is_skipped_if_the_candidate_wins_during_the_checks() {
-    let (_kubernetes, [first, ..]) = three();
+    let (_kubernetes, [first, ..]) = three_stopped_servers();
     let mut responses = leaderless(&first, 9);
     responses["/v1/status/leader"] = responses["/v1/status/peers"][0].clone();
     let has_won = AtomicBool::new(false);
@@ -181,13 +186,13 @@ fn recovery_is_skipped_if_the_candidate_wins_during_the_checks() {
         }
         Some((200, response))
     });
-    assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]));
+    assert_eq!(recover(&first, &["--yes", BOTH_PEERS_STOPPED]), (0, vec![]));
     assert!(!first.data.join("raft/peers.json").exists());
 }
 
 #[test]
 fn unresponsive_server_with_a_ready_pod_is_not_considered_stopped() {
-    let (kubernetes, [first, second, _]) = three();
+    let (kubernetes, [first, second, _]) = three_stopped_servers();
     let ready = |status: &str| {
         let condition = json!([{"type": "Ready", "status": status}]);
         kubernetes.apply(
@@ -196,13 +201,16 @@ fn unresponsive_server_with_a_ready_pod_is_not_considered_stopped() {
         );
     };
     ready("True");
-    assert_eq!(recover(&first, &[BOTH]), refused(&["OthersKnown"]));
+    assert_eq!(
+        recover(&first, &[BOTH_PEERS_STOPPED]),
+        refused(&["OthersKnown"])
+    );
     ready("False");
-    assert_eq!(recover(&first, &[BOTH]), (0, vec![]));
+    assert_eq!(recover(&first, &[BOTH_PEERS_STOPPED]), (0, vec![]));
     // Without permission to read Pods, the server's state is unknown.
     kubernetes.fail("GET", "pods", 403);
     assert_eq!(
-        recover(&first, &[BOTH]),
+        recover(&first, &[BOTH_PEERS_STOPPED]),
         refused(&["NoLeader", "OthersKnown"])
     );
 }
@@ -210,19 +218,19 @@ fn unresponsive_server_with_a_ready_pod_is_not_considered_stopped() {
 /// A Pod without a per-Pod Service gets a new address on each restart.
 #[test]
 fn servers_with_new_addresses_are_matched_by_name() {
-    let (_kubernetes, servers) = three();
+    let (_kubernetes, servers) = three_stopped_servers();
     let [first, second, _] = &servers;
     let earlier = [0, 1, 2].map(|_| format!("{}:8300", new_ip()));
     let peer = |(number, address): (usize, &String)| json!({"id": number.to_string(), "address": address, "voter": true});
     let peers: Vec<Value> = earlier.iter().enumerate().map(peer).collect();
     write_state(first, json!({ "raft_peers": peers }));
-    assert_eq!(recover(first, &[BOTH]), (0, vec![]));
+    assert_eq!(recover(first, &[BOTH_PEERS_STOPPED]), (0, vec![]));
     let mut responses = leaderless(second, 9);
     responses["/v1/status/peers"] = json!(earlier);
     serve_peer(second.ip, responses);
     // Two of three voters still have their data.
     assert_eq!(
-        recover(first, &[BOTH]),
+        recover(first, &[BOTH_PEERS_STOPPED]),
         refused(&["QuorumLost", "LatestData"])
     );
 }
@@ -230,7 +238,7 @@ fn servers_with_new_addresses_are_matched_by_name() {
 /// The two other servers have left, so they are no longer Raft peers.
 #[test]
 fn only_voter_is_matched_by_its_name_in_the_serf_snapshot() {
-    let (_kubernetes, [first, ..]) = three();
+    let (_kubernetes, [first, ..]) = three_stopped_servers();
     let earlier = new_ip();
     let voter = json!({"id": "lost", "address": format!("{earlier}:8300"), "voter": true});
     write_state(&first, json!({"raft_peers": [voter]}));
@@ -250,7 +258,7 @@ fn data_of_another_cluster_does_not_count_as_newer() {
         "68af913c-e0bd-dbaf-b45e-1706f3382a61",
         "68af913c-e0bd-dbaf-b45e-1706f3382a62",
     ];
-    let (_kubernetes, servers) = three();
+    let (_kubernetes, servers) = three_stopped_servers();
     let [first, second, _] = &servers;
     let snapshot = first.data.join("raft/snapshots/1-1");
     fs::create_dir_all(&snapshot).unwrap();
@@ -274,7 +282,7 @@ fn data_of_another_cluster_does_not_count_as_newer() {
 #[test]
 #[ignore = "needs TMPDIR on the root file system"]
 fn refuses_if_the_data_is_in_the_container_file_system() {
-    let (_kubernetes, [mut first, ..]) = three();
+    let (_kubernetes, [mut first, ..]) = three_stopped_servers();
     let device = |path: &Path| fs::metadata(path).unwrap().dev();
     assert_eq!(
         device(&first.data),
@@ -283,7 +291,7 @@ fn refuses_if_the_data_is_in_the_container_file_system() {
     );
     first.set("KUBERNETES_SERVICE_HOST", "127.0.0.1");
     assert_eq!(
-        recover(&first, &[BOTH, "--yes"]),
+        recover(&first, &[BOTH_PEERS_STOPPED, "--yes"]),
         refused(&["DataOnVolume"])
     );
     assert!(!first.data.join("raft/peers.json").exists());
@@ -292,13 +300,16 @@ fn refuses_if_the_data_is_in_the_container_file_system() {
 /// Returns three servers of the cluster "first". `convene recover` has run on the first server, but
 /// its agent has not started since.
 fn recovered() -> (Kubernetes, [LocalServer; 3]) {
-    let (kubernetes, servers) = three();
+    let (kubernetes, servers) = three_stopped_servers();
     for server in &servers {
         let peers = server.json("convene/state.json")["raft_peers"].clone();
         write_state(server, json!({"raft_peers": peers, "marker_id": "first"}));
     }
     kubernetes.apply(MARKER, json!({"data": {"formed": "true", "id": "first"}}));
-    assert_eq!(recover(&servers[0], &["--yes", BOTH]), (0, vec![]));
+    assert_eq!(
+        recover(&servers[0], &["--yes", BOTH_PEERS_STOPPED]),
+        (0, vec![])
+    );
     assert_ne!(kubernetes.get(MARKER)["data"]["id"], "first");
     (kubernetes, servers)
 }
@@ -317,7 +328,7 @@ fn starts_with_data(server: &mut LocalServer) -> bool {
                 .then_some(true)
         })
     };
-    let starts = server.until("its decision", decided);
+    let starts = server.until("the start decision", decided);
     server.kill();
     starts
 }
@@ -367,7 +378,7 @@ fn later_recovery_on_another_server_cancels_a_pending_one() {
 
 #[test]
 fn only_one_copy_is_adopted_and_only_if_it_was_in_a_cluster() {
-    let (kubernetes, mut servers) = three();
+    let (kubernetes, mut servers) = three_stopped_servers();
     let copy = json!({"namespace": "production", "claim_uid": "original"});
     servers
         .iter()

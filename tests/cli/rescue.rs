@@ -56,12 +56,14 @@ esac
 
 const TOKEN: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
 
-pub struct Cluster {
+/// A mock cluster. Tests control the fake `kubectl` by creating flag files, such as `slow` or
+/// `full`. The file `led` means that the cluster has a leader.
+pub struct MockCluster {
     directory: TempDir,
     kubernetes: Kubernetes,
 }
 
-impl Cluster {
+impl MockCluster {
     /// Returns a cluster in which two of three servers have new, empty PVCs. It becomes healthy
     /// once the first server has a `peers.json`.
     pub fn without_majority() -> Self {
@@ -187,8 +189,8 @@ impl Cluster {
     }
 
     pub fn annotation(&self) -> Value {
-        let note = &self.kubernetes.get("statefulsets/consul")["metadata"]["annotations"]["convene.dev/rescue"];
-        serde_json::from_str(note.as_str().unwrap_or("null")).unwrap()
+        let annotation = &self.kubernetes.get("statefulsets/consul")["metadata"]["annotations"]["convene.dev/rescue"];
+        serde_json::from_str(annotation.as_str().unwrap_or("null")).unwrap()
     }
 
     /// Lists the rescue's backup directory, and asserts that only the owner can read its files.
@@ -210,6 +212,7 @@ impl Cluster {
     }
 }
 
+/// Returns a mock agent's response. It denies most requests, as an agent with ACLs does.
 fn agent(
     request: &MockRequest,
     ips: [IpAddr; 3],
@@ -255,7 +258,7 @@ fn stdout_with_exit_code(command: &mut Command, code: i32) -> String {
 
 #[test]
 fn rescue_without_yes_is_a_dry_run() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.rescue(&[], 1);
     cluster.assert_untouched(&Value::Null);
     assert_eq!(cluster.saved(), None);
@@ -263,7 +266,7 @@ fn rescue_without_yes_is_a_dry_run() {
 
 #[test]
 fn plan_uses_convene_recover_only_if_the_binary_is_present() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     fs::create_dir(cluster.path("consul-0/convene")).unwrap();
     let plan = cluster.rescue(&[], 1);
     assert!(
@@ -277,14 +280,17 @@ fn plan_uses_convene_recover_only_if_the_binary_is_present() {
 
 #[test]
 fn runs_only_the_printed_commands_and_saves_the_data_first() {
-    let cluster = Cluster::without_majority();
-    let shown = cluster.rescue(&["--yes"], 0);
+    let cluster = MockCluster::without_majority();
+    let stdout = cluster.rescue(&["--yes"], 0);
     let calls = cluster.read("calls");
-    let at = |text: &str| calls.find(text).expect(text);
-    assert!(at("tar c ") < at("raft/peers.json"), "{calls}");
-    let bare = |text: &str| text.replace(['\'', '\\', ' ', '\n'], "");
+    let position = |text: &str| calls.find(text).expect(text);
+    assert!(position("tar c ") < position("raft/peers.json"), "{calls}");
+    let without_quoting = |text: &str| text.replace(['\'', '\\', ' ', '\n'], "");
     for call in calls.lines() {
-        assert!(bare(&shown).contains(&bare(call)), "{call}\n{shown}");
+        assert!(
+            without_quoting(&stdout).contains(&without_quoting(call)),
+            "{call}\n{stdout}"
+        );
     }
     assert_eq!(cluster.saved().unwrap(), ["consul-0.tar"]);
     assert_eq!(cluster.annotation(), Value::Null);
@@ -293,14 +299,14 @@ fn runs_only_the_printed_commands_and_saves_the_data_first() {
 /// Raft logs contain user data, which can look like another cluster's log.
 #[test]
 fn log_contents_do_not_affect_findings_or_the_plan() {
-    let cluster = Cluster::without_majority();
-    let seen = || {
+    let cluster = MockCluster::without_majority();
+    let findings_and_plan = || {
         let plan = cluster.rescue(&[], 1);
         // The name of the backup directory contains a timestamp.
         let plan = Vec::from_iter(plan.lines().filter(|line| !line.contains("consul-rescue-")));
         (cluster.doctor(), plan.join("\n"))
     };
-    let (before, mut random) = (seen(), fastrand::Rng::with_seed(1));
+    let (before, mut random) = (findings_and_plan(), fastrand::Rng::with_seed(1));
     let other = include_bytes!("../fixtures/format-1/volume/raft/raft.db");
     let id = br#"{"ClusterID": "0b7e2a52-7c1e-4f0e-9d43-5a1f6c3e8b21"}"#;
     for value in [&other[..], id] {
@@ -311,13 +317,13 @@ fn log_contents_do_not_affect_findings_or_the_plan() {
             [&noise, value].concat(),
         )
         .unwrap();
-        assert_eq!(seen(), before);
+        assert_eq!(findings_and_plan(), before);
     }
 }
 
 #[test]
 fn slow_connection_does_not_truncate_the_saved_data() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.touch("slow");
     cluster.rescue(&["--yes"], 0);
     assert_eq!(cluster.read("calls").matches("tar c ").count(), 1);
@@ -325,7 +331,7 @@ fn slow_connection_does_not_truncate_the_saved_data() {
 
 #[test]
 fn no_flag_forces_recovery_after_it_crashed_on_a_copy() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.touch("copy-crashes");
     cluster.rescue(&["--yes", "--lose-writes"], 78);
     assert!(!cluster.path("led").exists());
@@ -333,7 +339,7 @@ fn no_flag_forces_recovery_after_it_crashed_on_a_copy() {
 
 #[test]
 fn candidate_that_reports_its_old_leader_is_rescued() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.touch("candidate");
     cluster.rescue(&["--yes"], 0);
     assert!(cluster.path("led").exists());
@@ -341,7 +347,7 @@ fn candidate_that_reports_its_old_leader_is_rescued() {
 
 #[test]
 fn failed_save_changes_nothing() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.touch("full");
     cluster.rescue(&["--yes"], 78);
     assert!(
@@ -351,11 +357,11 @@ fn failed_save_changes_nothing() {
 
 #[test]
 fn failed_save_releases_the_lock_and_the_printed_script_stops_on_errors() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.touch("full");
-    let shown = cluster.rescue(&["--yes"], 78);
+    let stdout = cluster.rescue(&["--yes"], 78);
     assert_eq!(cluster.annotation(), Value::Null);
-    let block = &shown[shown.rfind("   mkdir ").unwrap()..];
+    let block = &stdout[stdout.rfind("   mkdir ").unwrap()..];
     let block: Vec<_> = block.lines().take_while(|it| it.starts_with(' ')).collect();
     let paste = || {
         let elsewhere = tempfile::tempdir().unwrap();
@@ -374,7 +380,7 @@ fn failed_save_releases_the_lock_and_the_printed_script_stops_on_errors() {
 
 #[test]
 fn insufficient_local_space_leaves_the_commands_to_the_operator() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     fs::write(cluster.path("size"), (1_u64 << 50).to_string()).unwrap();
     assert!(cluster.rescue(&["--yes"], 78).contains("raft/peers.json"));
     assert_eq!(cluster.read("calls"), "");
@@ -382,21 +388,21 @@ fn insufficient_local_space_leaves_the_commands_to_the_operator() {
 
 #[test]
 fn concurrent_rescue_is_refused() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     let now = k8s_openapi::jiff::Timestamp::now();
-    let note = json!({"by": "somebody@else", "at": now, "done": [], "strategy": null});
-    let annotations = json!({"convene.dev/rescue": note.to_string()});
+    let annotation = json!({"by": "somebody@else", "at": now, "done": [], "strategy": null});
+    let annotations = json!({"convene.dev/rescue": annotation.to_string()});
     cluster.kubernetes.apply(
         "statefulsets/consul",
         json!({"metadata": {"annotations": annotations}}),
     );
     cluster.rescue(&["--yes"], 75);
-    cluster.assert_untouched(&note);
+    cluster.assert_untouched(&annotation);
 }
 
 #[test]
 fn ctrl_c_aborts_a_save_immediately_and_cleans_up() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.touch("interrupt");
     cluster.rescue(&["--yes"], 75);
     assert!(!cluster.read("calls").contains("peers.json"));
@@ -406,7 +412,7 @@ fn ctrl_c_aborts_a_save_immediately_and_cleans_up() {
 
 #[test]
 fn ctrl_c_waits_for_a_change_in_progress() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     cluster.touch("interrupt-change");
     cluster.rescue(&["--yes"], 75);
     assert!(cluster.path("led").exists());
@@ -416,7 +422,7 @@ fn ctrl_c_waits_for_a_change_in_progress() {
 
 #[test]
 fn corrupt_snapshot_or_unknown_server_name_changes_nothing() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     fs::write(cluster.path("backup.snap"), b"\x1f\x8b\x08").unwrap();
     cluster.rescue(&["--yes", "--restore=backup.snap"], 78);
     let mut tar = Command::new("tar");
@@ -431,7 +437,7 @@ fn corrupt_snapshot_or_unknown_server_name_changes_nothing() {
 #[test]
 fn unreadable_pvcs_are_not_treated_as_lost() {
     for (status, code) in [(403, 78), (500, 69)] {
-        let cluster = Cluster::without_majority();
+        let cluster = MockCluster::without_majority();
         cluster
             .kubernetes
             .fail("GET", "persistentvolumeclaims", status);
@@ -442,7 +448,7 @@ fn unreadable_pvcs_are_not_treated_as_lost() {
 
 #[test]
 fn confirmation_from_the_environment_is_reported() {
-    let cluster = Cluster::healthy();
+    let cluster = MockCluster::healthy();
     let mut rescue = cluster.convene(&["rescue"]);
     assert!(stdout_with_exit_code(rescue.env("CONVENE_YES", "true"), 0).contains("CONVENE_YES"));
     assert!(!cluster.rescue(&["--yes"], 0).contains("CONVENE_YES"));
@@ -450,7 +456,7 @@ fn confirmation_from_the_environment_is_reported() {
 
 #[test]
 fn token_is_never_passed_as_an_argument() {
-    let cluster = Cluster::without_majority();
+    let cluster = MockCluster::without_majority();
     let mut rescue = cluster.convene(&["rescue", "--yes"]);
     assert!(!stdout_with_exit_code(rescue.env("CONSUL_HTTP_TOKEN", TOKEN), 0).contains(TOKEN));
     let calls = cluster.read("all-calls");
@@ -459,7 +465,7 @@ fn token_is_never_passed_as_an_argument() {
 
 #[test]
 fn doctor_reports_voters_for_an_image_without_a_shell() {
-    let cluster = Cluster::healthy();
+    let cluster = MockCluster::healthy();
     cluster.touch("no-shell");
     let report = cluster.doctor();
     assert_eq!(report["leader"], "consul-0");
@@ -470,7 +476,7 @@ fn doctor_reports_voters_for_an_image_without_a_shell() {
 
 #[test]
 fn doctor_and_rescue_choose_the_same_cluster() {
-    let cluster = Cluster::healthy();
+    let cluster = MockCluster::healthy();
     // The API server of the current context is unreachable.
     let mut config: Value = serde_json::from_str(&cluster.kubernetes.kubeconfig()).unwrap();
     let other =

@@ -1,6 +1,6 @@
 //! Tests `convene run` with a fake agent: signals, exit codes and child processes.
 
-mod causes;
+mod blocked_start;
 mod configuration;
 mod failover;
 pub mod kubernetes;
@@ -318,7 +318,7 @@ fn search_domains_alone_do_not_indicate_a_pod() {
 fn unresponsive_address_does_not_block_other_joins() {
     let mut server = fake("exec sleep 600");
     let (unresponsive, other) = (new_ip(), new_ip());
-    let _silence = failover::blackhole(unresponsive, 8301);
+    let _blackhole = failover::blackhole(unresponsive, 8301);
     let (sender, joins) = mpsc::channel();
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         if let Some(address) = request.path.strip_prefix("/v1/agent/join/") {

@@ -1,5 +1,5 @@
-//! Tests that convene does not guess where the agent listens, which server it is, or whether there
-//! is a leader.
+//! Tests how convene uses the agent's settings, and how it reports an agent that it cannot query or
+//! protect.
 
 use crate::common::commands::init;
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};

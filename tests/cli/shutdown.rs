@@ -18,15 +18,15 @@ const SIBLINGS: [&str; 2] = ["consul-server-0", "consul-server-1"];
 const EXTERNAL: [&str; 3] = ["vm-a", "vm-b", "vm-c"];
 
 /// A mock leader in a StatefulSet of three, whose Pod is being deleted.
-struct Terminating {
+struct TerminatingLeader {
     kubernetes: Kubernetes,
     server: LocalServer,
     /// Counts the requests for the Pod. A waiting shutdown makes one per observation.
     polls: Arc<AtomicUsize>,
 }
 
-impl Terminating {
-    /// The leader's log ends at index 9, and those of its `followers` at `replicated`.
+impl TerminatingLeader {
+    /// The leader's last log index is 9, and that of its `followers` is `replicated`.
     fn new(followers: &[&str], replicated: u64) -> Self {
         let (kubernetes, mut server) = (api(), LocalServer::new(NAME));
         let mut peers = vec![(NAME, server.ip)];
@@ -49,7 +49,8 @@ impl Terminating {
                 counter.fetch_add(usize::from(request.path.ends_with(NAME)), SeqCst);
                 Some(api.handle(request))
             });
-        // A snapshot of another test in the shared temporary directory would mask a stall.
+        // Another test's snapshot file in the shared temporary directory would look like a restore
+        // in progress, and hide the stalled log.
         let temp_dir = server.file("").display().to_string();
         server
             .in_kubernetes(&counting)
@@ -69,7 +70,7 @@ impl Terminating {
         write_file(&self.server, "convene/state.json", state.to_string());
     }
 
-    /// Starts the preStop hook, with a grace period that no test can outwait.
+    /// Starts the preStop hook, with a grace period longer than any test's timeout.
     fn start_hook(&mut self) {
         let hook = self.server.convene(["leave", "--grace-period=1h"]);
         self.server.spawn(hook);
@@ -116,9 +117,9 @@ fn responses(leader: &LocalServer, peers: &[(&str, IpAddr)]) -> Value {
 }
 
 #[test]
-fn leader_that_cannot_commit_stops_unless_it_restores_or_must_leave() {
+fn stalled_leader_stops_unless_it_is_restoring_a_snapshot_or_must_leave() {
     let [mut restoring, mut scaled_down, mut stalled] =
-        [(); 3].map(|()| Terminating::new(&SIBLINGS, 5));
+        [(); 3].map(|()| TerminatingLeader::new(&SIBLINGS, 5));
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let snapshot = format!("raft/snapshots/1-8-{}/state.bin", now.as_millis());
     write_file(&restoring.server, &snapshot, "restored");
@@ -135,11 +136,11 @@ fn leader_that_cannot_commit_stops_unless_it_restores_or_must_leave() {
 
 #[test]
 fn scale_down_is_recognized_after_a_long_throttle() {
-    let mut pod = Terminating::new(&SIBLINGS, 9);
+    let mut pod = TerminatingLeader::new(&SIBLINGS, 9);
     scale(&pod.kubernetes, 2);
     pod.kubernetes.fail("GET", "", 429);
     pod.start_hook();
-    // At most 16 requests fit into the 5 s that other failures get.
+    // Other errors are retried for only 5 s, which allows at most 16 requests.
     pod.server.until("more retries", || {
         (pod.kubernetes.failed_request_count() > 16).then_some(())
     });
@@ -149,7 +150,7 @@ fn scale_down_is_recognized_after_a_long_throttle() {
 
 #[test]
 fn throttled_lock_request_is_retried() {
-    let mut pod = Terminating::new(&SIBLINGS, 9);
+    let mut pod = TerminatingLeader::new(&SIBLINGS, 9);
     pod.kubernetes.fail("GET", "leases", 429);
     pod.start_hook();
     pod.server.until("more retries", || {
@@ -169,7 +170,9 @@ fn unauthorized_means_uninstall_only_if_the_service_is_gone() {
         (&EXTERNAL, "never existed", ["Replaced", "Leave"]),
         (&EXTERNAL, "is gone", ["Replaced", "Leave"]),
     ]
-    .map(|(followers, service, expected)| (Terminating::new(followers, 9), service, expected));
+    .map(|(followers, service, expected)| {
+        (TerminatingLeader::new(followers, 9), service, expected)
+    });
     for (pod, service, _) in &mut pods {
         match *service {
             "is gone" => pod.advertise(new_ip(), true),
@@ -186,7 +189,7 @@ fn unauthorized_means_uninstall_only_if_the_service_is_gone() {
 
 #[test]
 fn unauthorized_server_still_waits_for_the_other_voters() {
-    let mut pod = Terminating::new(&SIBLINGS, 5);
+    let mut pod = TerminatingLeader::new(&SIBLINGS, 5);
     pod.kubernetes.fail("GET", "", 401);
     pod.start_hook();
     pod.cause_and_plan();
@@ -201,7 +204,7 @@ fn lock_is_taken_over_only_from_a_scaled_down_server_that_has_left() {
         (outside, outside, false),
         (inside, "vm-a", false),
     ] {
-        let mut pod = Terminating::new(&["consul-server-0", peer], 9);
+        let mut pod = TerminatingLeader::new(&["consul-server-0", peer], 9);
         scale(&pod.kubernetes, 2);
         let lease = json!({"spec": {"holderIdentity": holder}});
         pod.kubernetes.apply(LOCK, lease);

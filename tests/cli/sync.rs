@@ -46,6 +46,7 @@ fn rejected_service_is_retried_with_backoff_and_blocks_no_other() {
         let name = body["Name"].as_str().unwrap_or_default();
         seen.lock().unwrap().push(request.path.clone() + name);
         match request.path.strip_prefix("/v1/agent/service")? {
+            // The rest of the path `/v1/agent/services`.
             "s" => {
                 let stale = json!({"Meta": {"external-sync-source": "convene"}});
                 Some((200, json!({GONE: stale})))

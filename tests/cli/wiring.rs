@@ -1,4 +1,5 @@
-//! Tests that the log, the probe and `convene discover` name the cause of a wiring mistake.
+//! Tests that the log, the probe and `convene discover` report the cause when convene is set up
+//! incorrectly in a manifest.
 
 use crate::common::commands::{init, spawn_init};
 use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
@@ -94,8 +95,8 @@ fn discover_reports_a_client_that_should_be_a_server() {
         let command = client(&server);
         server.set("CONVENE_EXPECT", expect);
         assert_eq!(init(&mut server, &[], &command), 0);
-        let load = format!("-config-file={}/convene/agent.json", server.data.display());
-        start_leaderless_agent(&mut server, &[command, vec![load]].concat());
+        let config_flag = format!("-config-file={}/convene/agent.json", server.data.display());
+        start_leaderless_agent(&mut server, &[command, vec![config_flag]].concat());
         assert_eq!(discovered_problems(&server), problems);
     }
 }
@@ -188,8 +189,8 @@ fn probe_and_discover_report_the_same_cause() {
         let mut server = fake("");
         let mut command = agent(&server);
         assert_eq!(init(&mut server, options, &command), 0);
-        let load = format!("-config-file={}/convene/agent.json", server.data.display());
-        command.extend(loads_config.then_some(load));
+        let config_flag = format!("-config-file={}/convene/agent.json", server.data.display());
+        command.extend(loads_config.then_some(config_flag));
         start_leaderless_agent(&mut server, &command);
         assert_eq!(discovered_problems(&server), expected, "{options:?}");
         // The probe gives peers only 500 ms, which a busy machine can exceed.

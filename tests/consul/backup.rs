@@ -253,7 +253,7 @@ fn failed_steps_keep_existing_backups() {
     assert!(!job.run(&["test.sh"], &server));
 
     let leaderless = job.server("alone", "-bootstrap-expect=3");
-    until("its API", || {
+    until("the agent's HTTP API", || {
         leaderless.get("/v1/status/peers").is_array().then_some(())
     });
     assert!(!job.run(&["save.sh backup.snap"], &leaderless));

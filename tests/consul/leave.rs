@@ -97,25 +97,31 @@ fn run_completes_an_interrupted_leave() {
     let consul = consul_binary();
     let token = format!(r#"-hcl=acl {{ tokens {{ initial_management = "{TOKEN}" }} }}"#);
     let mut pods = Pods::formed(consul, 3, &[ACLS, &token, WAN]);
-    let [stays, others @ ..] = &mut pods.servers[..] else {
+    let [remaining_server, others @ ..] = &mut pods.servers[..] else {
         unreachable!()
     };
     let key = format!("kept?token={TOKEN}");
-    stays.put(&key, "value");
-    make_leader(stays);
+    remaining_server.put(&key, "value");
+    make_leader(remaining_server);
     for server in others.iter() {
         server.signal(Signal::SIGTERM);
     }
-    let broken = &others[1];
-    until_printed(broken, "starting leave");
-    kill(descendants(broken.pid())[1], Signal::SIGPIPE).unwrap();
+    let interrupted = &others[1];
+    until_printed(interrupted, "starting leave");
+    kill(descendants(interrupted.pid())[1], Signal::SIGPIPE).unwrap();
     for server in others.iter_mut() {
         assert_eq!((server.wait_for_exit(), server.count("Left")), (0, 1));
     }
     assert!(others[1].count("AgentRestarted") > 0);
-    assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
-    assert_eq!(stays.get(&format!("/v1/kv/{key}"))[0]["Key"], "kept");
-    stays.put(&key, "another");
+    assert_eq!(
+        raft_peers(remaining_server),
+        json!([format!("{}:8300", remaining_server.ip)])
+    );
+    assert_eq!(
+        remaining_server.get(&format!("/v1/kv/{key}"))[0]["Key"],
+        "kept"
+    );
+    remaining_server.put(&key, "another");
 }
 
 /// Starts three agents with ACLs enabled, each after a `convene init` that has no token.
@@ -144,7 +150,7 @@ fn three_without_token(consul: &Path, extra_flags: &[&str]) -> [LocalServer; 3] 
 }
 
 /// Runs the preStop hooks of these servers concurrently.
-fn hooks(servers: &[LocalServer]) -> Vec<Output> {
+fn run_hooks(servers: &[LocalServer]) -> Vec<Output> {
     let hooks: Vec<_> = servers
         .iter()
         .map(|server| {
@@ -166,14 +172,19 @@ fn hooks(servers: &[LocalServer]) -> Vec<Output> {
 fn hooks_without_a_token_leave_by_signal_with_the_leader_last() {
     let consul = consul_binary();
     let servers = three_without_token(&consul, &[]);
-    let [stays, others @ ..] = &servers;
-    for hook in hooks(others) {
+    let [remaining_server, others @ ..] = &servers;
+    for hook in run_hooks(others) {
         assert_eq!(hook.status.code(), Some(0), "{hook:?}");
     }
     // At this point the kubelet would terminate the agents.
-    assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
-    stays.until("leadership", || {
-        stays.leader().filter(|leader| *leader == stays.ip)
+    assert_eq!(
+        raft_peers(remaining_server),
+        json!([format!("{}:8300", remaining_server.ip)])
+    );
+    remaining_server.until("leadership", || {
+        remaining_server
+            .leader()
+            .filter(|leader| *leader == remaining_server.ip)
     });
 }
 
@@ -188,6 +199,6 @@ fn agent_that_skips_leave_on_interrupt_is_not_signalled() {
     let follower = &servers[1];
     let warning = follower.logged("SettingOverridden").unwrap();
     assert_eq!(warning["setting"], "skip_leave_on_interrupt");
-    assert_eq!(hooks(&servers[1..2])[0].status.code(), Some(75));
+    assert_eq!(run_hooks(&servers[1..2])[0].status.code(), Some(75));
     until_ready(follower);
 }

@@ -54,7 +54,8 @@ fn only_a_scale_down_leaves_under_run_exec_and_init() {
     });
 }
 
-/// The hook then has only the agent's command line to tell a Service address from a Pod IP.
+/// Without a state file, the hook must use the agent's command line to distinguish a Service
+/// address from a Pod IP.
 #[test]
 #[ignore = "needs consul"]
 fn hook_without_a_state_file_recognizes_the_service_address() {

@@ -19,8 +19,8 @@ use support::server::{LocalServer, new_ip};
 /// Writes a `peers.json` that lists only this server, as in HashiCorp's outage recovery guide.
 fn write_peers_json(server: &LocalServer) {
     let id = fs::read_to_string(server.data.join("node-id")).unwrap();
-    let alone = json!([{"id": id, "address": format!("{}:8300", server.ip)}]);
-    fs::write(server.data.join("raft/peers.json"), alone.to_string()).unwrap();
+    let single_peer = json!([{"id": id, "address": format!("{}:8300", server.ip)}]);
+    fs::write(server.data.join("raft/peers.json"), single_peer.to_string()).unwrap();
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn server_with_configured_node_id_recovers_with_or_without_a_running_agent() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_recovery_is_void_once_another_server_leads() {
+fn recovery_is_cancelled_once_another_server_is_leader() {
     // The two remaining servers must report a leader when the first one restarts. With short
     // election timeouts, they keep losing it on a busy machine. Autopilot must not remove the
     // stopped server either.

@@ -1,6 +1,6 @@
 //! Tests `convene rescue` on a data directory written by a real agent.
 
-use crate::cli::rescue::Cluster;
+use crate::cli::rescue::MockCluster;
 use serde_json::Value;
 use std::fs;
 use support::command::consul_binary;
@@ -12,14 +12,17 @@ use support::server::LocalServer;
 fn chunked_entry_in_the_saved_log_blocks_a_rescue_without_a_token() {
     let consul = consul_binary();
     for backend in ["wal", "boltdb"] {
-        let (cluster, mut server) = (Cluster::without_majority(), LocalServer::new("consul-0"));
+        let (cluster, mut server) = (
+            MockCluster::without_majority(),
+            LocalServer::new("consul-0"),
+        );
         let store = format!(r#"-hcl=raft_logstore {{ backend = "{backend}" }}"#);
         server.run_plain(&consul, &["-server", "-bootstrap", &store]);
         server.store_whole_state();
         server.kill();
         fs::rename(server.data.join("raft"), cluster.path("consul-0/raft")).unwrap();
-        let shown = cluster.rescue(&["--yes", "--lose-writes"], 78);
-        assert!(shown.contains("CONSUL_HTTP_TOKEN") && shown.contains("#an-election-instead"));
+        let stdout = cluster.rescue(&["--yes", "--lose-writes"], 78);
+        assert!(stdout.contains("CONSUL_HTTP_TOKEN") && stdout.contains("#an-election-instead"));
         assert!(
             cluster
                 .read("calls")

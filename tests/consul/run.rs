@@ -1,21 +1,21 @@
 //! Tests `convene run` with real agents.
 
-mod causes;
+mod blocked_start;
 mod clients;
 mod cluster;
 mod configuration;
+mod degraded;
 mod disks;
-mod harm;
+mod early_entries;
 mod kubernetes;
 mod lost_write;
-mod moved;
-mod old_data;
+mod missing_information;
+mod new_address;
 pub mod pods;
-mod stand_in;
+mod stale_data;
 mod stateful_sets;
 mod stuck;
 mod unchanged;
-mod unknown;
 
 use crate::common::fake_agent::SINGLE_SERVER;
 use std::os::unix::net::UnixDatagram;

@@ -27,8 +27,8 @@ fn client_with_inaccessible_api_is_not_treated_as_disconnected() {
     let directory = server.file("");
     for args in [["ca", "create"].as_slice(), &["cert", "create", "-server"]] {
         let mut tls = Command::new(&consul);
-        let made = tls.arg("tls").args(args).current_dir(&directory).output();
-        assert!(made.unwrap().status.success());
+        let created = tls.arg("tls").args(args).current_dir(&directory).output();
+        assert!(created.unwrap().status.success());
     }
     let file = |name: &str| directory.join(name).display().to_string();
     let tls = |more: &str| {
@@ -41,9 +41,9 @@ fn client_with_inaccessible_api_is_not_treated_as_disconnected() {
         file("dc1-server-consul-0.pem"),
         file("dc1-server-consul-0-key.pem"),
     );
-    let own = tls(&format!(", cert_file = {cert:?}, key_file = {key:?}"));
+    let server_tls = tls(&format!(", cert_file = {cert:?}, key_file = {key:?}"));
     let allow = "auto_encrypt { allow_tls = true }";
-    let command = server.consul(&consul, &["-server", "-hcl", &own, "-hcl", allow]);
+    let command = server.consul(&consul, &["-server", "-hcl", &server_tls, "-hcl", allow]);
     server.run(&SINGLE_SERVER, &command);
     server.until_logged("Ready");
 
@@ -101,7 +101,7 @@ fn templated_address_is_looked_up_from_consul() {
 }
 
 /// Starts servers on separate loopback addresses, without `POD_IP`.
-fn on_one_machine(count: usize, consul: &Path) -> Vec<LocalServer> {
+fn on_one_host(count: usize, consul: &Path) -> Vec<LocalServer> {
     let name = |number| LocalServer::new(&format!("consul-server-{number}"));
     let mut servers: Vec<LocalServer> = (0..count).map(name).collect();
     let ips: Vec<_> = servers.iter().map(|server| server.ip.to_string()).collect();
@@ -123,7 +123,7 @@ fn on_one_machine(count: usize, consul: &Path) -> Vec<LocalServer> {
 #[ignore = "needs consul"]
 fn server_without_pod_ip_leaves() {
     let consul = consul_binary();
-    let mut servers = on_one_machine(3, &consul);
+    let mut servers = on_one_host(3, &consul);
     let last = &mut servers[2];
     let output = last.convene(["leave", "--leave=always"]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -134,7 +134,7 @@ fn server_without_pod_ip_leaves() {
 #[ignore = "needs consul"]
 fn exactly_one_survivor_may_recover_without_pod_ip() {
     let consul = consul_binary();
-    let mut servers = on_one_machine(4, &consul);
+    let mut servers = on_one_host(4, &consul);
     let (remaining, lost) = servers.split_at_mut(2);
     lost.iter_mut().for_each(LocalServer::kill);
     for server in remaining.iter() {
@@ -238,11 +238,14 @@ fn unusual_hcl_syntax_is_parsed_like_consul_does() {
         let file = server.file("unusual.hcl");
         fs::write(&file, UNUSUAL_HCL.replace('\n', line_end)).unwrap();
         // `consul validate` requires a complete configuration.
-        let whole = server.file("whole.hcl");
+        let complete = server.file("whole.hcl");
         let more =
             "data_dir = \"/tmp\"\nbind_addr = \"127.0.0.1\"\nenable_local_script_checks = true\n";
-        fs::write(&whole, more.to_owned() + UNUSUAL_HCL).unwrap();
-        let valid = Command::new(&consul).arg("validate").arg(&whole).output();
+        fs::write(&complete, more.to_owned() + UNUSUAL_HCL).unwrap();
+        let valid = Command::new(&consul)
+            .arg("validate")
+            .arg(&complete)
+            .output();
         assert!(valid.as_ref().unwrap().status.success(), "{valid:?}");
 
         let file = format!("-config-file={}", file.display());

@@ -1,4 +1,5 @@
-//! Tests planned shutdowns when Pods take as long to come back as they do in a cloud.
+//! Tests rollouts and evictions when replacement Pods are slow to be scheduled, as they are while a
+//! cloud provider adds a node.
 
 use serde_json::{Value, json};
 use std::thread::sleep;

@@ -48,7 +48,7 @@ fn pods_may_be_listed_only_for_discovery_by_selector() {
         stateful_set(&json!({"command": command, "args": args, "env": env})).to_string()
     };
     let from_config_map = |join: &str| {
-        let set = with_pods(
+        let set = with_pod_spec(
             server_with(&["-config-dir=/consul/config"]),
             json!({"volumes": [{"name": "config", "configMap": {"name": "config"}}]}),
         );
@@ -99,7 +99,7 @@ fn bindings_of_the_default_account_are_extended_to_the_new_one() {
             false,
         ),
     ] {
-        let mut set = with_pods(plain(), pod);
+        let mut set = with_pod_spec(plain(), pod);
         set["metadata"]["namespace"] = json!("prod");
         let subject = |name: &str| {
             let mut subject = json!({"kind": "ServiceAccount", "name": name});
@@ -133,7 +133,7 @@ fn permissions_that_may_get_lost_are_reported() {
         ("-config-dir=/consul/config".to_owned(), "default", true),
         ("-config-dir=/consul/config".to_owned(), "mine", false),
     ] {
-        let mut set = with_pods(
+        let mut set = with_pod_spec(
             server_with(&[&flag]),
             json!({"serviceAccountName": account}),
         );
@@ -207,7 +207,7 @@ fn report_states_how_many_replicas_are_covered() {
     // The user's own Role names three servers, and `inject` does not edit it.
     let access = include_str!("../../../deploy/migrate/own-statefulset/access.yaml");
     for (replicas, warning_count) in [(3, 0), (5, 1)] {
-        let mut set = with_pods(plain(), json!({"serviceAccountName": "consul"}));
+        let mut set = with_pod_spec(plain(), json!({"serviceAccountName": "consul"}));
         set["spec"]["replicas"] = json!(replicas);
         let manifest = format!("{access}---\n{set}");
         covers(&manifest, 3);
@@ -292,7 +292,7 @@ fn network_policies_that_block_convene_are_reported() {
     let mut elsewhere = plain();
     elsewhere["metadata"]["namespace"] = json!("other");
     assert_eq!(blocked(&elsewhere, &deny_all), (false, false));
-    // This form has no probe port.
+    // `convene run --exec` has no probe port.
     let command = [
         "convene", "run", "--exec", "--", "consul", "agent", "-server",
     ];

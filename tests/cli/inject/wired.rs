@@ -1,4 +1,6 @@
-//! Tests `convene inject` on manifests that already use convene, in each of its forms.
+//! Tests `convene inject` on manifests that already use convene, in each of its forms: as the
+//! entrypoint (`convene run`), with `convene run --exec`, and as an init container (`convene
+//! init`).
 
 use super::*;
 
@@ -27,7 +29,7 @@ fn init_form(change: Value) -> Value {
         "volumeMounts": [{"name": "tools", "mountPath": "/shared"}],
     });
     let pod = json!({"initContainers": [init], "volumes": [{"name": "tools", "emptyDir": {}}]});
-    with_pods(stateful_set(&container), pod)
+    with_pod_spec(stateful_set(&container), pod)
 }
 
 fn shell(script: &str) -> Value {
@@ -102,7 +104,7 @@ fn init_form_gets_the_hook_and_probe_at_the_users_path() {
 #[test]
 fn init_form_without_install_gets_the_binary() {
     let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", "-server"]});
-    let given = with_pods(
+    let given = with_pod_spec(
         init_form(json!({})),
         json!({"initContainers": [init], "hostNetwork": true}),
     );

@@ -87,7 +87,7 @@ fn readiness(kubernetes: &Kubernetes, number: usize) -> Value {
     pod["status"]["conditions"][0]["status"].clone()
 }
 
-fn marks(kubernetes: &Kubernetes) -> usize {
+fn failover_event_count(kubernetes: &Kubernetes) -> usize {
     let events = kubernetes.events();
     events
         .iter()
@@ -121,7 +121,9 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
         });
 
     let blocked = blackhole(ips[2], SERVER_PORT);
-    leader.until("an Event", || (marks(&allowed) == 1).then_some(()));
+    leader.until("an Event", || {
+        (failover_event_count(&allowed) == 1).then_some(())
+    });
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "True", "False"]);
 
@@ -130,7 +132,9 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     allowed.apply("pods/consul-server-2", ready);
     let _blocked = blackhole(ips[1], SERVER_PORT);
-    leader.until("an Event", || (marks(&allowed) == 2).then_some(()));
+    leader.until("an Event", || {
+        (failover_event_count(&allowed) == 2).then_some(())
+    });
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "False", "True"]);
 
@@ -142,7 +146,7 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
     for (kubernetes, server, _blocked) in &others {
         assert!(kubernetes.access_reviews() > 0);
         assert_eq!(readiness(kubernetes, 2), "True");
-        assert_eq!(marks(kubernetes), 0);
+        assert_eq!(failover_event_count(kubernetes), 0);
         assert_eq!(warnings(server), Vec::<Value>::new());
     }
 }

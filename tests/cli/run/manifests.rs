@@ -87,7 +87,7 @@ fn service_mesh_that_intercepts_a_peer_is_reported() {
 
 #[test]
 fn ipv6_addresses_may_be_bracketed() {
-    for (pod_ip, discover, more) in [
+    for (pod_ip, discover, extra_flags) in [
         ("::1", "static:::1", ["-bind=[::]", "-client=[::]"]),
         ("[::1]", "static:[::1]", ["-advertise=[::1]", "-client=::"]),
         ("::1", "static:[::1]:8301", ["-bind=[::1]", "-client=[::1]"]),
@@ -96,7 +96,7 @@ fn ipv6_addresses_may_be_bracketed() {
         server
             .set("POD_IP", pod_ip)
             .set("CONSUL_HTTP_ADDR", "[::1]:8500");
-        let command = agent_with(&server, &more);
+        let command = agent_with(&server, &extra_flags);
         let options = [
             "--expect=1",
             &format!("--discover={discover}"),
@@ -105,10 +105,14 @@ fn ipv6_addresses_may_be_bracketed() {
         assert_eq!(
             server.run_to_exit(&options, &command),
             7,
-            "{more:?}: {}",
+            "{extra_flags:?}: {}",
             server.output()
         );
-        assert_eq!(server.rendered()["advertise_addr"], "::1", "{more:?}");
+        assert_eq!(
+            server.rendered()["advertise_addr"],
+            "::1",
+            "{extra_flags:?}"
+        );
     }
 }
 

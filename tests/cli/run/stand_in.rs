@@ -1,4 +1,5 @@
-//! Tests that a server keeps the entries which it applies before its HTTP API is up.
+//! Tests when convene points the agent's `CONSUL_HTTP_ADDR` at its stand-in API, a temporary
+//! substitute for the agent's HTTP API during startup.
 
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 

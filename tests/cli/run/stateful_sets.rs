@@ -1,4 +1,4 @@
-//! Tests clusters that do not consist of exactly one StatefulSet with all of its Pods.
+//! Tests the cases in which a server restarts without waiting for the restart lock.
 
 use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, fake, run_fake, write_file};
 use crate::common::mock_agent::{healthy, serve_agent};

@@ -22,7 +22,8 @@ enum StartMode {
     Init,
 }
 
-struct Cluster {
+/// Three servers, of which the first survives and is recovered.
+struct RecoveryCluster {
     servers: [LocalServer; 3],
     options: [String; 2],
     consul: PathBuf,
@@ -30,7 +31,7 @@ struct Cluster {
     state: Option<WholeState>,
 }
 
-impl Cluster {
+impl RecoveryCluster {
     /// Writes every kind of data to three servers, then kills two of them.
     fn without_quorum(consul: &Path, start_mode: StartMode) -> Self {
         let (servers, options) = three_servers();
@@ -111,7 +112,7 @@ impl Cluster {
 fn run_keeps_all_entries_and_restores_the_users_environment() {
     let consul = consul_binary();
     for start_mode in [StartMode::Run, StartMode::Exec] {
-        let mut cluster = Cluster::without_quorum(&consul, start_mode);
+        let mut cluster = RecoveryCluster::without_quorum(&consul, start_mode);
         let notices = cluster.servers[0].count("StartCanDropEntries");
         assert_eq!(notices, usize::from(matches!(start_mode, StartMode::Exec)));
         cluster.servers[0].kill();
@@ -133,13 +134,13 @@ fn run_keeps_all_entries_and_restores_the_users_environment() {
 #[ignore = "needs consul"]
 fn container_restart_after_init_keeps_all_entries() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
     // An agent that starts without a leader does not apply its log, so its own snapshot would lack
     // those entries.
     cluster.servers[0].kill();
     cluster.start(0);
     let first = &cluster.servers[0];
-    first.until("its API", || {
+    first.until("the agent's HTTP API", || {
         first.get("/v1/agent/self").as_object().map(drop)
     });
     cluster.recover();
@@ -155,7 +156,7 @@ fn container_restart_after_init_keeps_all_entries() {
 #[ignore = "needs consul"]
 fn offline_recovery_after_init_keeps_all_entries() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(Some(&consul));
     // The probe saves the Raft peers only every five minutes. The log has the current ones.
@@ -175,7 +176,7 @@ fn offline_recovery_after_init_keeps_all_entries() {
 #[ignore = "needs consul"]
 fn init_warns_and_archives_the_log_if_recover_has_no_consul_binary() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(None);
     cluster.recover();
@@ -198,7 +199,7 @@ fn init_warns_and_archives_the_log_if_recover_has_no_consul_binary() {
 #[ignore = "needs consul"]
 fn failed_snapshot_changes_nothing() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(Some(Path::new("/bin/false")));
     let [first, second, third] = &cluster.servers;
@@ -215,7 +216,7 @@ fn failed_snapshot_changes_nothing() {
 #[ignore = "needs consul"]
 fn cancelled_recovery_deletes_its_snapshot() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
     cluster.recover();
     let is_marked = |snapshot: &PathBuf| snapshot.join("for-recovery").exists();
     // A snapshot taken by the agent itself would be newer, and could lack entries.
@@ -236,7 +237,7 @@ fn cancelled_recovery_deletes_its_snapshot() {
 #[ignore = "needs consul, root, unshare"]
 fn running_agent_takes_the_snapshot_when_memory_is_low() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
     let [first, second, third] = &cluster.servers;
     assert_eq!(first.count("StartCanDropEntries"), 1);
     let lost = format!("--lost={},{}", second.ip, third.ip);

@@ -25,7 +25,7 @@ fn restarted_survivor_is_elected_instead_of_recovered() {
     let id = kubernetes.get(MARKER)["data"]["id"].clone();
     assert_eq!(recover(first, &RECOVER), (78, vec![]));
     start(first, &consul);
-    first.until("its API", || {
+    first.until("the agent's HTTP API", || {
         first.get("/v1/agent/self").as_object().map(drop)
     });
     assert_eq!(recover(first, &RECOVER), (78, vec![]));

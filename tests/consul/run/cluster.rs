@@ -1,6 +1,7 @@
-//! Tests `convene run` with real agents.
+//! Tests how real agents under `convene run` form, leave and rejoin a cluster, including with TLS
+//! and ACLs.
 
-use super::pods::KEEPS_VOTERS;
+use super::pods::NO_DEAD_SERVER_CLEANUP;
 use crate::cli::settings::until_client_cert_warning;
 use crate::common::cluster::{
     create_certificates, form_three_servers, start, start_with, three_servers, until_all_ready,
@@ -107,7 +108,8 @@ fn server_with_a_lost_volume_rejoins_the_running_cluster() {
     let consul = consul_binary();
     let (mut servers, options) = three_servers();
     // Otherwise autopilot could remove the old peer before convene does.
-    let start = |server: &mut LocalServer| start_with(server, &consul, &options, &[KEEPS_VOTERS]);
+    let start =
+        |server: &mut LocalServer| start_with(server, &consul, &options, &[NO_DEAD_SERVER_CLEANUP]);
     servers.iter_mut().for_each(start);
     until_all_ready(&servers);
     let [first, _, last] = &mut servers;
@@ -189,7 +191,7 @@ fn next_client_on_a_node_replaces_a_failed_one() {
             "/v1/agent/service/register",
         );
         let body = format!("{{\"Name\": \"{name}\"}}");
-        client.until("its API", || {
+        client.until("the agent's HTTP API", || {
             request(address, "PUT", path, &body).filter(|(status, _)| *status == 200)
         });
         server.until(name, || {
@@ -234,7 +236,7 @@ fn peers_are_queried_regardless_of_their_http_api_config() {
             server.set("CONVENE_GRACE_PERIOD", "600s");
             start_with(server, &consul, &options, &[&client, &hcl]);
             // Wait until this server has started, so that the next one finds it running.
-            server.until("its start", || {
+            server.until("the server to start", || {
                 server
                     .log()
                     .iter()

@@ -1,8 +1,8 @@
 //! Tests real servers whose disks hang or fill up.
 
-use super::harm::{PROBE_PORT, SLOW_ELECTIONS, probe, with_probes};
-use super::moved::STAYS_ALIVE;
-use super::pods::{KEEPS_VOTERS, Pods, TOKEN, make_leader};
+use super::degraded::{PROBE_PORT, SLOW_ELECTIONS, probe, with_probes};
+use super::new_address::STAYS_ALIVE;
+use super::pods::{NO_DEAD_SERVER_CLEANUP, Pods, TOKEN, make_leader};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -18,18 +18,19 @@ use support::wait::within;
 const SMALL_SEGMENTS: &str =
     r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
 
-const LOGS_PIPELINES: &str = "-log-level=info";
+/// Makes Raft log when it starts or aborts a replication pipeline.
+const LOG_PIPELINE_EVENTS: &str = "-log-level=info";
 
-/// Free bytes that are too few for a new WAL segment.
+/// An amount of free space that is too small for a new WAL segment.
 const TOO_FEW_BYTES: u64 = 600_000;
 
 /// Servers with a disk each. Server 0 is the leader. ACLs are enabled, and convene has no token.
-struct Cluster {
+struct DiskCluster {
     disks: Vec<LoopDisk>,
     pods: Pods,
 }
 
-impl Cluster {
+impl DiskCluster {
     fn formed(size: usize, disk_timeout: &str) -> Self {
         Self::formed_with(size, ("CONVENE_DISK_TIMEOUT", disk_timeout))
     }
@@ -46,9 +47,9 @@ impl Cluster {
         let flags = [
             SLOW_ELECTIONS,
             SMALL_SEGMENTS,
-            KEEPS_VOTERS,
+            NO_DEAD_SERVER_CLEANUP,
             STAYS_ALIVE,
-            LOGS_PIPELINES,
+            LOG_PIPELINE_EVENTS,
             &acls,
         ];
         let mut disks = Vec::new();
@@ -190,7 +191,7 @@ fn until_sealed(server: &LocalServer, leader: &LocalServer) {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn leader_with_a_hung_disk_is_replaced_and_rejoins() {
-    let cluster = Cluster::formed(3, "10s");
+    let cluster = DiskCluster::formed(3, "10s");
     let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
     // A disk that takes a second per write is slow, not hung.
     for _ in 0..12 {
@@ -236,7 +237,7 @@ fn simulate_restore(server: &LocalServer, megabytes: u64, started: SystemTime) {
 #[ignore = "needs consul, root, loop devices"]
 fn restore_in_progress_delays_the_kill_but_a_leftover_does_not() {
     let before_start = SystemTime::now();
-    let cluster = Cluster::formed(3, "5s");
+    let cluster = DiskCluster::formed(3, "5s");
     let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
     // If this leftover were taken into account, the test would time out before the kill.
     simulate_restore(leader, 900, before_start);
@@ -256,7 +257,7 @@ fn restore_in_progress_delays_the_kill_but_a_leftover_does_not() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn leader_with_a_slow_disk_transfers_leadership() {
-    let cluster = Cluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
+    let cluster = DiskCluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
     let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
     leader.until("DiskSlow", || {
         let _frozen = cluster.disks[0].freeze().unwrap();
@@ -274,7 +275,7 @@ fn leader_with_a_slow_disk_transfers_leadership() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn follower_delays_its_restart_while_the_leaders_disk_hangs() {
-    let mut cluster = Cluster::formed(3, "0");
+    let mut cluster = DiskCluster::formed(3, "0");
     let frozen = cluster.disks[0].freeze().unwrap();
     assert!(!try_large_write(&cluster.pods.servers[0]));
     let stopping = &mut cluster.pods.servers[1];
@@ -291,7 +292,7 @@ fn follower_delays_its_restart_while_the_leaders_disk_hangs() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
-    let mut cluster = Cluster::formed(3, "0");
+    let mut cluster = DiskCluster::formed(3, "0");
     let [leader, stopping, hung] = &mut cluster.pods.servers[..] else {
         unreachable!()
     };
@@ -322,7 +323,7 @@ fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn servers_stay_ready_and_running_when_all_disks_hang() {
-    let cluster = Cluster::formed(3, "10s");
+    let cluster = DiskCluster::formed(3, "10s");
     let servers = &cluster.pods.servers;
     let followers = [1, 2].map(|number| cluster.disks[number].freeze().unwrap());
     assert!(!try_large_write(&servers[0]));
@@ -346,7 +347,7 @@ fn servers_stay_ready_and_running_when_all_disks_hang() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn single_server_with_a_hung_disk_runs_until_sigterm() {
-    let mut cluster = Cluster::formed(1, "2s");
+    let mut cluster = DiskCluster::formed(1, "2s");
     let server = &mut cluster.pods.servers[0];
     let frozen = cluster.disks[0].freeze().unwrap();
     until_metric(server, "convene_disk_wait_seconds", 8);
@@ -366,7 +367,7 @@ fn single_server_with_a_hung_disk_runs_until_sigterm() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn follower_catches_up_after_its_disk_was_full() {
-    let cluster = Cluster::formed(3, "20s");
+    let cluster = DiskCluster::formed(3, "20s");
     let (leader, full) = (&cluster.pods.servers[0], &cluster.pods.servers[2]);
     cluster.disks[2].fill(TOO_FEW_BYTES).unwrap();
     full.until_logged("VolumeNotWritable");
@@ -382,7 +383,7 @@ fn follower_catches_up_after_its_disk_was_full() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn leader_with_stuck_replication_to_one_follower_transfers_leadership() {
-    let cluster = Cluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
+    let cluster = DiskCluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
     let leader = &cluster.pods.servers[0];
     let is_stuck = cluster.fill_under_load(&[2]);
     put(leader, "meanwhile", "value");
@@ -394,7 +395,7 @@ fn leader_with_stuck_replication_to_one_follower_transfers_leadership() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn leader_with_stuck_replication_to_all_followers_restarts() {
-    let cluster = Cluster::formed(3, "20s");
+    let cluster = DiskCluster::formed(3, "20s");
     let is_stuck = cluster.fill_under_load(&[1, 2]);
     put(&cluster.pods.servers[0], "after", "value");
     cluster.until_healthy("after");
@@ -404,7 +405,7 @@ fn leader_with_stuck_replication_to_all_followers_restarts() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn all_servers_recover_when_full_disks_are_freed_one_by_one() {
-    let cluster = Cluster::formed(3, "20s");
+    let cluster = DiskCluster::formed(3, "20s");
     let servers = &cluster.pods.servers;
     for (disk, server) in cluster.disks.iter().zip(servers) {
         disk.fill(TOO_FEW_BYTES).unwrap();
@@ -427,7 +428,7 @@ fn all_servers_recover_when_full_disks_are_freed_one_by_one() {
 #[test]
 #[ignore = "needs consul, root, loop devices"]
 fn almost_full_volume_without_failed_writes_causes_no_restart() {
-    let mut cluster = Cluster::formed(3, "20s");
+    let mut cluster = DiskCluster::formed(3, "20s");
     let [survivor, lost @ ..] = &mut cluster.pods.servers[..] else {
         unreachable!()
     };
@@ -453,9 +454,10 @@ fn almost_full_volume_without_failed_writes_causes_no_restart() {
 #[ignore = "needs consul, root, loop devices"]
 fn scratch_file_prevents_the_transfer_but_not_the_kill_of_a_hung_leader() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::formed_with(3, ("TMPDIR", temp_dir.path().to_str().unwrap()));
+    let cluster = DiskCluster::formed_with(3, ("TMPDIR", temp_dir.path().to_str().unwrap()));
     let leader = &cluster.pods.servers[0];
-    // Without a device counter, this size would delay the kill until the test has given up.
+    // If convene could not read the block device's write counter, a file of this size would delay
+    // the kill until the test times out.
     File::create(temp_dir.path().join("snapshot123"))
         .unwrap()
         .set_len(900_000_000)

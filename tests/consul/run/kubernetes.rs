@@ -119,7 +119,7 @@ fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
     let (kubernetes, [mut server]) = installed("30s");
     scale(&kubernetes, 3);
     start(&mut server, &consul);
-    server.until("its agent", || {
+    server.until("the agent to start", || {
         (server.get("/v1/status/peers") == json!([])).then_some(())
     });
     assert_eq!(server.rendered()["bootstrap_expect"], 3);
@@ -140,7 +140,7 @@ fn marker_gets_its_owner_when_permissions_arrive_late() {
     let (kubernetes, mut server) = single_server();
     kubernetes.fail("GET", "persistentvolumeclaims", 403);
     start(&mut server, &consul);
-    server.until("its agent", || {
+    server.until("the agent to start", || {
         (!server.get("/v1/status/peers").is_null()).then_some(())
     });
     kubernetes.clear_failures();

@@ -16,11 +16,14 @@ use support::command::consul_binary;
 use support::server::LocalServer;
 
 /// A function that starts a server, with convene or without it.
-type Start<'a> = &'a dyn Fn(&mut LocalServer);
+type StartServer<'a> = &'a dyn Fn(&mut LocalServer);
 
 /// Injects the failures up to the point just before B returns: A is down, C is running, and B has
 /// an empty disk.
-fn until_b_returns(mut servers: [LocalServer; 3], start: Start<'_>) -> [LocalServer; 3] {
+fn fail_until_b_is_empty(
+    mut servers: [LocalServer; 3],
+    start: StartServer<'_>,
+) -> [LocalServer; 3] {
     servers.iter_mut().for_each(start);
     servers.iter().for_each(|server| until_voters(server, 3));
     sort_leader_first(&mut servers);
@@ -65,7 +68,7 @@ fn plain_consul_loses_an_acknowledged_write() {
         flags.push("-hcl=autopilot { min_quorum = 3 }".to_owned());
         start_plain(server, &consul, &flags);
     };
-    let [mut a, mut b, c] = until_b_returns(servers, &plain);
+    let [mut a, mut b, c] = fail_until_b_is_empty(servers, &plain);
     let elections = || c.output().matches("election won").count();
     let before = elections();
     plain(&mut b);
@@ -80,7 +83,7 @@ fn with_convene_no_acknowledged_write_is_lost() {
     let consul = consul_binary();
     let (servers, options) = three_servers();
     let convene = |server: &mut LocalServer| start(server, &consul, &options);
-    let [mut a, mut b, c] = until_b_returns(servers, &convene);
+    let [mut a, mut b, c] = fail_until_b_is_empty(servers, &convene);
     convene(&mut b);
     b.until_logged("NoLeader");
     let before = c.output().matches("pre-vote campaign failed").count();

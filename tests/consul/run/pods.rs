@@ -1,7 +1,7 @@
 //! Tests real servers set up as in `deploy/examples`: without RBAC permissions, and with Pod IPs
 //! that change.
 
-use super::moved::STAYS_SUSPECT;
+use super::new_address::STAYS_SUSPECT;
 use crate::common::cluster::{until_all_ready, until_ready, until_voters};
 use crate::common::commands::init;
 use nix::sys::signal::Signal;
@@ -15,11 +15,12 @@ use support::server::{LocalServer, new_ip};
 
 /// Disables dead server cleanup. On a busy machine, autopilot would eventually remove a server that
 /// is temporarily down.
-pub const KEEPS_VOTERS: &str = "-hcl=autopilot { cleanup_dead_servers = false }";
+pub const NO_DEAD_SERVER_CLEANUP: &str = "-hcl=autopilot { cleanup_dead_servers = false }";
 
 /// The management token for tests that enable ACLs. It is not passed to convene.
 pub const TOKEN: &str = "5d1f4c0a-93b7-4e26-8c11-0a6b7f2e9d34";
 
+/// A cluster of local servers that run as if they were Pods without access to the Kubernetes API.
 pub struct Pods {
     pub consul: PathBuf,
     pub flags: Vec<String>,
@@ -98,6 +99,7 @@ pub fn node_id(server: &LocalServer) -> String {
     fs::read_to_string(server.data.join("node-id")).unwrap()
 }
 
+/// Transfers leadership to `server`, and waits until it is the leader.
 pub fn make_leader(server: &LocalServer) {
     let id = node_id(server);
     let path = format!("/v1/operator/raft/transfer-leader?id={id}&token={TOKEN}");
@@ -130,8 +132,8 @@ fn rules(server: &LocalServer) -> Vec<Value> {
 #[ignore = "needs consul"]
 fn empty_server_does_not_vote_after_a_timeout() {
     let consul = consul_binary();
-    let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS]);
-    let [leader, away, lagging] = &pods.servers[..] else {
+    let mut pods = Pods::formed(consul, 3, &[NO_DEAD_SERVER_CLEANUP]);
+    let [leader, suspended, lagging] = &pods.servers[..] else {
         unreachable!()
     };
     let lost_id = node_id(leader);
@@ -141,7 +143,7 @@ fn empty_server_does_not_vote_after_a_timeout() {
     for number in 0..12 {
         leader.put(&format!("kept-{number}"), &"x".repeat(450_000));
     }
-    away.signal_all(Signal::SIGSTOP);
+    suspended.signal_all(Signal::SIGSTOP);
     pods.kill_and_move(&[(0, new_ip())]);
     pods.servers[0].wipe();
     pods.servers[2].signal_all(Signal::SIGCONT);
@@ -164,7 +166,7 @@ fn empty_server_does_not_vote_after_a_timeout() {
 fn lost_majority_at_new_addresses_votes_for_the_survivor_and_reports_it() {
     let consul = consul_binary();
     // The second empty server must recognize the first one, whose agent may already be running.
-    let mut pods = Pods::formed(consul, 4, &[KEEPS_VOTERS]);
+    let mut pods = Pods::formed(consul, 4, &[NO_DEAD_SERVER_CLEANUP]);
     pods.servers[0].put("kept", "value");
     pods.servers[0].until_key("kept");
     pods.kill_and_move(&[1, 2, 3].map(|number| (number, new_ip())));
@@ -191,8 +193,8 @@ fn all_servers_stay_voters_when_all_stop() {
     let mut pods = Pods::formed(consul, 3, &["-hcl=autopilot { min_quorum = 3 }"]);
     pods.servers[0].put("kept", "value");
     make_leader(&pods.servers[0]);
-    // Stop server 0 first. On a busy machine, its shutdown could take longer than its peers watch
-    // for.
+    // Stop server 0 first. Its peers wait only briefly for it to stop, and on a busy machine its
+    // shutdown could take longer than that.
     assert_eq!(pods.servers[0].stop(), 0);
     for server in &pods.servers[1..] {
         server.signal(Signal::SIGTERM);
@@ -214,7 +216,7 @@ fn all_servers_stay_voters_when_all_stop() {
 #[ignore = "needs consul"]
 fn rollout_keeps_the_data_of_servers_without_pvcs() {
     let consul = consul_binary();
-    let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS]);
+    let mut pods = Pods::formed(consul, 3, &[NO_DEAD_SERVER_CLEANUP]);
     pods.servers[0].put("kept", "value");
     for (number, reason) in [(2, "Left"), (1, "Left"), (0, "Restarting")] {
         let server = &mut pods.servers[number];
@@ -231,11 +233,11 @@ fn rollout_keeps_the_data_of_servers_without_pvcs() {
 #[ignore = "needs consul"]
 fn server_at_a_killed_servers_address_can_become_the_leader() {
     let consul = consul_binary();
-    let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS, STAYS_SUSPECT]);
+    let mut pods = Pods::formed(consul, 3, &[NO_DEAD_SERVER_CLEANUP, STAYS_SUSPECT]);
     pods.servers[0].put("kept", "value");
     pods.kill_and_move(&[(1, pods.servers[2].ip), (2, new_ip())]);
     pods.start(1);
-    pods.servers[1].until("its start", || {
+    pods.servers[1].until("the server to start", || {
         (rules(&pods.servers[1]).len() == 2).then_some(())
     });
     pods.start(2);
@@ -250,7 +252,7 @@ fn server_at_a_killed_servers_address_can_become_the_leader() {
 fn returning_server_does_not_remove_the_voter_at_its_old_address() {
     let consul = consul_binary();
     const FAILED: u8 = 4;
-    let mut pods = Pods::formed(consul, 5, &[KEEPS_VOTERS]);
+    let mut pods = Pods::formed(consul, 5, &[NO_DEAD_SERVER_CLEANUP]);
     pods.servers[0].put("kept", "value");
     make_leader(&pods.servers[0]);
     let (old, other_id) = (pods.servers[3].ip, node_id(&pods.servers[4]));
@@ -259,7 +261,7 @@ fn returning_server_does_not_remove_the_voter_at_its_old_address() {
         (status(&pods.servers[0], &pods.servers[3].name) == FAILED).then_some(())
     });
     pods.start(4);
-    let votes_there = |leader: &LocalServer| {
+    let is_voter_at_old_address = |leader: &LocalServer| {
         let configuration = leader.until("the Raft peers", || {
             let mut response = leader.get("/v1/operator/raft/configuration");
             response["Servers"].take().as_array().cloned()
@@ -269,13 +271,13 @@ fn returning_server_does_not_remove_the_voter_at_its_old_address() {
         peers.any(|it| it["ID"] == other_id && it["Address"] == address && it["Voter"] == true)
     };
     pods.servers[4].until("promotion to voter", || {
-        votes_there(&pods.servers[0]).then_some(())
+        is_voter_at_old_address(&pods.servers[0]).then_some(())
     });
 
     pods.servers[4].kill();
     pods.start(3);
     until_ready(&pods.servers[3]);
-    assert!(votes_there(&pods.servers[0]));
+    assert!(is_voter_at_old_address(&pods.servers[0]));
     pods.start(4);
     pods.until_healthy(&["kept"]);
 }

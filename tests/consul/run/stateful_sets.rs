@@ -19,7 +19,7 @@ fn cluster_forms_while_some_pods_are_pending() {
 
 /// A new server joins the old ones. Then the old StatefulSet is scaled to 0, or uninstalled with
 /// `kubectl delete -k`, which deletes the Role first.
-fn servers_move(is_uninstalled: bool) {
+fn assert_servers_migrate(is_uninstalled: bool) {
     let consul = consul_binary();
     let kubernetes = api();
     let mut old: [LocalServer; 2] = stateful_set(&kubernetes, "consul", GRACE_PERIOD);
@@ -45,13 +45,13 @@ fn servers_move(is_uninstalled: bool) {
 #[test]
 #[ignore = "needs consul"]
 fn servers_leave_if_the_cluster_continues_in_another_stateful_set() {
-    servers_move(false);
+    assert_servers_migrate(false);
 }
 
 #[test]
 #[ignore = "needs consul"]
 fn uninstalled_servers_leave_if_the_cluster_continues() {
-    servers_move(true);
+    assert_servers_migrate(true);
 }
 
 /// Each zone has a StatefulSet. All of them are scaled to 0 at the same time, and later to 1.

@@ -1,7 +1,7 @@
 //! Tests faults that only an agent restart can repair, and similar faults that it cannot.
 
-use super::moved::STAYS_ALIVE;
-use super::pods::{KEEPS_VOTERS, Pods, make_leader, node_id};
+use super::new_address::STAYS_ALIVE;
+use super::pods::{NO_DEAD_SERVER_CLEANUP, Pods, make_leader, node_id};
 use crate::common::fake_agent::{SINGLE_SERVER, run_unshared};
 use convene_consul::gossip::{Encryption, GossipMember, MemberState, exchange};
 use convene_consul::log::LogPattern;
@@ -86,29 +86,29 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
         return;
     }
     let tuning = r#"-hcl=performance { raft_multiplier = 5, rpc_hold_timeout = "100ms" }"#;
-    let pods = Pods::formed(consul, 3, &[tuning, KEEPS_VOTERS]);
-    let (leader, cut) = (&pods.servers[0], &pods.servers[2]);
+    let pods = Pods::formed(consul, 3, &[tuning, NO_DEAD_SERVER_CLEANUP]);
+    let (leader, isolated) = (&pods.servers[0], &pods.servers[2]);
     make_leader(leader);
     leader.put("kept", "value");
     // TCP connections don't originate from the agent's own address, so drop all of them. The other
     // servers still gossip over UDP.
     for rule in [
-        format!("-p udp -s {} --sport 8301", cut.ip),
-        format!("-p udp -d {} --dport 8301", cut.ip),
+        format!("-p udp -s {} --sport 8301", isolated.ip),
+        format!("-p udp -d {} --dport 8301", isolated.ip),
         "-p tcp --dport 8301".to_owned(),
     ] {
         let mut iptables = Command::new("iptables");
         iptables.args(["-A", "INPUT", "-j", "DROP"]);
         assert!(iptables.args(rule.split(' ')).status().unwrap().success());
     }
-    cut.until("the leader lookup to fail", || {
-        let (_, body) = request(SocketAddr::new(cut.ip, 8500), "GET", "/v1/kv/kept", "")?;
+    isolated.until("the leader lookup to fail", || {
+        let (_, body) = request(SocketAddr::new(isolated.ip, 8500), "GET", "/v1/kv/kept", "")?;
         LogPattern::LeaderNotTracked.matches(&body).then_some(())
     });
     // A server that has lost track of the leader would restart after 60 s.
     std::thread::sleep(Duration::from_secs(75));
-    assert_eq!(cut.count("AgentRestarted"), 0);
-    cut.until_key("kept");
+    assert_eq!(isolated.count("AgentRestarted"), 0);
+    isolated.until_key("kept");
 }
 
 #[test]

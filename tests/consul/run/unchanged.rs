@@ -14,37 +14,37 @@ use support::server::LocalServer;
 
 /// An agent command with its files and environment variables. `IP` is a placeholder for the
 /// server's address, and `DIR` for its directory.
-struct Case {
+struct AgentInvocation {
     name: &'static str,
-    words: &'static str,
+    command_line: &'static str,
     files: &'static [(&'static str, &'static [u8])],
     variables: &'static [(&'static str, &'static str)],
 }
 
-const CASES: [Case; 12] = [
-    Case {
+const CASES: [AgentInvocation; 12] = [
+    AgentInvocation {
         name: "a server configured by flags",
-        words: "consul agent -server -bind=IP -client IP -data-dir=DIR/data -bootstrap-expect=1 -node=one -datacenter=EU1 -domain=example",
+        command_line: "consul agent -server -bind=IP -client IP -data-dir=DIR/data -bootstrap-expect=1 -node=one -datacenter=EU1 -domain=example",
         files: &[],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "join addresses and retries",
-        words: "consul agent -server -bind=IP -client=IP -data-dir=DIR/data -bootstrap-expect=3 -retry-join=127.0.0.250 -join=127.0.0.251 \
+        command_line: "consul agent -server -bind=IP -client=IP -data-dir=DIR/data -bootstrap-expect=3 -retry-join=127.0.0.250 -join=127.0.0.251 \
                 -retry-max=50 -node-id=68AF913C-e0bd-dbaf-b45e-1706f3382a69",
         files: &[],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "ports and another address",
-        words: "consul agent -server -bind=IP -client=IP -advertise=127.0.0.9 -data-dir=DIR/data -bootstrap -serf-lan-port=9301 -server-port=9300 \
+        command_line: "consul agent -server -bind=IP -client=IP -advertise=127.0.0.9 -data-dir=DIR/data -bootstrap -serf-lan-port=9301 -server-port=9300 \
                 -dns-port=9600 -grpc-port 9502 -retry-interval=7s -rejoin=false",
         files: &[],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "several directories with HCL and JSON",
-        words: "consul agent -config-dir=DIR/a -config-file=DIR/last.json -config-dir DIR/b",
+        command_line: "consul agent -config-dir=DIR/a -config-file=DIR/last.json -config-dir DIR/b",
         files: &[
             ("a/1.json", br#"{"server": true, "bootstrap_expect": 1, "data_dir": "DIR/data", "Datacenter": "one", "leave_on_terminate": true}"#),
             ("a/2.hcl", b"datacenter = \"two\"\nbind_addr = \"IP\"\nclient_addr = \"IP\"\nports { http = 8500, https = -1 }"),
@@ -54,30 +54,30 @@ const CASES: [Case; 12] = [
         ],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "another file extension and -config-format",
-        words: "consul agent -config-format=hcl -config-file=DIR/consul.conf -server",
+        command_line: "consul agent -config-format=hcl -config-file=DIR/consul.conf -server",
         files: &[("consul.conf", b"{\"data_dir\": \"DIR/data\", \"bind_addr\": \"IP\", \"client_addr\": \"IP\", \"bootstrap_expect\": 1, }")],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "Latin-1 encoding",
-        words: "consul agent -server -config-file=DIR/server.json",
+        command_line: "consul agent -server -config-file=DIR/server.json",
         files: &[(
             "server.json",
             b"{\"Data_Dir\": \"DIR/data\", \"Bind_Addr\": \"IP\", \"client_addr\": [\"IP\"], \"bootstrap_expect\": 1.0, \"node_meta\": {\"a\": \"K\xf6ln\"}}",
         )],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "-hcl fragments",
-        words: "consul agent -server -bind=IP -client=IP -hcl=data_dir=\"DIR/data\" -hcl=bootstrap_expect=1 -hcl=node_name=\"hcl\"",
+        command_line: "consul agent -server -bind=IP -client=IP -hcl=data_dir=\"DIR/data\" -hcl=bootstrap_expect=1 -hcl=node_name=\"hcl\"",
         files: &[],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "TLS",
-        words: "consul agent -server -bind=IP -client=IP -data-dir=DIR/data -bootstrap-expect=1 -https-port=8501 -config-file=DIR/tls.hcl",
+        command_line: "consul agent -server -bind=IP -client=IP -data-dir=DIR/data -bootstrap-expect=1 -https-port=8501 -config-file=DIR/tls.hcl",
         files: &[(
             "tls.hcl",
             b"tls { defaults { ca_file = \"DIR/consul-agent-ca.pem\", cert_file = \"DIR/dc1-server-consul-0.pem\", key_file = \
@@ -85,9 +85,9 @@ const CASES: [Case; 12] = [
         )],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "the image's entrypoint",
-        words: "docker-entrypoint.sh agent -server -bootstrap-expect=1 -client=IP",
+        command_line: "docker-entrypoint.sh agent -server -bootstrap-expect=1 -client=IP",
         files: &[("config/empty.json", b"")],
         variables: &[
             ("CONSUL_DATA_DIR", "DIR/data"),
@@ -96,15 +96,15 @@ const CASES: [Case; 12] = [
             ("CONSUL_LOCAL_CONFIG", r#"{"datacenter": "eu1"}"#),
         ],
     },
-    Case {
+    AgentInvocation {
         name: "a client",
-        words: "consul agent -bind=IP -client=IP -data-dir=DIR/data -retry-join=127.0.0.250 -node=client",
+        command_line: "consul agent -bind=IP -client=IP -data-dir=DIR/data -retry-join=127.0.0.250 -node=client",
         files: &[],
         variables: &[],
     },
-    Case {
+    AgentInvocation {
         name: "a client configured by files",
-        words: "consul agent -config-dir=DIR/a",
+        command_line: "consul agent -config-dir=DIR/a",
         files: &[(
             "a/client.json",
             br#"{"server": false, "data_dir": "DIR/data", "bind_addr": "IP", "client_addr": "IP", "retry_join": ["127.0.0.250"], "retry_interval": "9s",
@@ -112,7 +112,7 @@ const CASES: [Case; 12] = [
         )],
         variables: &[],
     },
-    Case { name: "dev mode", words: "consul agent -dev -bind=IP -client=IP", files: &[], variables: &[] },
+    AgentInvocation { name: "dev mode", command_line: "consul agent -dev -bind=IP -client=IP", files: &[], variables: &[] },
 ];
 
 /// The settings that convene may change. Each entry has the name in `docs/reference/agent.md`, the
@@ -162,7 +162,7 @@ const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
 ];
 
 /// Returns the settings in the first column of the table in `docs/reference/agent.md`.
-fn listed() -> BTreeSet<String> {
+fn documented_settings() -> BTreeSet<String> {
     let page = fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/docs/reference/agent.md"
@@ -180,7 +180,7 @@ fn listed() -> BTreeSet<String> {
         .collect()
 }
 
-impl Case {
+impl AgentInvocation {
     /// Starts the command, and returns the agent's `/v1/agent/self` response, flattened by JSON
     /// path.
     fn run(&self, consul: &Path, with_convene: bool) -> BTreeMap<String, Value> {
@@ -213,24 +213,27 @@ impl Case {
         for (name, value) in self.variables {
             server.set(name, &fill_text(value));
         }
-        let program = if self.words.starts_with("consul ") {
+        let program = if self.command_line.starts_with("consul ") {
             consul.display().to_string()
         } else {
             "docker-entrypoint.sh".to_owned()
         };
-        let words = fill_text(self.words);
+        let command_line = fill_text(self.command_line);
         let common = ["-config-file", &format!("{dir}/tuning.hcl")].map(str::to_owned);
-        let words = [program]
+        let command_line = [program]
             .into_iter()
-            .chain(words.split_whitespace().skip(1).map(str::to_owned))
+            .chain(command_line.split_whitespace().skip(1).map(str::to_owned))
             .chain(common);
-        let words: Vec<String> = words.collect();
+        let command_line: Vec<String> = command_line.collect();
         let mut command = server.convene(["run", "--"]);
-        command.args(&words).env_remove("POD_NAME");
+        command.args(&command_line).env_remove("POD_NAME");
         if !with_convene {
             let environment = server.convene([""; 0]);
-            command = Command::new(&words[0]);
-            command.args(&words[1..]).stdin(Stdio::null()).env_clear();
+            command = Command::new(&command_line[0]);
+            command
+                .args(&command_line[1..])
+                .stdin(Stdio::null())
+                .env_clear();
             command.envs(
                 environment
                     .get_envs()
@@ -259,7 +262,9 @@ impl Case {
             .files
             .iter()
             .map(|(_, text)| String::from_utf8_lossy(text).to_lowercase());
-        let given = texts.chain([self.words.to_owned()]).collect::<String>();
+        let given = texts
+            .chain([self.command_line.to_owned()])
+            .collect::<String>();
         let may_set = SETTINGS
             .iter()
             .filter(|(.., overrides)| !overrides.iter().any(|word| given.contains(word)));
@@ -286,7 +291,7 @@ impl Case {
             .into_iter()
             .filter(|path| plain.get(*path) != wrapped.get(*path));
         differ
-            .filter(|path| !may_differ.iter().any(|may| path.starts_with(may)))
+            .filter(|path| !may_differ.iter().any(|prefix| path.starts_with(prefix)))
             .map(|path| {
                 format!(
                     "{}: {path} is {:?} instead of {:?}",
@@ -317,7 +322,7 @@ fn convene_changes_only_the_listed_settings() {
         .iter()
         .map(|(setting, ..)| (*setting).to_owned())
         .collect();
-    assert_eq!(listed(), settings);
+    assert_eq!(documented_settings(), settings);
     let mut differences: Vec<String> = Vec::new();
     // Each case starts two agents. Running all cases concurrently would overload a small machine.
     for cases in CASES.chunks(3) {

@@ -1,8 +1,8 @@
 //! Tests, with real agents, how a server that returns at a new address gets its old address out of
 //! its peers' gossip.
 
-use super::old_data;
-use super::pods::{KEEPS_VOTERS, status};
+use super::pods::{NO_DEAD_SERVER_CLEANUP, status};
+use super::stale_data;
 use crate::common::cluster::{three_servers, until_all_ready};
 use crate::common::commands::init;
 use nix::sys::signal::Signal;
@@ -36,23 +36,23 @@ const ALIVE: u8 = 1;
 const FAILED: u8 = 4;
 
 /// The flags and binary with which the servers of one cluster start.
-struct Setup {
+struct ClusterLauncher {
     consul: PathBuf,
     options: [String; 2],
     flags: Vec<String>,
 }
 
-impl Setup {
+impl ClusterLauncher {
     /// Also returns three servers that are not started yet.
     fn new(consul: PathBuf, flags: &[&str]) -> (Self, [LocalServer; 3]) {
         let (servers, options) = three_servers();
-        let flags = ["-server", KEEPS_VOTERS].iter().chain(flags);
-        let setup = Self {
+        let flags = ["-server", NO_DEAD_SERVER_CLEANUP].iter().chain(flags);
+        let launcher = Self {
             consul,
             options,
             flags: flags.map(ToString::to_string).collect(),
         };
-        (setup, servers)
+        (launcher, servers)
     }
 
     fn command(&self, server: &LocalServer) -> Vec<String> {
@@ -68,7 +68,7 @@ impl Setup {
     }
 
     /// Starts a server whose gossip address passes UDP packets but refuses TCP connections.
-    fn run_hidden(&self, server: &mut LocalServer) {
+    fn run_without_gossip_tcp(&self, server: &mut LocalServer) {
         let hidden = new_ip();
         forward_packets(server.ip, hidden);
         let mut command = self.command(server);
@@ -100,11 +100,12 @@ fn copy_of(original: &LocalServer) -> LocalServer {
     let copy = LocalServer::new(&original.name);
     fs::create_dir(copy.data.join("convene")).unwrap();
     for name in ["node-id", "raft", "convene/state.json"] {
-        old_data::copy(&original.data.join(name), &copy.data.join(name));
+        stale_data::copy(&original.data.join(name), &copy.data.join(name));
     }
     copy
 }
 
+/// Sends a request to a server's HTTP API, retrying until it succeeds. Returns the response body.
 fn call(server: &LocalServer, method: &str, path: &str, body: &Value) -> String {
     let api = SocketAddr::new(server.ip, 8500);
     server.until(path, || {
@@ -113,17 +114,17 @@ fn call(server: &LocalServer, method: &str, path: &str, body: &Value) -> String 
     })
 }
 
-/// Makes a server unresponsive with `silence`, and waits until a peer suspects it. Suspicion is
+/// Makes a server unresponsive with `make_unresponsive`, and waits until a peer suspects it. Suspicion is
 /// visible only in Consul's log.
 fn until_suspect(
     peers: [&LocalServer; 2],
     server: &mut LocalServer,
-    silence: fn(&mut LocalServer),
+    make_unresponsive: fn(&mut LocalServer),
 ) {
     let line = format!("Suspect {} has failed", server.name);
     let count = || peers.map(|peer| peer.output().matches(&line).count());
     let before = count();
-    silence(server);
+    make_unresponsive(server);
     server.until("a suspicion", || (count() != before).then_some(()));
 }
 
@@ -145,8 +146,8 @@ fn until_accepted(peer: &LocalServer, server: &LocalServer) {
 fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
     let consul = consul_binary();
     let encrypt = format!("-encrypt={OLD_KEY}");
-    let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT, &encrypt]);
-    setup.form(&mut servers);
+    let (launcher, mut servers) = ClusterLauncher::new(consul, &[STAYS_SUSPECT, &encrypt]);
+    launcher.form(&mut servers);
     let [first, second, moving] = &mut servers;
     let keyring = moving.data.join(KEYRING);
 
@@ -154,7 +155,7 @@ fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
     until_suspect([first, second], moving, LocalServer::kill);
     fs::remove_file(&keyring).unwrap();
     moving.ip = new_ip();
-    setup.run(moving);
+    launcher.run(moving);
     until_accepted(first, moving);
 
     // The server has installed the new key, but missed its promotion to primary key.
@@ -164,20 +165,20 @@ fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
     until_suspect([first, second], moving, LocalServer::kill);
     fs::write(&keyring, json!([OLD_KEY, NEW_KEY]).to_string()).unwrap();
     moving.ip = new_ip();
-    setup.run(moving);
+    launcher.run(moving);
     until_accepted(first, moving);
 
     assert_eq!(old_address_reasons(moving), ["OldAddressLeft"; 2]);
-    let shown = moving.output() + &moving.json("convene/state.json").to_string();
-    assert!(!shown.contains(OLD_KEY) && !shown.contains(NEW_KEY));
+    let logged_and_stored = moving.output() + &moving.json("convene/state.json").to_string();
+    assert!(!logged_and_stored.contains(OLD_KEY) && !logged_and_stored.contains(NEW_KEY));
 }
 
 #[test]
 #[ignore = "needs consul"]
 fn two_failed_servers_move_with_init_and_with_exec() {
     let consul = consul_binary();
-    let (setup, mut servers) = Setup::new(consul, &[]);
-    setup.form(&mut servers);
+    let (launcher, mut servers) = ClusterLauncher::new(consul, &[]);
+    launcher.form(&mut servers);
     let [staying, by_init, by_exec] = &mut servers;
     staying.put("before", "value");
     for server in [&mut *by_init, by_exec] {
@@ -189,14 +190,14 @@ fn two_failed_servers_move_with_init_and_with_exec() {
         (statuses == [FAILED; 2]).then_some(())
     });
 
-    assert_eq!(setup.init(by_init), ["OldAddressLeft"]);
-    let args = setup.command(by_init);
+    assert_eq!(launcher.init(by_init), ["OldAddressLeft"]);
+    let args = launcher.command(by_init);
     let mut agent = Command::new(&args[0]);
     agent.args(&args[1..]).arg("-config-file");
     agent.arg(by_init.data.join("convene/agent.json"));
     by_init.spawn(agent);
-    let options = [setup.options(), vec!["--exec"]].concat();
-    by_exec.run(&options, &setup.command(by_exec));
+    let options = [launcher.options(), vec!["--exec"]].concat();
+    by_exec.run(&options, &launcher.command(by_exec));
 
     for server in [&*by_init, by_exec] {
         until_accepted(staying, server);
@@ -210,22 +211,22 @@ fn two_failed_servers_move_with_init_and_with_exec() {
 #[ignore = "needs consul"]
 fn suspect_member_is_kept_if_it_accepts_connections_or_has_another_node_id() {
     let consul = consul_binary();
-    let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT]);
-    setup.form(&mut servers);
+    let (launcher, mut servers) = ClusterLauncher::new(consul, &[STAYS_SUSPECT]);
+    launcher.form(&mut servers);
     let [first, second, original] = &mut servers;
     until_suspect([first, second], original, |server| {
         server.signal_all(Signal::SIGSTOP);
     });
-    assert_eq!(setup.init(&mut copy_of(original)), ["OldAddressKept"]);
+    assert_eq!(launcher.init(&mut copy_of(original)), ["OldAddressKept"]);
 
     original.kill();
     let mut other = copy_of(original);
     let id = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
     fs::write(other.data.join("node-id"), id).unwrap();
-    assert_eq!(setup.init(&mut other), ["OldAddressKept"]);
+    assert_eq!(launcher.init(&mut other), ["OldAddressKept"]);
     assert_eq!(status(first, &original.name), ALIVE);
 
-    assert_eq!(setup.init(&mut copy_of(original)), ["OldAddressLeft"]);
+    assert_eq!(launcher.init(&mut copy_of(original)), ["OldAddressLeft"]);
     assert_eq!(status(first, &original.name), FAILED);
 }
 
@@ -244,11 +245,11 @@ fn forward_packets(from: IpAddr, to: IpAddr) {
 #[ignore = "needs consul"]
 fn volume_copy_does_not_evict_its_running_original() {
     let consul = consul_binary();
-    let (setup, mut servers) = Setup::new(consul, &[STAYS_ALIVE]);
+    let (launcher, mut servers) = ClusterLauncher::new(consul, &[STAYS_ALIVE]);
     let [peer, reachable, unreachable] = &mut servers;
-    setup.run(peer);
-    setup.run(reachable);
-    setup.run_hidden(unreachable);
+    launcher.run(peer);
+    launcher.run(reachable);
+    launcher.run_without_gossip_tcp(unreachable);
 
     let originals = [&*reachable, unreachable];
     for original in originals {
@@ -259,8 +260,8 @@ fn volume_copy_does_not_evict_its_running_original() {
     let before = sessions();
     std::thread::scope(|scope| {
         for original in originals {
-            let (setup, mut copy) = (&setup, copy_of(original));
-            scope.spawn(move || assert_eq!(setup.init(&mut copy), ["OldAddressKept"]));
+            let (launcher, mut copy) = (&launcher, copy_of(original));
+            scope.spawn(move || assert_eq!(launcher.init(&mut copy), ["OldAddressKept"]));
         }
     });
     assert_eq!(sessions(), before);
@@ -278,11 +279,11 @@ const LATE_SUSPICION: Duration = Duration::from_secs(4);
 #[ignore = "needs consul"]
 fn server_waits_for_a_late_suspicion() {
     let consul = consul_binary();
-    let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT]);
+    let (launcher, mut servers) = ClusterLauncher::new(consul, &[STAYS_SUSPECT]);
     let [first, second, original] = &mut servers;
-    setup.run(first);
-    setup.run(second);
-    setup.run_hidden(original);
+    launcher.run(first);
+    launcher.run(second);
+    launcher.run_without_gossip_tcp(original);
     original.until_logged("Ready");
     let mut copy = copy_of(original);
     std::thread::scope(|scope| {
@@ -290,15 +291,15 @@ fn server_waits_for_a_late_suspicion() {
             std::thread::sleep(LATE_SUSPICION);
             original.kill();
         });
-        assert_eq!(setup.init(&mut copy), ["OldAddressLeft"]);
+        assert_eq!(launcher.init(&mut copy), ["OldAddressLeft"]);
     });
 }
 
 #[test]
 #[ignore = "needs consul"]
 fn dead_predecessor_does_not_return_as_a_raft_peer() {
-    let (setup, mut servers) = Setup::new(consul_binary(), &[]);
-    setup.form(&mut servers);
+    let (launcher, mut servers) = ClusterLauncher::new(consul_binary(), &[]);
+    launcher.form(&mut servers);
     let [peer, _, replaced] = &mut servers;
     for is_removed_by_operator in [false, true] {
         let old_id = fs::read_to_string(replaced.data.join("node-id")).unwrap();
@@ -312,7 +313,7 @@ fn dead_predecessor_does_not_return_as_a_raft_peer() {
         }
         replaced.wipe();
         replaced.ip = new_ip();
-        setup.run(replaced);
+        launcher.run(replaced);
         until_accepted(peer, replaced);
         let raft = call(peer, "GET", "/v1/operator/raft/configuration", &Value::Null);
         assert!(!raft.contains(&old_id), "{is_removed_by_operator}: {raft}");

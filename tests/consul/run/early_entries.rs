@@ -1,4 +1,4 @@
-//! Tests that a server keeps the entries which it applies before its HTTP API is up.
+//! Tests that a server keeps the Raft log entries that it applies before its HTTP API is up.
 
 use crate::common::cluster::{form_three_servers, start_with};
 use nix::sys::stat::Mode;

@@ -61,7 +61,7 @@ fn server_that_was_never_ready_under_convene_recovers() {
 
     let [first, second, last] = &mut servers;
     start(first, &consul, &options);
-    first.until("its agent", || {
+    first.until("the agent to start", || {
         let peers = first.get("/v1/status/peers");
         (peers.as_array()?.len() == 3).then_some(())
     });

@@ -59,12 +59,12 @@ fn server_advertises_its_service_only_in_the_pods_ip_family() {
 /// Consul derives the IP family of virtual IPs from `bind_addr`.
 #[test]
 fn server_with_data_keeps_the_family_of_its_virtual_ips() {
-    for (began_with_convene, bind) in [(true, json!("::")), (false, Value::Null)] {
+    for (was_created_by_convene, bind) in [(true, json!("::")), (false, Value::Null)] {
         let mut server = fake("");
         server.set("POD_IP", "::1");
         let mut command = agent(&server);
         command.push("-advertise=::1".to_owned());
-        if began_with_convene {
+        if was_created_by_convene {
             assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
         }
         std::fs::create_dir(server.data.join("raft")).unwrap();

@@ -1,4 +1,4 @@
-//! Tests that a blocked start reports the setting or the rejection that blocks it.
+//! Tests that a server which cannot start reports a changed or duplicate node ID or node name.
 
 use crate::common::cluster::{start_with, until_voters};
 use crate::common::fake_agent::{SINGLE_SERVER, agent_with, fake};

@@ -1,6 +1,6 @@
 //! Tests that convene does not disrupt working agents when it cannot query them as usual.
 
-use super::pods::{KEEPS_VOTERS, Pods, make_leader};
+use super::pods::{NO_DEAD_SERVER_CLEANUP, Pods, make_leader};
 use crate::cli::run::kubernetes::event_type;
 use crate::common::cluster::create_certificates;
 use crate::common::fake_agent::SINGLE_SERVER;
@@ -61,7 +61,11 @@ fn until_agent_unavailable(server: &LocalServer, cause: &str) {
 }
 
 /// Exhausts the agent's connection limit for these source addresses while `work` runs.
-fn without_connections<T>(ip: IpAddr, sources: &[[u8; 4]], work: impl FnOnce() -> T) -> T {
+fn with_connection_limit_exhausted<T>(
+    ip: IpAddr,
+    sources: &[[u8; 4]],
+    work: impl FnOnce() -> T,
+) -> T {
     let mut held: Vec<TcpStream> = Vec::new();
     let mut fill = || {
         // A connection is readable only if Consul has rejected it.
@@ -142,13 +146,15 @@ fn server_stays_ready_if_its_certificate_files_become_unusable() {
 fn leader_at_its_connection_limit_still_transfers_leadership_and_leaves() {
     let consul = consul_binary();
     let mut pods = Pods::formed(consul, 2, &[FEW_CONNECTIONS, SLOW_ELECTIONS]);
-    let [stays, leaves] = &mut pods.servers[..] else {
+    let [remaining_server, leaving_server] = &mut pods.servers[..] else {
         unreachable!()
     };
-    make_leader(leaves);
-    without_connections(leaves.ip, &SOURCE_IPS[..1], || leaves.stop());
-    assert_eq!(leaves.count("Left"), 1);
-    stays.put("accepted", "value");
+    make_leader(leaving_server);
+    with_connection_limit_exhausted(leaving_server.ip, &SOURCE_IPS[..1], || {
+        leaving_server.stop()
+    });
+    assert_eq!(leaving_server.count("Left"), 1);
+    remaining_server.put("accepted", "value");
 }
 
 #[test]
@@ -158,15 +164,15 @@ fn server_with_unreachable_api_stays_ready_and_waits_for_peers_on_shutdown() {
     let (kubernetes, mut servers) = installed::<3>("1h");
     servers.iter_mut().for_each(with_probes);
     form(&mut servers, &consul, &[FEW_CONNECTIONS, SLOW_ELECTIONS]);
-    let [leader, away, limited] = &mut servers;
+    let [leader, suspended, limited] = &mut servers;
     make_leader(leader);
-    without_connections(limited.ip, &SOURCE_IPS, || {
+    with_connection_limit_exhausted(limited.ip, &SOURCE_IPS, || {
         until_agent_unavailable(limited, "8500");
         until_passes(limited, "/ready");
         until_passes(limited, "/live");
         until_check_passes(limited, "ready");
 
-        away.signal_all(Signal::SIGSTOP);
+        suspended.signal_all(Signal::SIGSTOP);
         kubernetes.terminate(&limited.name);
         limited.signal(Signal::SIGTERM);
         limited.until("the lock", || {
@@ -177,7 +183,7 @@ fn server_with_unreachable_api_stays_ready_and_waits_for_peers_on_shutdown() {
         sleep(Duration::from_secs(12));
         assert!(limited.is_running());
         leader.put("accepted", "value");
-        away.signal_all(Signal::SIGCONT);
+        suspended.signal_all(Signal::SIGCONT);
         assert_eq!(limited.wait_for_exit(), 0);
     });
     assert_eq!(limited.logged("Restarting").unwrap()["level"], "INFO");
@@ -232,7 +238,7 @@ fn frozen_agent_is_removed_from_the_service_in_under_30_s() {
         Pods::formed_with(
             consul.clone(),
             size,
-            &[KEEPS_VOTERS, SLOW_ELECTIONS],
+            &[NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS],
             with_probes,
         )
     });
@@ -256,7 +262,7 @@ fn ten_second_grace_period_suffices_for_full_stop_and_scale_down() {
     let consul = consul_binary();
     let flags = [
         "-hcl=ports { serf_wan = 8302 }",
-        KEEPS_VOTERS,
+        NO_DEAD_SERVER_CLEANUP,
         SLOW_ELECTIONS,
     ];
     let mut pods = Pods::formed_with(consul, 3, &flags, |server| {

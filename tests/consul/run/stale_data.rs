@@ -61,7 +61,7 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     let state = first.store_whole_state();
     first.put("kept", "x");
     until_only_key(&first, "kept");
-    let all_vote = |servers: [&LocalServer; 3]| {
+    let assert_all_are_voters = |servers: [&LocalServer; 3]| {
         for server in servers {
             until_voters(server, 3);
             until_only_key(server, "kept");
@@ -73,7 +73,7 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
         lose_volume(&kubernetes, server);
         start(server, &consul);
     }
-    all_vote([&first, &second, &last]);
+    assert_all_are_voters([&first, &second, &last]);
     assert!(kubernetes.events().contains(&"DataLost".to_owned()));
 
     // All servers stop, and the second server's agent fails on its first start.
@@ -88,7 +88,7 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     start(&mut first, &consul);
     assert_eq!(second.wait_for_exit(), 7);
     start(&mut second, &consul);
-    all_vote([&first, &second, &last]);
+    assert_all_are_voters([&first, &second, &last]);
 
     // The last server is scaled down, and never comes back.
     [&mut first, &mut last]
@@ -211,7 +211,7 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
     for server in &servers[1..] {
         server.until_logged("VolumeOutdated");
     }
-    servers[0].until("its agent", || {
+    servers[0].until("the agent to start", || {
         (!servers[0].get("/v1/agent/self").is_null()).then_some(())
     });
     let recover = |server: &LocalServer, arguments: &[&str]| {
@@ -261,8 +261,8 @@ fn late_mounted_volume_keeps_its_writes() {
     lose_volume(&kubernetes, &mut second);
     // Only one PVC owns the marker, as when the marker is restored from a backup.
     let owners = kubernetes.get(MARKER)["metadata"]["ownerReferences"].clone();
-    let own = json!({"metadata": {"ownerReferences": [owners[2]]}});
-    kubernetes.apply(MARKER, own);
+    let single_owner = json!({"metadata": {"ownerReferences": [owners[2]]}});
+    kubernetes.apply(MARKER, single_owner);
     fs::rename(&first.data, first.file("disk")).unwrap();
     fs::create_dir(&first.data).unwrap();
     for server in [&mut last, &mut second, &mut first] {
@@ -357,12 +357,14 @@ fn server_removed_while_down_does_not_vote() {
     // back until the file `open` exists.
     let gate = "touch \"$0/waits\"; until [ -e \"$0/open\" ]; do sleep 0.05; done; exec \"$@\"";
     let directory = second.file("");
-    let words = ["sh", "-c", gate, directory.to_str().unwrap()]
+    let wrapper = ["sh", "-c", gate, directory.to_str().unwrap()]
         .map(str::to_owned)
         .to_vec();
-    let command = [words, second.consul(&consul, &["-server"])].concat();
+    let command = [wrapper, second.consul(&consul, &["-server"])].concat();
     second.run(&[], &command);
-    second.until("its start", || second.file("waits").exists().then_some(()));
+    second.until("the server to start", || {
+        second.file("waits").exists().then_some(())
+    });
     first.signal_all(Signal::SIGSTOP);
     start(&mut last, &consul);
     let log = || {
@@ -372,7 +374,7 @@ fn server_removed_while_down_does_not_vote() {
                 .find(|line| line["rule"] == "Data" && last.leader().is_none())
         })
     };
-    last.until("its decision", log);
+    last.until("the start decision", log);
     fs::write(second.file("open"), "").unwrap();
     // An election takes two seconds. If the second and the last server could elect a leader without
     // the first one, they would do so now.
@@ -389,7 +391,7 @@ fn servers_that_never_joined_form_a_cluster_under_convene() {
     let (mut servers, options) = three_servers();
     for server in &mut servers {
         start_plain(server, &consul, &[]);
-        server.until("its agent", || {
+        server.until("the agent to start", || {
             (server.get("/v1/status/peers") == json!([])).then_some(())
         });
         server.kill();
@@ -405,7 +407,7 @@ fn servers_that_never_joined_form_a_cluster_under_convene() {
 fn stale_or_corrupt_server_metadata_does_not_block_the_start() {
     let consul = consul_binary();
     let mut server = LocalServer::new("consul-server-0");
-    for (start, note) in [
+    for (start, metadata) in [
         (1, String::new()),
         (2, json!({"last_seen_unix": 1}).to_string()),
         (3, String::new()),
@@ -415,7 +417,7 @@ fn stale_or_corrupt_server_metadata_does_not_block_the_start() {
             (server.count("Ready") == start).then_some(())
         });
         server.kill();
-        fs::write(server.data.join("server_metadata.json"), note).unwrap();
+        fs::write(server.data.join("server_metadata.json"), metadata).unwrap();
     }
 }
 
@@ -496,10 +498,10 @@ fn cleans_up_dead_servers(server: &LocalServer, consul: &Path) -> bool {
 #[ignore = "needs consul"]
 fn autopilot_removes_dead_servers_where_convene_cannot() {
     let consul = consul_binary();
-    let users = "-hcl=autopilot { cleanup_dead_servers = true }";
-    for (has_acls, has_token, has_tls, more, expected) in [
+    let user_setting = "-hcl=autopilot { cleanup_dead_servers = true }";
+    for (has_acls, has_token, has_tls, extra_flag, expected) in [
         (false, false, false, None, false),
-        (false, false, false, Some(users), true),
+        (false, false, false, Some(user_setting), true),
         (true, false, false, None, true),
         // convene sends its token to other servers only over TLS.
         (true, true, false, None, true),
@@ -509,7 +511,7 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
         // On a busy machine, the default of 4 s is not enough to record readiness.
         set_probe_timeout(&kubernetes, &server, 120);
         let mut command = server.consul(&consul, &["-server"]);
-        command.extend(more.map(str::to_owned));
+        command.extend(extra_flag.map(str::to_owned));
         command.extend(has_acls.then(acls));
         if has_token {
             server.set("CONSUL_HTTP_TOKEN", TOKEN);
@@ -529,7 +531,7 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
                 let is_recorded = server.json("convene/state.json")["restarting"] == false;
                 (checked.status.success() && is_recorded).then_some(())
             });
-            let case = (has_acls, has_token, has_tls, more, options);
+            let case = (has_acls, has_token, has_tls, extra_flag, options);
             assert_eq!(
                 cleans_up_dead_servers(&server, &consul),
                 expected,

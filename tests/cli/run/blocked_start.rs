@@ -1,4 +1,4 @@
-//! Tests that a blocked start reports the setting or the rejection that blocks it.
+//! Tests that a server which cannot start reports the setting or the API error that blocks it.
 
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::setup::single_server;
@@ -44,7 +44,8 @@ fn client_with_server_only_flags_warns() {
     }
 }
 
-/// The connection closes twice: during the status query and during the check for a greeting.
+/// The connection closes twice: during the status query and during the follow-up check for a
+/// service mesh proxy.
 #[test]
 fn briefly_closing_port_is_not_mistaken_for_a_service_mesh() {
     let peer = new_ip();

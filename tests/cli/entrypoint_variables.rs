@@ -8,15 +8,15 @@ use std::net::SocketAddr;
 use support::kubernetes::Kubernetes;
 use support::server::{LocalServer, new_ip};
 
-const LOCAL: &str = "CONSUL_LOCAL_CONFIG";
+const LOCAL_CONFIG: &str = "CONSUL_LOCAL_CONFIG";
 
-const BIND: &str = "CONSUL_BIND_INTERFACE";
+const BIND_INTERFACE: &str = "CONSUL_BIND_INTERFACE";
 
 const SETTINGS: &str = r#"{"datacenter": "s3cret"}"#;
 
 fn with_variables() -> LocalServer {
     let mut server = fake("exit 0");
-    server.set(LOCAL, SETTINGS).set(BIND, "lo");
+    server.set(LOCAL_CONFIG, SETTINGS).set(BIND_INTERFACE, "lo");
     server
 }
 
@@ -37,7 +37,7 @@ fn run_warns_about_each_variable_and_applies_none() {
     ] {
         let mut server = with_variables();
         assert_eq!(server.run_to_exit(options, &agent(&server)), 0);
-        assert_eq!(warned_variables(&server), [LOCAL, BIND]);
+        assert_eq!(warned_variables(&server), [LOCAL_CONFIG, BIND_INTERFACE]);
         let written = [server.rendered(), server.json("convene/state.json")];
         assert!(!json!(written).to_string().contains("s3cret"));
     }
@@ -53,7 +53,7 @@ fn run_does_not_warn_about_a_variable_that_takes_effect() {
     fs::write(directory.join("local.json"), format!("{SETTINGS}\n")).unwrap();
     command.push(format!("-config-dir={}", directory.display()));
     assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 0);
-    assert_eq!(warned_variables(&server), [BIND]);
+    assert_eq!(warned_variables(&server), [BIND_INTERFACE]);
 
     let mut server = with_variables();
     server.set("CONSUL_CONFIG_DIR", directory.to_str().unwrap());
@@ -63,7 +63,7 @@ fn run_does_not_warn_about_a_variable_that_takes_effect() {
 
 #[test]
 fn init_warns_about_its_own_variables_unless_the_command_uses_the_entrypoint() {
-    for (first_word, expected) in [(0, &[LOCAL, BIND][..]), (1, &[])] {
+    for (first_word, expected) in [(0, &[LOCAL_CONFIG, BIND_INTERFACE][..]), (1, &[])] {
         let mut server = with_variables();
         // convene's own image has no entrypoint script.
         server.set("PATH", "/usr/bin:/bin");
@@ -75,14 +75,14 @@ fn init_warns_about_its_own_variables_unless_the_command_uses_the_entrypoint() {
 
 #[test]
 fn init_warns_about_variables_of_the_agent_container() {
-    for (key, expected) in [("command", &[LOCAL][..]), ("args", &[])] {
+    for (key, expected) in [("command", &[LOCAL_CONFIG][..]), ("args", &[])] {
         let mut server = fake("");
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         kubernetes.create_or_replace_pod(&server.name, server.ip);
         let container = json!({
             "name": "consul",
             key: ["consul", "agent", "-config-dir=/consul/config"],
-            "env": [{"name": LOCAL, "value": SETTINGS}],
+            "env": [{"name": LOCAL_CONFIG, "value": SETTINGS}],
         });
         let spec = json!({"spec": {"containers": [container]}});
         kubernetes.apply(&format!("pods/{}", server.name), spec);
