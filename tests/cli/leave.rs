@@ -117,9 +117,9 @@ fn server_retries_its_removal_while_peers_still_list_it() {
     });
 }
 
-/// Stops the leader of three servers, and returns the leadership transfer targets in order. `applied_indexes`
-/// is the index of the last applied change on each server. The first `failed_elections` targets lose their
-/// election.
+/// Stops the leader of three servers and returns the leadership transfer targets in order.
+/// `applied_indexes` is the index of the last applied change on each server. The first
+/// `failed_elections` targets lose their election.
 fn transfer_targets(applied_indexes: [u64; 3], failed_elections: usize) -> Vec<String> {
     transfer_targets_of(
         LocalServer::new("consul-server-0"),

@@ -129,8 +129,8 @@ impl LocalServer {
         command
     }
 
-    /// Returns the command line of a real agent, followed by `extra_flags`. The agent is a client unless
-    /// `extra_flags` includes `-server`.
+    /// Returns the command line of a real agent with `extra_flags` appended. The agent is a client
+    /// unless `extra_flags` includes `-server`.
     pub fn consul(&self, consul: &Path, extra_flags: &[&str]) -> Vec<String> {
         let file = self.file("tuning.hcl");
         let mut args = vec![consul.display().to_string(), "agent".to_owned()];

@@ -30,8 +30,8 @@ pub fn assert_loses_write_only_under(
     run(StartRules::Convene, size, schedule).unwrap()
 }
 
-/// Asserts [`assert_loses_write_only_under`] for three servers. Under convene's rules, `server` must not have
-/// started, and the cluster must become healthy once all servers are back.
+/// Asserts [`assert_loses_write_only_under`] with three servers. Under convene's rules, `server`
+/// must not have started, and the cluster must become healthy once all servers are back.
 #[track_caller]
 pub fn assert_waits_for_data(rules: StartRules, server: usize, schedule: &[Vec<DiskEvent>]) {
     let world = assert_loses_write_only_under(rules, 3, schedule);

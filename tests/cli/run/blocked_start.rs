@@ -44,8 +44,8 @@ fn client_with_server_only_flags_warns() {
     }
 }
 
-/// The connection closes twice: during the status query and during the follow-up check for a
-/// service mesh proxy.
+/// The connection closes twice: during the status query and while convene waits for the greeting
+/// that a peer's convene sends before its agent starts.
 #[test]
 fn briefly_closing_port_is_not_mistaken_for_a_service_mesh() {
     let peer = new_ip();

@@ -114,8 +114,8 @@ fn call(server: &LocalServer, method: &str, path: &str, body: &Value) -> String 
     })
 }
 
-/// Makes a server unresponsive with `make_unresponsive`, and waits until a peer suspects it. Suspicion is
-/// visible only in Consul's log.
+/// Calls `make_unresponsive` on a server, and waits until a peer's gossip layer suspects it.
+/// Suspicion is visible only in Consul's log.
 fn until_suspect(
     peers: [&LocalServer; 2],
     server: &mut LocalServer,
