@@ -13,7 +13,7 @@ const OLD_SERVERS: &str = "app.kubernetes.io/instance=consul";
 
 /// Returns the migration guide's shell block that contains `text`.
 fn commands(text: &str) -> String {
-    block("bitnami.md", "From Bitnami's chart", text)
+    block("bitnami.md", "Migrate from Bitnami's chart", text)
 }
 
 #[test]
