@@ -1,10 +1,10 @@
-# The values of the chart: helm install consul deploy --set NAME=VALUE
+# The chart's default values. To override one: helm install consul deploy --set NAME=VALUE
 
 # The number of servers: 1, 3 or 5.
 replicaCount: 3
 # Consul server configuration, using the keys from Consul's documentation. It is visible in the Pod spec, so do not put secrets here.
 extraConfig: {}
-# Extra `consul agent` flags for the servers: `[-log-json]`. Unlike `extraConfig`, they can reference a variable from `extraEnvVars` as `$(NAME)`.
+# Extra `consul agent` flags for the servers: `[-log-json]`. Unlike `extraConfig`, they can reference an environment variable from `extraEnvVars` as `$(NAME)`.
 extraArgs: []
 # Enables ACLs, TLS and gossip encryption, and generates all tokens, certificates and keys. The API then listens on port 8501 instead of 8500.
 secure: true
@@ -42,7 +42,7 @@ limits: {}
 # Minimum requests for every container, if a LimitRange requires them: `{cpu: 50m, memory: 32Mi}`.
 requests: {}
 
-# `soft` lets servers share a node if there are too few nodes. `hard` never does.
+# `soft` lets servers share a node if there are too few nodes. `hard` requires a separate node for each server.
 podAntiAffinityPreset: soft
 # The servers' affinity. Overrides `podAntiAffinityPreset`.
 affinity: {}
@@ -55,13 +55,13 @@ tolerations: []
 # The servers' PriorityClass.
 priorityClassName: ""
 podDisruptionBudget:
-  # Limits node drains to one server at a time. Not created for a single server. Disable it if you have your own, since two budgets block every drain.
+  # Limits node drains to one server at a time. Not created for a single server. Disable it if you have your own PodDisruptionBudget, because a Pod that matches two budgets cannot be evicted.
   enabled: true
 autoRepair:
-  # Lets convene kill or restart an unhealthy agent, transfer its leadership, and mark an unreachable server as not ready. With `false`, convene only logs what it would do. A change restarts the Pods; the Pod annotation `convene.dev/auto-repair` does not.
+  # Lets convene kill or restart an unhealthy agent, transfer its leadership, and mark an unreachable server as not ready. With `false`, convene only logs what it would do. Changing this value restarts the Pods. To avoid a restart, use the Pod annotation `convene.dev/auto-repair`.
   enabled: true
 fastFailover:
-  # If a server's node dies, the Service `consul` avoids it after seconds, instead of a minute. This gives the servers a right that the roles `admin` and `edit` cannot grant: `patch` for their own `pods/status`.
+  # Removes a server from the Service `consul` within seconds if its node dies, instead of after about a minute. This requires `patch` on the servers' `pods/status`, a permission that the `admin` and `edit` roles cannot grant.
   enabled: false
 # The servers' grace period in seconds, at least 30. A shutdown takes only seconds, unless it has to wait for another server's restart.
 terminationGracePeriodSeconds: 120
@@ -98,7 +98,7 @@ extraDeploy: []
 service:
   # The type of the Service `consul`, for the API and the UI: `ClusterIP`, `NodePort` or `LoadBalancer`.
   type: ClusterIP
-  # Annotations of this Service.
+  # Annotations of the Service `consul`.
   annotations: {}
   # The load balancer class, if the cluster has several.
   loadBalancerClass: ""
@@ -118,7 +118,7 @@ ingress:
 external:
   # Creates a load balancer for each server, so that VMs, other Kubernetes clusters and other datacenters can join.
   enabled: false
-  # Annotations of these load balancers, for example for an internal address.
+  # Annotations of the servers' load balancers, for example for an internal address.
   annotations: {}
   # The load balancer class. On GKE, it must support mixed TCP and UDP.
   loadBalancerClass: ""
@@ -129,7 +129,7 @@ networkPolicy:
   extraIngress: []
 
 backup:
-  # Takes scheduled backups, and verifies each with a test restore. The first one starts immediately, so with Flux, consider `disableWaitForJobs`.
+  # Takes scheduled backups, and verifies each with a test restore. The first backup starts immediately. Flux rolls back the release if it fails, unless you set `disableWaitForJobs`.
   enabled: false
   # The backup schedule, in cron syntax.
   schedule: "0 * * * *"
@@ -151,7 +151,7 @@ backup:
 monitoring:
   # Creates a PodMonitor and alerts for the Prometheus Operator.
   enabled: false
-  # Labels of the PodMonitor and the PrometheusRule. kube-prometheus-stack selects them only with `{release: ITS-RELEASE}`.
+  # Labels of the PodMonitor and the PrometheusRule. kube-prometheus-stack selects them only if they have the label `{release: NAME}`, with the name of its own Helm release.
   labels: {}
 client:
   # Runs a Consul client on each node. The namespace needs the `privileged` Pod Security level.

@@ -153,7 +153,7 @@ Returns a container's resources with the minimum requests and default limits app
   {{- with get ($resources.requests | default dict) $name -}}
     {{- if lt (include "convene.number" $limit | float64) (include "convene.number" . | float64) -}}
       {{- $value := hasKey $own $name | ternary "resources.limits" "limits" -}}
-      {{- fail (printf "%s.%s: A container requests %s, so its limit must be at least that." $value $name (toJson . | trimAll "\"")) -}}
+      {{- fail (printf "%s.%s: A container requests %s, so the limit must not be lower." $value $name (toJson . | trimAll "\"")) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

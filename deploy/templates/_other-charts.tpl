@@ -52,11 +52,11 @@ versions of this chart accepted them.
   {{- end -}}
   {{- $isSame := eq (toString $value | lower) ($counterpart.same | default "" | lower) -}}
   {{- if or (and $value (not $isSame)) (and (kindIs "bool" $value) $counterpart.isOn) }}
-  global.{{ $name }}: ignored. This chart has {{ $counterpart.use | default "no counterpart" }}.
+  global.{{ $name }}: ignored. Equivalent in this chart: {{ $counterpart.use | default "none" }}.
   {{- end -}}
 {{- end -}}
 {{- if regexMatch "(^|/)bitnami[a-z]*/consul$" .Values.image.repository }}
-  image.repository: This chart is made for hashicorp/consul, or a copy of it. docs/bitnami.md moves the data of Bitnami's servers.
+  image.repository: This chart requires hashicorp/consul or a mirror of it. To migrate from Bitnami's chart, see docs/bitnami.md.
 {{- end -}}
 {{- end -}}
 
@@ -73,16 +73,16 @@ about those.
   "extraEnvironmentVars" "extraEnvVars" "extraContainers" "sidecars" "securityContext" "podSecurityContext"
   "disruptionBudget" "podDisruptionBudget.enabled" "exposeGossipAndRPCPorts" "external.enabled" "logLevel" "extraConfig.log_level"
 -}}
-{{- $parts := dict "connectInject" "no service mesh" "dns" "DNS at the Service consul" "syncCatalog" "sync.enabled" -}}
+{{- $parts := dict "connectInject" "none (there is no service mesh)" "dns" "the Service consul, which serves DNS by default" "syncCatalog" "sync.enabled" -}}
 {{- $lines := "" -}}
 {{- range $name, $_ := .Values.server -}}
-  {{- $lines = printf "%s\n  server.%s: This chart has %s." $lines $name (get $server $name | default "no counterpart") -}}
+  {{- $lines = printf "%s\n  server.%s: not supported. Equivalent in this chart: %s." $lines $name (get $server $name | default "none") -}}
 {{- end -}}
 {{- range $name, $use := $parts -}}
-  {{- if hasKey $.Values $name }}{{ $lines = printf "%s\n  %s: This chart has %s." $lines $name $use }}{{ end -}}
+  {{- if hasKey $.Values $name }}{{ $lines = printf "%s\n  %s: not supported. Equivalent in this chart: %s." $lines $name $use }}{{ end -}}
 {{- end -}}
 {{- if and .Release.IsInstall .Chart.IsRoot }}{{ $lines = print $lines (include "convene.misleadingValues" .) }}{{ end -}}
 {{- with $lines -}}
-  {{- fail (printf "These values belong to another chart:\n%s\n\nReplace them: see deploy/README.md. If servers of this chart already have data, only remove the values." .) -}}
+  {{- fail (printf "These values belong to another chart:\n%s\n\nReplace them with their equivalents: see deploy/README.md. If this chart's servers already have data, remove the values without replacing them, because they never took effect." .) -}}
 {{- end -}}
 {{- end -}}

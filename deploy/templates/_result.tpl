@@ -95,15 +95,15 @@ break upgrades.
 {{- $isOverridden := and $result.isOpen $on.acls (not $on.anyStep) -}}
 {{- if and $result.isOpen $ways }}
 
-WARNING (OpenApi): Consul accepts requests without a token, also from outside of the Kubernetes cluster: {{ join ", " $ways }}.
-Whoever reaches it can read and change its data.
+WARNING (OpenApi): Consul accepts requests without a token, and is exposed outside the Kubernetes cluster by {{ join ", " $ways }}.
+Anyone who can reach it can read and change its data.
 {{- if $isOverridden }} Remove acl.enabled and acl.default_policy from extraConfig and extraArgs.
 {{- else }} Turn on security: docs/security.md#turn-on-security.
 {{- end }}
 {{- else if $isOverridden }}
 
-WARNING: Consul accepts requests without a token, since extraConfig or extraArgs overrides acl.enabled or acl.default_policy.
-Every Pod can read and change its data.
+WARNING: Consul accepts requests without a token, because extraConfig or extraArgs overrides acl.enabled or acl.default_policy.
+Any Pod can read and change its data.
 {{- end }}
 {{- if $result.isApiClosed }}
 
@@ -111,11 +111,11 @@ WARNING: extraConfig or extraArgs turns off ports.{{ $on.tls | ternary "https" "
 {{- end }}
 {{- if and $result.verifiesCallers (or (.Values.ingress).enabled .Values.monitoring.enabled) }}
 
-WARNING: With tls.https.verify_incoming, Consul refuses an Ingress and Prometheus, unless you give them a certificate of its authority.
+WARNING: With tls.https.verify_incoming, Consul rejects connections from the Ingress controller and from Prometheus, unless they present a client certificate signed by Consul's CA.
 {{- end }}
 {{- if not $result.keepsData }}
 
-WARNING (DataNotPersistent): {{ $result.dataDir }}/raft is not on a persistent volume, so the servers lose their data with their Pods.
-Save a snapshot. Then remove data_dir from extraConfig and extraArgs, and each of extraVolumeMounts that hides /consul/data/raft.
+WARNING (DataNotPersistent): {{ $result.dataDir }}/raft is not on a persistent volume, so the servers lose their data when their Pods are deleted.
+Save a snapshot. Then remove data_dir from extraConfig and extraArgs, and any entry of extraVolumeMounts that hides /consul/data/raft.
 {{- end }}
 {{- end -}}

@@ -13,9 +13,9 @@ modified. The lookups here must never affect the rendered output, because they r
 {{- if $old.pod -}}
   {{- $owner := $old.release | default .Release.Name -}}
   {{- if not $old.isOurs -}}
-    {{- fail (printf "The StatefulSet consul-server in the namespace %s is not from this chart. Choose another namespace." .Release.Namespace) -}}
+    {{- fail (printf "The StatefulSet consul-server in the namespace %s was not created by this chart. Choose another namespace." .Release.Namespace) -}}
   {{- else if and .Release.IsInstall (ne $owner .Release.Name) -}}
-    {{- fail (printf "The release %s has Consul in the namespace %s. There can be only one, since Consul and convene know the servers' data by the names of the Pods. Choose another namespace for the release %s, or run `helm uninstall --namespace=%s %s` first, which keeps the data." $owner .Release.Namespace .Release.Name .Release.Namespace $owner) -}}
+    {{- fail (printf "The release %s already runs Consul in the namespace %s. A namespace can hold only one release, because the Pod names are fixed and identify the servers' data. Choose another namespace for the release %s, or run `helm uninstall --namespace=%s %s` first, which keeps the data." $owner .Release.Namespace .Release.Name .Release.Namespace $owner) -}}
   {{- end -}}
 
   {{- $from := include "convene.security" $old.parts -}}
@@ -25,15 +25,15 @@ modified. The lookups here must never affect the rendered output, because they r
   {{- if $hasOnlyKey }}{{ $steps = replace "secure=false" $from $steps }}{{ end -}}
   {{- if ne $from $to -}}
     {{- if not (or (contains (printf "%s, %s" $from $to) $steps) (contains (printf "%s, %s" $to $from) $steps)) -}}
-      {{- fail (printf "secure: The running servers have %s, and cannot talk to servers with %s. To keep them as they are, add --set '%s'. To change them, take one step after the other, as in docs/security.md#turn-on-security: %s." $from $to $from $steps) -}}
+      {{- fail (printf "secure: The running servers use %s, and cannot communicate with servers that use %s. To keep the current setting, add --set '%s'. To change it, upgrade through these steps one at a time (see docs/security.md#turn-on-security): %s." $from $to $from $steps) -}}
     {{- else if and $hasOnlyKey (ne (toString (.Values.extraConfig).encrypt_verify_outgoing) "true") -}}
-      {{- fail "secure: The running servers accept only encrypted gossip, which this step would turn off. Add extraConfig.encrypt_verify_outgoing=true." -}}
+      {{- fail "secure: The running servers accept only encrypted gossip, but this step would make restarted servers send it unencrypted. Add extraConfig.encrypt_verify_outgoing=true." -}}
     {{- else if not $old.isUpdated -}}
-      {{- fail (printf "secure: Some servers do not have %s yet. First wait for them: %s wait statefulset consul-server --for=jsonpath='{.status.updatedReplicas}'=%v --timeout=10m" $from $kubectl $old.count) -}}
+      {{- fail (printf "secure: The rollout of %s has not reached all servers yet. Wait for it to finish: %s wait statefulset consul-server --for=jsonpath='{.status.updatedReplicas}'=%v --timeout=10m" $from $kubectl $old.count) -}}
     {{- else if lt (dig "status" "updatedNumberScheduled" 0 $clients | int) (dig "status" "desiredNumberScheduled" 0 $clients | int) -}}
-      {{- fail (printf "secure: Some clients do not have %s yet. First wait for them: %s rollout status daemonset consul-client" $from $kubectl) -}}
+      {{- fail (printf "secure: The rollout of %s has not reached all clients yet. Wait for it to finish: %s rollout status daemonset consul-client" $from $kubectl) -}}
     {{- else if $on.external -}}
-      {{- fail "external: Until all servers have restarted, this would let anybody outside of the cluster change Consul's data. Add it after this step." -}}
+      {{- fail "external: Until all servers have restarted, anyone outside the Kubernetes cluster could change Consul's data. Enable external after this security step has rolled out." -}}
     {{- end -}}
   {{- end -}}
 
@@ -47,7 +47,7 @@ modified. The lookups here must never affect the rendered output, because they r
       {{- $default := get (dict "datacenter" "dc1" "domain" "consul") $name -}}
       {{- $value := get $old.config $name | default $default | toString | lower -}}
       {{- if ne $value (get $new $name | default $default | toString | lower) -}}
-        {{- fail (printf "extraConfig.%s: The running servers have %q, and cannot talk to servers with another one. Set extraConfig.%s=%s." $name $value $name $value) -}}
+        {{- fail (printf "extraConfig.%s: The running servers use %q, and cannot communicate with servers that use a different value. Set extraConfig.%s=%s." $name $value $name $value) -}}
       {{- end -}}
     {{- end -}}
   {{- end -}}
@@ -55,7 +55,7 @@ modified. The lookups here must never affect the rendered output, because they r
   {{- $service := lookup "v1" "Service" .Release.Namespace "consul-server-0" -}}
   {{- $class := dig "spec" "loadBalancerClass" "" $service -}}
   {{- if and $service $on.podIp -}}
-    {{- fail (printf "components: The running servers advertise the addresses of their Services, which pod-ip would delete. Remove pod-ip. If you need it, run `helm uninstall --namespace=%s %s`, then install the release again: Consul stops meanwhile, but keeps its data." .Release.Namespace .Release.Name) -}}
+    {{- fail (printf "components: The running servers advertise the addresses of their per-Pod Services, which pod-ip would delete. Remove pod-ip. If you need it, run `helm uninstall --namespace=%s %s`, and then install the release again. Consul is unavailable in between, but keeps its data." .Release.Namespace .Release.Name) -}}
   {{- else if and (eq (dig "spec" "type" "" $service) "LoadBalancer") (not $on.external) (not (dig "metadata" "annotations" "convene.dev/advertise" "" $service)) -}}
     {{- $lines := list
       "external: The running servers advertise the addresses of their load balancers, which exist only with external. Before you remove it, run these commands:\n"
@@ -65,7 +65,7 @@ modified. The lookups here must never affect the rendered output, because they r
     -}}
     {{- $lines | join "\n" | fail -}}
   {{- else if and $on.external (eq (dig "spec" "type" "" $service) "LoadBalancer") (ne ((.Values.external).loadBalancerClass | default $class) $class) -}}
-    {{- fail (printf "external.loadBalancerClass: Kubernetes cannot change the class of a load balancer that exists. Set external.loadBalancerClass=%q." $class) -}}
+    {{- fail (printf "external.loadBalancerClass: Kubernetes cannot change the class of an existing load balancer. Set external.loadBalancerClass=%q." $class) -}}
   {{- else if and $on.external (gt (int $old.count) (int .Values.replicaCount)) -}}
     {{- fail (printf "replicaCount: Servers need their load balancers until they have left the cluster. First run this command, and wait until their Pods are gone: %s scale statefulset consul-server --replicas=%v" $kubectl .Values.replicaCount) -}}
   {{- end -}}
@@ -82,7 +82,7 @@ upgradable.
       {{- if and (regexMatch `\.(json|hcl)$` $name) (b64dec $text | lower | contains "encrypt") }}{{ $hasKey = true }}{{ end -}}
     {{- end -}}
     {{- if not $hasKey -}}
-      {{- fail `Consul would find no key in the Secret consul-gossip, and would not encrypt its gossip. The Secret needs the entry gossip.json, with the content {"encrypt": "KEY"}: see docs/security.md#your-own-secrets.` -}}
+      {{- fail `The Secret consul-gossip contains no key that Consul would load, so gossip would not be encrypted. The Secret needs the entry gossip.json, with the content {"encrypt": "KEY"}: see docs/security.md#your-own-secrets.` -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}
@@ -91,7 +91,7 @@ upgradable.
   {{- $isOpen := false -}}
   {{- range (first $clients.spec.template.spec.containers).ports }}{{ if and .hostPort (eq .protocol "UDP") }}{{ $isOpen = true }}{{ end }}{{ end -}}
   {{- if not $isOpen -}}
-    {{- fail (printf "components: On clients that exist, Helm would open the port of node-address only for TCP. First run this command, which does not stop the clients, then repeat yours: %s delete daemonset consul-client --cascade=orphan" $kubectl) -}}
+    {{- fail (printf "components: On the existing client DaemonSet, Helm would open the host port of node-address for TCP but not for UDP. Run this command, which does not stop the clients, and then retry: %s delete daemonset consul-client --cascade=orphan" $kubectl) -}}
   {{- end -}}
 {{- end -}}
 
@@ -102,11 +102,11 @@ upgradable.
   {{- $class := $claim.spec.storageClassName | default "" -}}
   {{- $owner := dig "metadata" "annotations" "meta.helm.sh/release-name" .Release.Name $claim -}}
   {{- if lt (include "convene.number" .Values.backup.size | float64) (include "convene.number" $size | float64) -}}
-    {{- fail (printf "backup.size: The volume consul-backup exists, and cannot shrink. Set backup.size=%s." $size) -}}
+    {{- fail (printf "backup.size: The existing PVC consul-backup cannot shrink. Set backup.size=%s." $size) -}}
   {{- else if ne (.Values.backup.storageClass | default $class) $class -}}
-    {{- fail (printf "backup.storageClass: The volume consul-backup exists. Set backup.storageClass=%s." $class) -}}
+    {{- fail (printf "backup.storageClass: The StorageClass of the existing PVC consul-backup cannot be changed. Set backup.storageClass=%s." $class) -}}
   {{- else if and (ne $owner .Release.Name) (not $old.pod) -}}
-    {{- fail (printf "backup: The volume consul-backup still belongs to the release %s. To use its backups, run this command, then repeat yours:\n\n  %s annotate --overwrite pvc consul-backup meta.helm.sh/release-name=%s" $owner $kubectl .Release.Name) -}}
+    {{- fail (printf "backup: The PVC consul-backup still belongs to the release %s. To take over its backups, run this command, and then retry:\n\n  %s annotate --overwrite pvc consul-backup meta.helm.sh/release-name=%s" $owner $kubectl .Release.Name) -}}
   {{- end -}}
 {{- end -}}
 
@@ -122,13 +122,13 @@ succeed.
   {{- $wanted := $.Values.persistence -}}
   {{- if or (ne (include "convene.number" $size) (include "convene.number" $wanted.size)) (ne $class $wanted.storageClass) -}}
     {{- $lines := list
-      (printf "persistence: Kubernetes cannot change the volumes of a StatefulSet that exists. To keep them, set persistence.size=%s and persistence.storageClass=%q." $size $class)
-      "To change them, run these commands, then repeat yours. The servers keep running:\n"
+      (printf "persistence: Kubernetes cannot change the volumeClaimTemplates of an existing StatefulSet. To keep the current volumes, set persistence.size=%s and persistence.storageClass=%q." $size $class)
+      "To change them, run these commands, and then retry. The servers keep running:\n"
       (printf "  for claim in $(%s get pvc --selector=app.kubernetes.io/name=consul,app.kubernetes.io/component=server --output=name); do" $kubectl)
       (printf "    %s patch $claim --patch='{\"spec\":{\"resources\":{\"requests\":{\"storage\":%q}}}}'" $kubectl $wanted.size)
       "  done"
       (printf "  %s delete statefulset consul-server --cascade=orphan\n" $kubectl)
-      "If a volume cannot grow, or has the wrong StorageClass, replace it afterwards: see docs/operate.md#larger-disks."
+      "If a volume cannot be expanded, or has the wrong StorageClass, replace it afterwards: see docs/operate.md#larger-disks."
     -}}
     {{- $lines | join "\n" | fail -}}
   {{- end -}}
@@ -179,7 +179,7 @@ number, only one of them would be updated.
   {{- end -}}
 {{- end -}}
 {{- with $commands -}}
-  {{- fail (printf "extraConfig.ports or service.type: Helm would change a port only for TCP, or only for UDP. Run these commands, then repeat yours at once:\n\n%s" (join "\n" .)) -}}
+  {{- fail (printf "extraConfig.ports or service.type: A Service port is used for both TCP and UDP, and Helm would update only one of them. Run these commands, and then retry immediately:\n\n%s" (join "\n" .)) -}}
 {{- end -}}
 {{- end -}}
 
