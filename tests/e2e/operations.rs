@@ -16,7 +16,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         ("runbook.md", "Not sure what is wrong"),
         ("runbook.md", "No leader"),
         ("runbook.md", "A Pod waits"),
-        ("runbook.md", "A disk or node is gone for ever"),
+        ("runbook.md", "A disk or node is permanently lost"),
         ("runbook.md", "The disk is full"),
         ("runbook.md", "A bad rollout"),
         ("runbook.md", "Start without convene"),

@@ -22,7 +22,7 @@ fn data_survives_enabling_security_and_reconfiguration() {
 
     life.step("a lost disk", Disruption::BriefPause, |life| {
         let lost = [("LOST", "consul-server-1")];
-        life.run("runbook.md", "A disk or node is gone for ever", &lost);
+        life.run("runbook.md", "A disk or node is permanently lost", &lost);
     });
     life.step(
         "uninstall, and install again",
