@@ -106,7 +106,7 @@ impl Lifecycle {
 
     fn apply_values(&self) {
         self.write_values();
-        self.run("operate.md", "Settings, memory, restart", &[]);
+        self.run("operate.md", "Change settings or restart the servers", &[]);
     }
 
     /// Runs all commands under a heading of a docs page.

@@ -24,7 +24,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         ("operate.md", "Larger disks"),
         ("security.md", "A new certificate or agent's token"),
         ("security.md", "A new certificate authority"),
-        ("backups.md", "A snapshot by hand"),
+        ("backups.md", "Save or restore a snapshot manually"),
     ];
     for (number, (page, situation)) in situations.into_iter().enumerate() {
         println!("{situation}");

@@ -211,7 +211,14 @@ fn lose_volumes(life: &Lifecycle) {
 /// Installs new servers with new Secrets, and manually restores a snapshot of the old cluster.
 fn lose_secrets(life: &Lifecycle) {
     let servers = &life.servers;
-    let run_manual_step = |text| servers.run_block("backups.md", "A snapshot by hand", text, &[]);
+    let run_manual_step = |text| {
+        servers.run_block(
+            "backups.md",
+            "Save or restore a snapshot manually",
+            text,
+            &[],
+        )
+    };
     run_manual_step("snapshot save");
     servers.sh("helm uninstall consul --wait");
     servers.kubectl(&format!(
