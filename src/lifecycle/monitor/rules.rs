@@ -4,26 +4,24 @@
 //! because a file is unreadable triggers none of these actions, and a server that does not respond
 //! never counts toward a majority.
 //!
-//! | convene | when | but not | `--auto-repair=false` |
-//! |---|---|---|---|
-//! | takes a server out of its Services | `/ready` has failed for 30 s | for a request that is denied, rate-limited or slow, while the HTTP API or the server port reports a leader | no effect |
-//! | takes it out sooner | the agent reports no leader or is unresponsive for a second, while a majority has a leader | | no effect |
-//! | makes a server unready and takes it out (`NotStoring`) | its Raft log has been stalled behind the leader's for 30 s | while a snapshot grows, or if no majority is caught up without this server | no effect |
-//! | marks another server's Pod as not ready (`ServerSilent`) | this server is the leader, and that Pod has been unreachable for 3 s | without the RBAC permission, if no majority is reachable and ready, or if Kubernetes would replace the Pod | disables it |
-//! | turns autopilot's `cleanup_dead_servers` off | a server with a stable address is ready, every 30 s | if you have set that option, or if convene could not remove a Raft peer itself | no effect |
-//! | removes a Raft peer that was scaled down | a server is ready, every 30 s | if that peer reports a leader, or if the StatefulSet's replica count is unknown | no effect |
-//! | makes a server join the others | it has had no leader for 5 s (15 s if it is the only Raft peer), or is not a voter after its start | while the agent is leaving | no effect |
-//! | makes a client join the servers | it has lost the leader or its servers for 5 to 25 s, or the catalog does not list it | if neither the client nor any server reports a leader; only once if the servers' state is unknown | no effect |
-//! | transfers leadership (`DiskSlow`) | the leader has waited for fsync during 5 of the last 10 s | if no majority is caught up on fast disks; during a snapshot save or restore and for 10 s afterwards; within 5 minutes of the last attempt; with `--disk-timeout=0` | disables it |
-//! | transfers leadership *, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted after a full volume in this term, and has received no entries for 15 s | while the leader's own volume is full or slow | disables it |
-//! | restarts a server * | its volume was full and has space again, but the server stays behind or leaderless for 15 s | if its log has grown since, its disk is slow, a snapshot grows, or the last log indexes are unknown | disables it |
-//! | restarts a server * | it has returned "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority is caught up without this server | disables it |
-//! | restarts a server under the restart lock (`AddressChanged`) | its per-Pod Service has a new address in two reads, 10 s apart | if the Service is missing | no effect |
-//! | restarts the container * (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | | no effect |
-//! | restarts a client * | its gossip has shut down, or it has no leader or no live server 60 s after joining servers that have a leader | while it only rate-limits requests; within 60 s of an outage; if the servers reject its certificate, unless a restart gets it a new one (`auto_encrypt`, or valid new files) | disables it |
-//! | kills the leader, and starts it again when the disk responds | an fsync has been pending for `--disk-timeout`; a restore adds 1 s per MB, up to 15 minutes | if its log or a snapshot has grown in that time, its block device has completed a write in the last 5 s, its last log index is unknown, or no majority has just completed an fsync | disables it |
+//! | action | trigger | part of auto-repair |
+//! |---|---|---|
+//! | Remove a server from its Services | It is unready for 30 s, is cut off from a working majority, or has a stalled Raft log. | no |
+//! | Rejoin a server or a client | It has lost contact with the cluster. | no |
+//! | Turn off autopilot's `cleanup_dead_servers` | A server with a stable address is ready. | no |
+//! | Remove a Raft peer | Its server was scaled down without leaving. | no |
+//! | Restart a server | Its per-Pod Service has a new address. | no |
+//! | Restart the container | The StatefulSet was scaled before a cluster had formed. | no |
+//! | Mark another server's Pod as not ready | The leader cannot reach that Pod for 3 s. | yes |
+//! | Transfer leadership | The leader's disk is slow. | yes |
+//! | Kill the leader | Its disk hangs for `--disk-timeout`. | yes |
+//! | Restart a server | Its Raft log stays stalled after its volume was full. | yes |
+//! | Transfer leadership, or restart the leader | Replication to a follower stays stuck after that follower's volume was full. | yes |
+//! | Restart a server | It cannot forward requests to the leader for 60 s. | yes |
+//! | Restart a client | Its gossip has shut down, or rejoining has not helped for 60 s. | yes |
 //!
-//! Actions marked with * back off after each restart, exponentially from a minute up to an hour.
+//! Restarts back off exponentially from a minute up to an hour, except for a hung disk or a new
+//! address. `docs/reference/servers.md` lists the exact conditions of each action.
 
 use super::auto_repair::Repair;
 use super::polling::observations;
