@@ -4,7 +4,7 @@ use crate::raft::{self, Raft, ip};
 use convene::lifecycle::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
 use convene::lifecycle::cluster::marker::MarkerStatus;
 use convene::lifecycle::peers::{Discovery, Peer, PeerStatus};
-use convene::lifecycle::start::decide::{Expect, Identity, Rule, Start, StartFacts};
+use convene::lifecycle::start::decide::{Expect, Identity, Rule, StartFacts, StartPlan};
 use convene::lifecycle::view::{ClusterView, ServerStatus};
 use convene::volume::PersistedState;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub fn start_facts<'a>(
 
 /// Returns what the ledger records for a start. `new` and `inherited` are node IDs.
 pub fn agent_start(
-    start: Start,
+    start: StartPlan,
     new: String,
     inherited: Option<String>,
     cluster_id: String,
