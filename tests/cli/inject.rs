@@ -1,6 +1,7 @@
 //! Tests `convene inject`, which adds convene to manifests.
 
 mod access;
+mod ports;
 mod wired;
 
 use crate::common::manifests::{check_grace_period, without_lists};

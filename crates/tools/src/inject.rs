@@ -13,6 +13,7 @@ mod documents;
 mod form;
 mod objects;
 mod placement;
+mod ports;
 mod programs;
 mod script;
 mod stateful_set;

@@ -22,6 +22,8 @@ pub struct ObjectBuilder<'a> {
     pub account: &'a str,
     /// Whether discovery uses a label selector, which requires permission to list Pods.
     pub lists_pods: bool,
+    /// The ports of each per-Pod Service.
+    pub ports: Vec<Value>,
 }
 
 /// Returns the name of the ServiceAccount, Role, RoleBinding and PodDisruptionBudget.
@@ -90,17 +92,7 @@ impl ObjectBuilder<'_> {
                     "ipFamilyPolicy": "PreferDualStack",
                     "publishNotReadyAddresses": true,
                     "selector": {"statefulset.kubernetes.io/pod-name": pod, REACHABLE: "true"},
-                    "ports": [
-                        {"name": "server", "port": 8300},
-                        {"name": "serf-lan", "port": 8301},
-                        {"name": "serf-lan-udp", "port": 8301, "protocol": "UDP"},
-                        {"name": "serf-wan", "port": 8302},
-                        {"name": "serf-wan-udp", "port": 8302, "protocol": "UDP"},
-                        {"name": "http", "port": 8500},
-                        {"name": "https", "port": 8501},
-                        {"name": "grpc", "port": 8502},
-                        {"name": "grpc-tls", "port": 8503},
-                    ],
+                    "ports": self.ports,
                 },
             })
         })

@@ -247,8 +247,6 @@ impl<'a> ServerSet<'a> {
             "env",
             json!({"name": GRACE_PERIOD, "value": format!("{}s", self.grace_period())}),
         );
-        // If the agent fails, `kubectl describe pod` then shows the tail of its log.
-        container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
         // With `hostNetwork`, the hostname is the node's and no longer identifies the Pod.
         if self.uses_host_network() {
             let pod_name = json!({

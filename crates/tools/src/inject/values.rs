@@ -1,6 +1,7 @@
 //! Helpers that read and edit JSON values without assuming their type, since a manifest may be
 //! malformed.
 
+use super::ports::add_port;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::{Selector, SelectorExt};
 use serde::Deserialize;
@@ -88,14 +89,16 @@ pub fn update(object: &mut Value, wanted: &Value) -> bool {
         remove(object, "rules");
     }
     if wanted["kind"] == "Service" {
-        for field in [
-            "ipFamilyPolicy",
-            "publishNotReadyAddresses",
-            "selector",
-            "ports",
-        ] {
-            set(object_at(object, &["spec"]), field, &wanted["spec"][field]);
+        let spec = object_at(object, &["spec"]);
+        for field in ["ipFamilyPolicy", "publishNotReadyAddresses", "selector"] {
+            set(spec, field, &wanted["spec"][field]);
         }
+        // The user may have added ports whose configuration is not in the manifest.
+        let mut ports: Vec<Value> = items(&wanted["spec"]["ports"]).cloned().collect();
+        for port in items(&spec["ports"]) {
+            add_port(&mut ports, port.clone());
+        }
+        set(spec, "ports", &ports.into());
     }
     before != *object
 }

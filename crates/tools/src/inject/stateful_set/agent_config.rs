@@ -3,8 +3,9 @@
 
 use super::ServerSet;
 use crate::inject::placement::{PROBE_PORT, Placement};
-use crate::inject::values::name;
+use crate::inject::values::{items, name, strings};
 use crate::inject::version;
+use convene_consul::agent_config::{AgentConfig, Format};
 use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +113,33 @@ impl ServerSet<'_> {
                 .position(|container| is_named_after(self.set, container))
         });
         named.unwrap_or(0) == self.container
+    }
+
+    /// Returns every piece of the visible configuration that may set ports: each ConfigMap entry,
+    /// each environment variable such as `CONSUL_LOCAL_CONFIG`, and each `-NAME-port` flag.
+    pub(super) fn port_settings(&self) -> Vec<AgentConfig> {
+        let files = self.config_maps().filter_map(|map| map["data"].as_object());
+        let variables = items(&self.container()["env"]).map(|variable| &variable["value"]);
+        let texts = files.flat_map(|data| data.values()).chain(variables);
+        let parsed = texts.filter_map(Value::as_str).filter_map(|text| {
+            let mut config = AgentConfig::default();
+            config.merge(text.as_bytes(), Format::Hcl).ok()?;
+            Some(config)
+        });
+        let words: Vec<&str> = ["command", "args"]
+            .iter()
+            .flat_map(|field| strings(&self.container()[field]))
+            .flat_map(|text| text.split([' ', '\t', '\n', '=', ';', '"', '\'']))
+            .filter(|word| !word.is_empty())
+            .collect();
+        let flags = words.windows(2).filter_map(|pair| {
+            let name = pair[0].strip_prefix('-')?.strip_suffix("-port")?;
+            let setting = format!("ports.{}", name.trim_start_matches('-').replace('-', "_"));
+            let mut config = AgentConfig::default();
+            config.put(&setting, pair[1].into());
+            Some(config)
+        });
+        parsed.chain(flags).collect()
     }
 
     /// Returns all visible configuration as one string, normalized so that a setting reads like

@@ -3,6 +3,7 @@
 use super::ServerSet;
 use super::permissions::resource_names;
 use crate::inject::objects::{ObjectBuilder, shared_name};
+use crate::inject::ports::service_ports;
 use crate::inject::values::{is_same, is_same_namespace, name, selects};
 use convene_kubernetes::pod::REACHABLE;
 use convene_report::{Failure, Reason};
@@ -22,6 +23,7 @@ impl ServerSet<'_> {
             pods,
             account: &account,
             lists_pods: self.grants_list(),
+            ports: service_ports(&self.port_settings()),
         };
         let mut objects = Vec::new();
         if account == shared_name(stateful_set) {

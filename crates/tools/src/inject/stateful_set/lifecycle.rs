@@ -37,6 +37,11 @@ impl ServerSet<'_> {
 
     pub(super) fn configure_lifecycle(&self, container: &mut Value) {
         let binary = self.binary();
+        if let Some(port) = self.probe_port() {
+            declare_probe_port(container, port);
+        }
+        // If the agent fails, `kubectl describe pod` then shows the tail of its log.
+        container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
         match self.probe_port() {
             Some(port) => use_http_probes(container, port),
             None => self.use_exec_probes(container, &binary),
@@ -79,7 +84,7 @@ impl ServerSet<'_> {
     }
 }
 
-fn use_http_probes(container: &mut Value, port: u16) {
+fn declare_probe_port(container: &mut Value, port: u16) {
     add(
         container,
         "env",
@@ -96,6 +101,9 @@ fn use_http_probes(container: &mut Value, port: u16) {
             json!({"name": PORT_NAME, "containerPort": port}),
         ),
     }
+}
+
+fn use_http_probes(container: &mut Value, port: u16) {
     if container["readinessProbe"]["httpGet"]["port"] != port {
         container["readinessProbe"] = json!({
             "httpGet": {"path": "/serving", "port": port},
