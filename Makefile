@@ -9,7 +9,7 @@ BINARY = $(TARGET)/$(HOST)/release/convene
 # Creates the test cluster if needed, loads the images and exports the tests' environment variables.
 ON_CLUSTER = variables=$$(tests/e2e/images); eval "$$variables";
 
-.PHONY: help demo test e2e bench-cluster bench-node bench-inject bench-sync bench-secure bench-backup bench-helm bench-long-log bench-rescue chaos reference lint static clean
+.PHONY: help demo test e2e bench-cluster bench-node bench-idle bench-inject bench-sync bench-secure bench-backup bench-helm bench-long-log bench-rescue chaos reference lint static clean
 
 help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
@@ -33,14 +33,19 @@ e2e: ## run the end-to-end tests in a kind cluster, or in the cluster that CLUST
 	code=0; $(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED) life::) || code=$$?; \
 	wait $$lives; exit $$code
 
-# The benches mostly wait, so they are built with the dev profile, which compiles faster.
-BENCH = cargo bench --profile dev --locked --features e2e --bench
+# Pods always run the release build. PROFILE applies to the benches themselves, which mostly wait,
+# and to the `convene rescue` and `convene inject` that they run on this host.
+PROFILE ?= dev
+BENCH = cargo bench --profile $(PROFILE) --locked --features e2e --bench
 
 bench-cluster: ## measure how long servers on Kubernetes take to form, restart and recover
 	$(ON_CLUSTER) $(BENCH) cluster
 
 bench-node: ## measure how long applications see errors after a node failure or while a disk hangs
 	$(ON_CLUSTER) $(BENCH) node
+
+bench-idle: ## measure the CPU and memory that convene and Consul use in an idle cluster
+	$(ON_CLUSTER) $(BENCH) idle
 
 MANIFESTS ?=
 

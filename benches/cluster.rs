@@ -1,9 +1,9 @@
 //! `make bench-cluster`: measures how long servers on Kubernetes take to all become Ready voters,
 //! both at cluster formation and after restarts and failures. It also counts the locks that
-//! applications lose in the meantime. Servers with convene are compared with servers configured
-//! like HashiCorp's chart.
+//! applications lose in the meantime. Servers with convene are compared with plain Consul, both
+//! behind per-Pod Services and configured like HashiCorp's chart.
 //!
-//! Prints a Markdown table and any missed targets, and exits with 1 if there are any.
+//! Prints Markdown tables and any missed targets, and exits with 1 if there are any.
 //! `CONVENE_BENCH_RUNS` sets the number of runs (default: 5). `CONVENE_BENCH_SIDES` and
 //! `CONVENE_BENCH_ROWS` select a subset, such as `convene,chart-shaped` and `formation,rolling
 //! restart`. `CONVENE_BENCH_AT_ONCE` sets how many clusters are measured concurrently (default: 1).
@@ -11,7 +11,6 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
 use serde_json::json;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -75,7 +74,7 @@ const ROWS: [ClusterScenario; 11] = [
 
 /// The setups to compare. Those based on `deploy/server` have targets, and the number is the target
 /// for the median formation time in seconds.
-const SIDES: [(&str, Option<f64>); 9] = [
+const SIDES: [(&str, Option<f64>); 10] = [
     ("convene", Some(7.0)),
     ("init-container", Some(10.0)),
     ("locks", Some(7.0)),
@@ -83,13 +82,48 @@ const SIDES: [(&str, Option<f64>); 9] = [
     ("init-container-selector", None),
     ("entrypoint-injected", None),
     ("init-container-injected", None),
-    ("chart-shaped", None),
+    (PLAIN_SERVICES, None),
+    (CHART_SHAPED, None),
     ("chart-shaped-fast", None),
 ];
 
-/// The setups whose servers get new addresses after a kill. They must beat [`PLAIN`].
+/// The setups whose servers get new addresses after a kill. They must beat [`CHART_SHAPED`].
 const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
-const PLAIN: &str = "chart-shaped";
+const CHART_SHAPED: &str = "chart-shaped";
+/// The fastest setup without convene, and the baseline for a rollout of `deploy/server`.
+const PLAIN_SERVICES: &str = "plain-services";
+/// The targets for a rollout of `deploy/server`: its duration relative to [`PLAIN_SERVICES`], and
+/// its longest write pause in seconds.
+const MAX_ROLLOUT_RATIO: f64 = 1.1;
+const MAX_ROLLOUT_PAUSE_S: f64 = 0.3;
+
+/// Formats one figure of a summary. Returns `None` if the scenario does not measure it.
+type Figure = fn(&Summary) -> Option<String>;
+
+/// The tables to print, by title.
+const TABLES: [(&str, Figure); 7] = [
+    ("seconds until all are Ready voters", |summary| {
+        Some(summary.seconds.to_string())
+    }),
+    ("longest write pause in seconds", |summary| {
+        summary.pause.map(|pause| pause.to_string())
+    }),
+    ("seconds until every server accepts writes", |summary| {
+        summary.all_accept.map(|seconds| seconds.to_string())
+    }),
+    ("fewest voters", |summary| {
+        summary.fewest_voters.map(|voters| voters.to_string())
+    }),
+    ("lost writes", |summary| {
+        summary.pause.map(|_| summary.lost_writes.to_string())
+    }),
+    ("lost locks", |summary| {
+        summary.pause.map(|_| summary.locks[0].to_string())
+    }),
+    ("lost locks without a node check", |summary| {
+        summary.pause.map(|_| summary.locks[1].to_string())
+    }),
+];
 
 /// One run of a measurement.
 struct ClusterRun {
@@ -110,7 +144,6 @@ struct Impact {
 
 /// The summary of all runs of one measurement and setup.
 struct Summary {
-    runs: usize,
     seconds: Spread,
     fewest_voters: Option<usize>,
     /// The longest pause of writes in each run, in seconds.
@@ -142,7 +175,12 @@ fn main() -> ExitCode {
         runs.collect::<Vec<_>>()
     });
     let runs: Vec<ClusterRun> = runs.into_iter().flatten().collect();
-    conclude(&print_table(&runs))
+    let sides: Vec<&str> = sides.iter().map(|side| side.name).collect();
+    for (title, figure) in TABLES {
+        print_table(title, figure, &runs, &sides);
+    }
+    println!("Medians and ranges of {rounds} runs, {concurrency} at a time.");
+    conclude(&missed_targets(&runs))
 }
 
 /// Creates a cluster, and runs the measurements until one fails.
@@ -154,7 +192,12 @@ fn measure_cluster(side: &Side, rows: &[ClusterScenario]) -> Vec<ClusterRun> {
     for row in rows.iter().copied() {
         let measured = catch_unwind(AssertUnwindSafe(|| measure(&servers, &manifest, row)));
         let (seconds, impact) = measured.unwrap_or((f64::INFINITY, None));
-        eprintln!("{}: {}: {seconds:.1} s", side.name, row.name());
+        let pause = impact.as_ref().map(|impact| impact.writes.longest_pause());
+        let (name, pause) = (row.name(), pause.unwrap_or_default());
+        eprintln!(
+            "{}: {name}: {seconds:.1} s, longest write pause {pause:.1?}",
+            side.name
+        );
         runs.push(ClusterRun {
             side: side.name,
             row,
@@ -220,26 +263,42 @@ fn disturb(servers: &TestNamespace, manifest: &str, row: ClusterScenario) {
     }
 }
 
-/// Prints a row for each measurement and setup, and returns the missed targets.
-fn print_table(runs: &[ClusterRun]) -> Vec<String> {
-    println!(
-        "| | | runs | seconds | fewest voters | longest write pause s | each accepts writes s | lost writes | lost locks | without node check |"
-    );
-    println!("|---|---|--:|--:|--:|--:|--:|--:|--:|--:|");
+/// Prints one figure, with a row for each scenario and a column for each setup.
+fn print_table(title: &str, figure: Figure, runs: &[ClusterRun], sides: &[&str]) {
+    println!("| {title} | `{}` |", sides.join("` | `"));
+    println!("|---|{}", "--:|".repeat(sides.len()));
+    for row in ROWS {
+        let cell = |side: &&str| figure(&Summary::new(runs, row, side)?);
+        let cells: Vec<Option<String>> = sides.iter().map(cell).collect();
+        if cells.iter().any(Option::is_some) {
+            let cells: Vec<&str> = cells
+                .iter()
+                .map(|it| it.as_deref().unwrap_or("–"))
+                .collect();
+            println!("| {} | {} |", row.name(), cells.join(" | "));
+        }
+    }
+    println!();
+}
+
+fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
     let mut missed = Vec::new();
     for row in ROWS {
         for (side, formation) in SIDES {
             let Some(summary) = Summary::new(runs, row, side) else {
                 continue;
             };
-            println!("| {} | {side} | {summary} |", row.name());
             let mut targets = formation
                 .map(|formation| summary.missed(row, formation))
                 .unwrap_or_default();
             if EXAMPLES.contains(&side)
-                && let Some(plain) = Summary::new(runs, row, PLAIN)
+                && let Some(plain) = Summary::new(runs, row, CHART_SHAPED)
             {
                 targets.extend(summary.missed_against_plain(row, &plain));
+            }
+            if (row, side) == (ClusterScenario::RollingRestart, "convene") {
+                let baseline = Summary::new(runs, row, PLAIN_SERVICES);
+                targets.extend(summary.missed_in_rollout(baseline.as_ref()));
             }
             missed.extend(
                 targets
@@ -259,7 +318,6 @@ impl Summary {
             .collect();
         let impact = || runs.iter().filter_map(|run| run.impact.as_ref());
         Some(Self {
-            runs: runs.len(),
             seconds: Spread::of(runs.iter().map(|run| run.seconds))?,
             fewest_voters: impact().map(|impact| impact.writes.fewest_voters()).min(),
             pause: Spread::of(impact().map(|impact| impact.writes.longest_pause().as_secs_f64())),
@@ -269,6 +327,24 @@ impl Summary {
             lost_writes: impact().map(|impact| impact.writes.lost.len()).sum(),
             locks: [0, 1].map(|kind| impact().map(|impact| impact.locks[kind]).sum()),
         })
+    }
+
+    /// Returns the rollout targets that `deploy/server` missed. `baseline` is `None` if
+    /// [`PLAIN_SERVICES`] was not measured.
+    fn missed_in_rollout(&self, baseline: Option<&Self>) -> Vec<String> {
+        let mut missed = Vec::new();
+        if baseline.is_some_and(|it| self.seconds.median > MAX_ROLLOUT_RATIO * it.seconds.median) {
+            missed.push(format!(
+                "at most {MAX_ROLLOUT_RATIO} times as long as {PLAIN_SERVICES}"
+            ));
+        }
+        if self
+            .pause
+            .is_none_or(|pause| pause.max > MAX_ROLLOUT_PAUSE_S)
+        {
+            missed.push(format!("no write pause over {MAX_ROLLOUT_PAUSE_S} s"));
+        }
+        missed
     }
 
     /// Returns the target that an example missed relative to plain Consul, if any.
@@ -339,28 +415,6 @@ impl Summary {
             .filter(|(met, _)| !met)
             .map(|(_, target)| target)
             .collect()
-    }
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            runs,
-            seconds,
-            fewest_voters,
-            pause,
-            all_accept,
-            lost_writes,
-            locks: [ordinary, without_node_check],
-        } = self;
-        let none = || "–".to_owned();
-        let fewest_voters = fewest_voters.map_or_else(none, |voters| voters.to_string());
-        let pause = pause.map_or_else(none, |pause| pause.to_string());
-        let all_accept = all_accept.map_or_else(none, |seconds| seconds.to_string());
-        write!(
-            f,
-            "{runs} | {seconds} | {fewest_voters} | {pause} | {all_accept} | {lost_writes} | {ordinary} | {without_node_check}"
-        )
     }
 }
 

@@ -37,11 +37,11 @@ struct Reads {
 
 fn main() -> ExitCode {
     println!(
-        "| | rolling restart s | longest write pause s | answers without data | became unready |"
+        "| setup | rolling restart (s) | longest write pause (s) | responses with missing data | Pods that became unready |"
     );
     println!("|---|--:|--:|--:|--:|");
     let mut missed = Vec::new();
-    for side in sides::chosen(&["chart-shaped", "convene"]) {
+    for side in sides::chosen(&["convene", "plain-services"]) {
         let servers = side.servers();
         servers.apply_manifest(&side.manifest(&servers, &[]));
         servers.formed(3);
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
         );
         writes.assert_kept();
         println!(
-            "| {} | {:.1} | {:.2} | {} of {} | {} |",
+            "| `{}` | {:.1} | {:.2} | {} of {} | {} |",
             side.name,
             writes.seconds(),
             writes.longest_pause().as_secs_f64(),

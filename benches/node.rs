@@ -21,9 +21,10 @@ use support::namespace::{
 use support::wait::{in_parallel, repeat_during};
 use support::writer::{Writer, Writes};
 
-const SIDES: [&str; 4] = [
+const SIDES: [&str; 5] = [
     "convene",
     "fast-failover",
+    "plain-services",
     "chart-shaped",
     "chart-shaped-fast",
 ];
@@ -161,7 +162,7 @@ fn observe(servers: &TestNamespace, time: Duration) -> (Writes, usize) {
 /// Prints a row for each failure and setup, and returns the missed targets.
 fn print_table(runs: &[NodeRun]) -> Vec<String> {
     println!(
-        "| | | last failed write s | failed writes | all vote again s | fewest ready | lost writes |"
+        "| failure | setup | last failed write (s) | failed writes | all voters after repair (s) | fewest Ready | lost writes |"
     );
     println!("|---|---|--:|--:|--:|--:|--:|");
     let mut missed = Vec::new();
@@ -182,7 +183,7 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
         let lost: usize = runs.iter().map(|run| run.writes.lost.len()).sum();
         let name = row.name();
         println!(
-            "| {name} | {side} | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
+            "| {name} | `{side}` | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
         );
         let has_convene = ["convene", "fast-failover"].contains(&side);
         if row == NodeFailure::Cut && has_convene && last.median > LAST_FAILURE_IN_CUT_S {

@@ -34,7 +34,7 @@ fn main() -> ExitCode {
     let rounds: Vec<_> = (0..setting("CONVENE_BENCH_RUNS", 3))
         .map(|_| repairs.map(|(_, repair)| measure(repair)))
         .collect();
-    println!("| | first write s | all vote s |\n|---|--:|--:|");
+    println!("| method | first write (s) | all voters (s) |\n|---|--:|--:|");
     for (row, (name, _)) in repairs.iter().enumerate() {
         let [wrote, voted] =
             [0, 1].map(|column| Spread::of(rounds.iter().map(|round| round[row][column])).unwrap());

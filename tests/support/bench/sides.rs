@@ -17,7 +17,7 @@ pub struct Side {
 const ENTRYPOINT: &str = "deploy/examples/entrypoint-dns.yaml";
 const INIT_CONTAINER: &str = "deploy/examples/init-container-selector.yaml";
 
-const SIDES: [Side; 10] = [
+const SIDES: [Side; 11] = [
     Side::of_deploy("convene", &[]),
     Side::of_deploy("fast-failover", &["fast-failover"]),
     Side::of_deploy("init-container", &["init-container"]),
@@ -26,6 +26,7 @@ const SIDES: [Side; 10] = [
     Side::of("init-container-selector", INIT_CONTAINER),
     Side::injected("entrypoint-injected", ENTRYPOINT),
     Side::injected("init-container-injected", INIT_CONTAINER),
+    Side::of("plain-services", "benches/plain-services.yaml"),
     Side::of("chart-shaped", "benches/chart-shaped.yaml"),
     Side::of("chart-shaped-fast", "benches/chart-shaped-fast"),
 ];
@@ -74,7 +75,7 @@ impl Side {
 
     /// Whether `convene run` supervises the agents.
     pub fn has_convene_run(&self) -> bool {
-        !self.name.starts_with("init-container") && !self.name.starts_with("chart-shaped")
+        self.resource.starts_with("deploy/") && !self.name.starts_with("init-container")
     }
 
     /// Creates an empty namespace for this setup.
