@@ -94,15 +94,16 @@ reasons! {
     /// prevent that with this server's setup. To do: If you use Consul's service mesh, [use
     /// `convene run`](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Success,
-    /// The ServiceAccount lacks the RBAC permission named in the message. Servers then fall back to
-    /// DNS. To do: Unless you omitted the permission on purpose, apply `deploy/server/access.yaml`,
-    /// or `deploy/sync/access/access.yaml` for `convene sync`: see [permissions](permissions.md).
+    /// The ServiceAccount lacks the RBAC permission named in the message. convene continues without
+    /// the feature that needs it, but discovery by label selector has no fallback. To do: Unless
+    /// you omitted the permission on purpose, apply `deploy/server/access.yaml`, or
+    /// `deploy/sync/access/access.yaml` for `convene sync`: see [permissions](permissions.md).
     KubernetesForbidden => Success,
 
     // Reasons why convene delays the agent's start.
     /// This server cannot start safely yet, because a peer is unresponsive, has data but is still
     /// starting, or does not report the leader. To do: Wait, or start the peer. If its disk is
-    /// permanently lost, [replace it](../runbook.md#a-disk-or-node-is-gone-for-ever), or remove its
+    /// permanently lost, [replace it](../runbook.md#a-disk-or-node-is-permanently-lost), or remove its
     /// Raft peer with the command in the message.
     PeerUnknown => TryAgain,
     /// convene could not discover the other servers, because DNS, the Kubernetes API or another
@@ -134,13 +135,13 @@ reasons! {
     ClusterMarkerRefused => TryAgain,
     /// The volume is empty, but the Raft configuration still lists this server with its previous
     /// node ID. To do: Wait until the leader removes that Raft peer. If this takes more than a
-    /// minute, see [servers that do not run](servers.md#servers-that-do-not-run).
+    /// minute, see [servers that do not run](servers.md#autopilot-and-dead-servers).
     PredecessorListed => TryAgain,
     /// The servers report different leaders. To do: If they still disagree after a minute, check
     /// the network between them.
     LeadersDiffer => TryAgain,
     /// The data on the volume is stale. Starting with it could undo acknowledged writes. To do:
-    /// Wait for a leader, and see [stale data](../runbook.md#old-data).
+    /// Wait for a leader, and see [stale data](../runbook.md#stale-data).
     VolumeOutdated => TryAgain,
     /// `-node-id` differs from the node ID stored on the volume. To do: Remove that flag.
     NodeIdChanged => TryAgain,
@@ -203,7 +204,7 @@ reasons! {
     // Reasons that `convene sync` reports about an application's Pod.
     /// A Pod annotation is invalid, or Consul's DNS cannot resolve the service name. To do: Correct
     /// the annotation as described in the message. See the [annotations for application
-    /// Pods](labels.md#pods-of-applications), or [how a server stops](servers.md#stop) for
+    /// Pods](labels.md#annotations-for-application-pods), or [how a server stops](servers.md#shutdown) for
     /// `convene.dev/leave`.
     AnnotationInvalid => Usage,
     /// The agent rejected a request to register or look up the Pod's service. To do: If Consul uses
@@ -368,7 +369,7 @@ reasons! {
     RecoveryDropsEntries => NeedsOperator,
     /// Consul would crash on every start with `peers.json`, because a chunked log entry (a large
     /// value) is not in a snapshot yet. To do: Follow the message, or [let empty servers elect the
-    /// surviving server](../recovery.md#an-election-instead).
+    /// surviving server](../recovery.md#recover-by-election).
     RecoveryWouldCrash => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
     /// permission. A server with data starts anyway.

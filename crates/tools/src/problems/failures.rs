@@ -513,7 +513,7 @@ pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
     let patch = view.patch_pods(&json!({"spec": {"affinity": rule}}));
     let fix = format!(
         "# allow the servers to share the node. Later, move them one at a time: \
-         docs/runbook.md#a-disk-or-node-is-gone-for-ever\n\
+         docs/runbook.md#a-disk-or-node-is-permanently-lost\n\
          {patch}"
     );
     view.per_server_finding("pod", |server| {

@@ -79,7 +79,7 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
     let rule = constraint(&view.objects.stateful_set.selector);
     let move_one = "# a volume cannot move between zones. While all servers are healthy, replace \
                     the volume of one server in this zone: \
-                    docs/runbook.md#a-disk-or-node-is-gone-for-ever";
+                    docs/runbook.md#a-disk-or-node-is-permanently-lost";
     let fix = if spreads(&view.objects.pod_spec, ZONE) {
         move_one.to_owned()
     } else {
