@@ -67,13 +67,20 @@ fn anchor(heading: &str) -> String {
         .replace(' ', "-")
 }
 
-/// Whether an anchor resolves to a heading. A section that has moved leaves `<a id="ANCHOR"></a>`
-/// behind, followed by a link to its new location.
+/// Whether an anchor resolves to a heading. An old anchor is kept as `<a id="ANCHOR"></a>`, followed
+/// by the renamed heading, or by a link if the section has moved to another page.
 fn anchor_resolves(page: &Path, name: &str) -> bool {
     let forwarded = || {
         let text = fs::read_to_string(page).ok()?;
-        let (_, after) = text.split_once(&format!("<a id=\"{name}\"></a>["))?;
-        let (link, _) = after.split_once("](")?.1.split_once(')')?;
+        let (_, after) = text.split_once(&format!("<a id=\"{name}\"></a>"))?;
+        if after.starts_with("\n\n#") {
+            return Some(true);
+        }
+        let (link, _) = after
+            .strip_prefix('[')?
+            .split_once("](")?
+            .1
+            .split_once(')')?;
         let (path, name) = link.split_once('#')?;
         Some(has_heading(&page.parent()?.join(path), name))
     };
