@@ -61,8 +61,8 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
             // If the node ID is set in the configuration, the volume may not have it yet.
             node_id.get_or_insert_with(|| agent_self.config.node_id.clone());
             let log_end = agent_self
-                .raft("last_log_term")
-                .zip(agent_self.raft("last_log_index"));
+                .numeric_raft_stat("last_log_term")
+                .zip(agent_self.numeric_raft_stat("last_log_index"));
             (agent_self.raft_peers(), log_end)
         }
         None if data.has_raft_data()? => {

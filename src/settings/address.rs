@@ -63,7 +63,7 @@ impl Config {
         let bound = self.agent.text("bind_addr");
         let is_unresolved = bound.is_some_and(|bound| address(bound).is_none());
         let found = is_unresolved.then(|| Listeners::find(self.serf_port, &self.data_dir));
-        let found = found.and_then(|found| found.own);
+        let found = found.and_then(|found| found.agent_ip);
         found
             .filter(|ip| !ip.is_unspecified())
             .map_or_else(|| self.pod_ips.clone(), |ip| vec![ip])

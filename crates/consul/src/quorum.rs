@@ -12,7 +12,8 @@ pub const fn quorum_size(voters: usize) -> usize {
 
 /// Returns the effective `bootstrap_expect`: the configured value, raised to a majority of the
 /// StatefulSet's replicas so that two groups of servers cannot each bootstrap a cluster. The
-/// configured value may exceed `replicas` if the servers span several StatefulSets.
+/// configured value may exceed `replicas` if the servers span several StatefulSets. Defaults to
+/// `replicas` if no value is configured.
 pub fn bootstrap_expect(configured: Option<u32>, replicas: Option<u32>) -> Option<u32> {
     match (configured, replicas) {
         (Some(configured), Some(replicas)) => Some(configured.max(replicas / 2 + 1)),

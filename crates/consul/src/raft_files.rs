@@ -89,14 +89,14 @@ impl RaftFiles {
         let files = Files::in_data_dir(data_dir)?;
         let snapshot = files.newest_snapshot();
         let snapshot_index = snapshot.as_ref().map_or(0, |(_, meta)| meta.index);
-        let mut found = MembershipEntries::default();
+        let mut membership = MembershipEntries::default();
         files.read_log(&mut |entry| {
             if entry.index > snapshot_index {
-                found.record(&entry);
+                membership.record(&entry);
             }
         })?;
-        let mut cluster_id = found.cluster_ids.into_values().next_back();
-        let mut configuration = found.configurations.into_values().next_back();
+        let mut cluster_id = membership.cluster_ids.into_values().next_back();
+        let mut configuration = membership.configurations.into_values().next_back();
         if let Some((directory, meta)) = snapshot {
             cluster_id =
                 cluster_id.or_else(|| cluster_id_in(files.0.get(&directory.join("state.bin"))?));
@@ -110,8 +110,8 @@ impl RaftFiles {
 }
 
 impl MembershipEntries {
-    /// Records `entry`. It supersedes all entries at or after its index, because a new leader may
-    /// have truncated the log.
+    /// Records the Raft configuration or cluster ID in `entry`, if any. First discards those
+    /// recorded at or after the entry's index, because a new leader may have truncated the log.
     fn record(&mut self, entry: &LogEntry) {
         self.configurations.split_off(&entry.index);
         self.cluster_ids.split_off(&entry.index);

@@ -145,7 +145,7 @@ impl AgentSelf {
     }
 
     /// Returns the numeric Raft stat named `key`, such as `last_log_index`.
-    pub fn raft(&self, key: &str) -> Option<u64> {
+    pub fn numeric_raft_stat(&self, key: &str) -> Option<u64> {
         self.raft_stat(key)?.parse().ok()
     }
 
@@ -155,7 +155,7 @@ impl AgentSelf {
 
     /// Whether the server is a Raft candidate. A candidate has no leader, regardless of
     /// `/v1/status/leader`: if a leader fails during a leadership transfer, the transfer's target
-    /// may keep reporting it until an election succeeds (Consul 1.22.6).
+    /// may keep reporting the failed leader until an election succeeds (Consul 1.22.6).
     pub fn is_candidate(&self) -> bool {
         self.raft_stat("state") == Some("Candidate")
     }

@@ -116,7 +116,7 @@ impl RaftStats {
 
     /// Whether the server is a follower that heard from a leader or voted within the last second.
     pub fn has_fresh_contact(&self) -> bool {
-        // Go only uses these units for durations under a second.
+        // Go only formats a duration with these units if it is under a second.
         ["ms", "µs", "ns"]
             .iter()
             .any(|unit| self.last_contact.ends_with(unit))
@@ -160,8 +160,8 @@ struct ServiceNode {
     node: String,
 }
 
-/// Returns `position` unless its index is 0. A freshly recovered server has a snapshot and an empty
-/// log, so index 0 does not mean that it has no data.
+/// Returns `position`, or `None` (unknown) if its index is 0. A freshly recovered server has a
+/// snapshot and an empty log, so index 0 does not mean that the server has no data.
 pub fn known_position(position: LogPosition) -> Option<LogPosition> {
     (position.1 > 0).then_some(position)
 }
@@ -193,12 +193,13 @@ impl Connection {
         let mut connection = match &agent.servers_tls {
             Some(tls) => {
                 let open = |files| Self::open_with_tls(agent, address, tls, files);
-                let opened = CERTIFICATES.call(tls, Certificates::read(tls), open).await;
-                // A connection error takes precedence over an unreadable TLS file.
-                if let Err(Error::File { .. }) = opened {
+                let result = CERTIFICATES.call(tls, Certificates::read(tls), open).await;
+                // If a TLS file is unreadable, no connection was attempted. Attempt one now,
+                // because a connection error takes precedence over the file error.
+                if let Err(Error::File { .. }) = result {
                     Self::open(address, RESPONSE_TIMEOUT).await?;
                 }
-                opened?
+                result?
             }
             None => {
                 let mut connection = Self::open(address, RESPONSE_TIMEOUT).await?;
@@ -221,7 +222,9 @@ impl Connection {
             .start_tls(tls_config(tls, &certificates)?, &agent.servers_name)
             .await?;
         connection.write(&[PROTOCOL_RPC]).await?;
-        // In TLS 1.3, a rejected client certificate only surfaces on the first read.
+        // In TLS 1.3, a rejected client certificate only surfaces on the first read. If there is a
+        // different cached certificate to fall back to, send a request now, so that a rejection
+        // triggers the fallback.
         if CERTIFICATES.fallback(Some(&certificates)).is_some() {
             connection.leader().await?;
         }
@@ -291,7 +294,7 @@ impl Connection {
         if leader.is_empty() {
             Ok(None)
         } else {
-            self.parse(&leader).map(Some)
+            self.parse_address(&leader).map(Some)
         }
     }
 
@@ -301,7 +304,7 @@ impl Connection {
         peers
             .iter()
             .flatten()
-            .map(|peer| self.parse(peer))
+            .map(|peer| self.parse_address(peer))
             .collect()
     }
 
@@ -344,10 +347,10 @@ impl Connection {
     /// Returns the server's datacenter. Consul sorts datacenters by distance, so the server's own
     /// comes first.
     pub async fn datacenter(&mut self) -> Result<Option<String>, Error> {
-        let all: Vec<String> = self
+        let datacenters: Vec<String> = self
             .call("Catalog.ListDatacenters", &Arguments::default())
             .await?;
-        Ok(all.into_iter().next())
+        Ok(datacenters.into_iter().next())
     }
 
     /// Returns the cluster ID. Fails if Connect is disabled, and may time out if the server has had
@@ -383,8 +386,8 @@ impl Connection {
             service_name: "consul".to_owned(),
             ..self.base_arguments()
         };
-        let found: ServiceNodes = self.call("Catalog.ServiceNodes", &arguments).await?;
-        let servers = found.service_nodes.into_iter().flatten();
+        let response: ServiceNodes = self.call("Catalog.ServiceNodes", &arguments).await?;
+        let servers = response.service_nodes.into_iter().flatten();
         Ok(servers.map(|server| (server.id, server.node)).collect())
     }
 
@@ -427,7 +430,7 @@ impl Connection {
         }
     }
 
-    fn parse(&self, text: &str) -> Result<SocketAddr, Error> {
+    fn parse_address(&self, text: &str) -> Result<SocketAddr, Error> {
         text.parse()
             .map_err(|_| self.unexpected("invalid server address"))
     }
@@ -474,11 +477,11 @@ impl Connection {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let written = async {
+        let write = async {
             self.stream.write_all(bytes).await?;
             self.stream.flush().await
         };
-        written
+        write
             .await
             .map_err(|error| io_error(self.address.to_string(), &error))
     }
@@ -490,8 +493,8 @@ impl Connection {
             let mut rest = self.buffer.as_slice();
             match rmp_serde::from_read(&mut rest) {
                 Ok(value) => {
-                    let read = self.buffer.len() - rest.len();
-                    self.buffer.drain(..read);
+                    let consumed = self.buffer.len() - rest.len();
+                    self.buffer.drain(..consumed);
                     return Ok(value);
                 }
                 Err(InvalidDataRead(error) | InvalidMarkerRead(error))

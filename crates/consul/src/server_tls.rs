@@ -88,7 +88,7 @@ impl ServerCertVerifier for PeerVerifier {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if matches!(self, Self::CaOnly(_)) => Ok(ServerCertVerified::assertion()),
-            verified => verified,
+            result => result,
         }
     }
 

@@ -77,7 +77,8 @@ pub struct RegisteredService {
 }
 
 impl RegisteredService {
-    /// Whether this registration matches `service`. Any API client can overwrite a registration.
+    /// Whether this registration matches `service`. They can differ even after `service` was
+    /// registered, because any API client can overwrite a registration.
     pub fn matches(&self, service: &Service) -> bool {
         self.name == service.name
             && self.address == service.address.to_string()
@@ -118,7 +119,8 @@ impl AgentClient {
             "Meta": service.meta,
             "Check": check,
         });
-        // This preserves the service's other checks, such as the one added by maintenance mode.
+        // Without the `replace-existing-checks` parameter, Consul preserves the service's other
+        // checks, such as the one added by maintenance mode.
         self.send(
             Method::PUT,
             "/v1/agent/service/register",

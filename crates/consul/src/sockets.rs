@@ -13,11 +13,11 @@ const LISTEN: &str = "0A";
 /// different addresses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listeners {
-    /// The address of the agent that uses the given data directory.
-    pub own: Option<IpAddr>,
+    /// The address of the agent whose data directory was passed to [`Self::find`].
+    pub agent_ip: Option<IpAddr>,
     /// The addresses whose owner could not be identified, because it runs in another container or
     /// as another user.
-    pub unknown: Vec<IpAddr>,
+    pub unidentified_ips: Vec<IpAddr>,
 }
 
 /// Returns the identifiers (`socket:[INODE]`) of the sockets that listen on `address`. They change
@@ -27,7 +27,7 @@ pub fn socket_ids(address: SocketAddr) -> Vec<String> {
     listeners(address.port())
         .into_iter()
         .filter(|(_, ip)| ip.is_unspecified() || *ip == address.ip())
-        .map(|(name, _)| name)
+        .map(|(link, _)| link)
         .collect()
 }
 
@@ -43,12 +43,15 @@ fn listeners(port: u16) -> BTreeMap<String, IpAddr> {
 }
 
 impl Listeners {
+    /// Finds the addresses that listen on `port`, and identifies the one of the agent that uses
+    /// `data_dir`.
     pub fn find(port: u16, data_dir: &Path) -> Self {
         let mut by_link = listeners(port);
         let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         for process in processes.map(|process| process.path()) {
-            // Avoid scanning the file descriptors of every process on the host.
+            // Skip processes without an `agent` argument, to avoid scanning the file descriptors of
+            // every process on the host.
             let command = fs::read(process.join("cmdline")).unwrap_or_default();
             if !command
                 .split(|byte| *byte == 0)
@@ -65,25 +68,26 @@ impl Listeners {
             let sockets: Vec<IpAddr> = sockets.collect();
             // An agent always has files open in its data directory.
             if files.iter().any(|file| file.starts_with(&data_dir))
-                && let Some(own) = sockets.first()
+                && let Some(agent_ip) = sockets.first()
             {
                 return Self {
-                    own: Some(*own),
-                    unknown: Vec::new(),
+                    agent_ip: Some(*agent_ip),
+                    unidentified_ips: Vec::new(),
                 };
             }
         }
         Self {
-            own: None,
-            unknown: by_link.into_values().collect(),
+            agent_ip: None,
+            unidentified_ips: by_link.into_values().collect(),
         }
     }
 
-    /// The agent's address, if it is unambiguous.
+    /// The agent's address. If the agent was not identified but exactly one unidentified address
+    /// listens on the port, assumes that this address is the agent's.
     pub fn unambiguous_address(&self) -> Option<IpAddr> {
-        match self.unknown.as_slice() {
+        match self.unidentified_ips.as_slice() {
             [only] => Some(*only),
-            _ => self.own,
+            _ => self.agent_ip,
         }
     }
 }
@@ -95,14 +99,14 @@ fn parse_listener(line: &str, port: u16) -> Option<(String, IpAddr)> {
     let (ip, local_port) = fields.get(1)?.split_once(':')?;
     let listens = *fields.get(3)? == LISTEN && u16::from_str_radix(local_port, 16) == Ok(port);
     // The kernel prints an address as 32-bit words in host byte order.
-    let part = |number: usize| {
+    let word = |number: usize| {
         let digits = ip.get(8 * number..8 * number + 8)?;
         Some(u32::from_str_radix(digits, 16).ok()?.to_ne_bytes())
     };
     let ip = match ip.len() {
-        8 => IpAddr::from(Ipv4Addr::from(part(0)?)),
+        8 => IpAddr::from(Ipv4Addr::from(word(0)?)),
         _ => {
-            let parts = [part(0)?, part(1)?, part(2)?, part(3)?].concat();
+            let parts = [word(0)?, word(1)?, word(2)?, word(3)?].concat();
             IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(parts).ok()?)).to_canonical()
         }
     };
@@ -127,9 +131,12 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let _file = File::create(directory.path().join("raft.db")).unwrap();
             // The test process is not an agent, so the socket's owner is unknown.
-            let found = Listeners::find(port, directory.path());
+            let listeners = Listeners::find(port, directory.path());
             let ip: IpAddr = ip.parse().unwrap();
-            assert_eq!((found.own, found.unambiguous_address()), (None, Some(ip)));
+            assert_eq!(
+                (listeners.agent_ip, listeners.unambiguous_address()),
+                (None, Some(ip))
+            );
             drop(socket);
             assert_eq!(
                 Listeners::find(port, directory.path()),

@@ -113,7 +113,7 @@ impl Source {
                     selector.host_network =
                         ["1", "t", "T", "true", "True", "TRUE"].contains(&value);
                 }
-                // A Pod always uses the API server of its own cluster.
+                // Ignored, because a Pod always uses the API server of its own cluster.
                 "kubeconfig" => {}
                 _ => selector.has_unknown_keys = true,
             }
@@ -126,8 +126,8 @@ impl Source {
         Ok(Self::Pods(selector))
     }
 
-    /// A warning if this source may select more Pods than the user intended. It quotes nothing
-    /// from the input, which may contain a secret.
+    /// Returns a warning if this source may select more Pods than the user intended. The warning
+    /// does not quote the input, which may contain a secret.
     pub fn warning(&self) -> Option<&'static str> {
         matches!(self, Self::Pods(selector) if selector.has_unknown_keys).then_some(
             "ignoring an unknown key in provider=k8s, so it may select more Pods than intended. \
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn unknown_go_discover_keys_cause_a_warning() {
-        for (keys, warns) in [
+        for (keys, expects_warning) in [
             ("", false),
             (r#"kubeconfig=/a label_selector="app in (a, b)" "#, false),
             ("label-selector=app=consul", true),
@@ -267,7 +267,7 @@ mod tests {
             ("label_selector=app in (a)", true),
         ] {
             let source: Source = format!("provider=k8s {keys}").parse().unwrap();
-            assert_eq!(source.warning().is_some(), warns, "{keys}");
+            assert_eq!(source.warning().is_some(), expects_warning, "{keys}");
         }
     }
 }

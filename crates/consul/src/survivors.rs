@@ -25,7 +25,8 @@ pub const MEMORY_FILES: [&str; 4] = [
     "memory/memory.limit_in_bytes",
     "memory/memory.stat",
 ];
-/// The baseline memory of the temporary agents that recover a copy of the log, in bytes.
+/// The baseline memory, in bytes, of the temporary agents that run a `peers.json` recovery on a
+/// copy of the log.
 const BASE_MEMORY: u64 = 64 << 20;
 /// The memory that those agents need per byte of data.
 const MEMORY_PER_BYTE: u64 = 6;
@@ -55,12 +56,13 @@ impl ContainerMemory {
     /// Whether there is enough free memory for temporary agents to recover a copy of `size` bytes
     /// of data.
     ///
-    /// They are assumed to need a baseline plus the higher of two estimates: a multiple of `size`,
-    /// and the container's current usage. The first is too low if the data consists of many small
-    /// objects. The second is too low until the running agent has applied its log.
+    /// The agents are assumed to need a baseline plus the higher of two estimates: a multiple of
+    /// `size`, and the container's current usage. The multiple is too low if the data consists of
+    /// many small objects. The current usage is too low until the running agent has applied its
+    /// log.
     pub fn has_memory_for_copy(self, size: u64) -> bool {
-        let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
-        self.limit.saturating_sub(self.used) >= data.saturating_add(BASE_MEMORY)
+        let memory_for_data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
+        self.limit.saturating_sub(self.used) >= memory_for_data.saturating_add(BASE_MEMORY)
     }
 }
 
@@ -95,11 +97,11 @@ pub struct Membership<'a> {
 impl Membership<'_> {
     /// Whether both servers' data belongs to the same cluster. `None` if unknown.
     pub fn is_same_cluster(&self, other: &Self) -> Option<bool> {
-        if let Some((own, others)) = self.cluster_id.zip(other.cluster_id) {
-            return Some(own == others);
+        if let Some((own_id, other_id)) = self.cluster_id.zip(other.cluster_id) {
+            return Some(own_id == other_id);
         }
-        let are_known = !self.node_ids.is_empty() && !other.node_ids.is_empty();
-        are_known.then(|| !self.node_ids.is_disjoint(&other.node_ids))
+        let both_have_node_ids = !self.node_ids.is_empty() && !other.node_ids.is_empty();
+        both_have_node_ids.then(|| !self.node_ids.is_disjoint(&other.node_ids))
     }
 }
 
@@ -137,19 +139,19 @@ pub fn parse_serf_snapshot(text: &str) -> KnownMembers {
 }
 
 /// Resolves a Raft peer to a node name. Looks up `id` in `nodes`, which are pairs of node ID and
-/// name. Falls back to looking up `address` in `remembered`, the parsed Serf snapshots, unless
-/// several nodes have had that address.
+/// name. Falls back to looking up `address` in `serf_snapshots`, unless several nodes have had that
+/// address.
 pub fn name_of_peer<'a>(
     id: Option<&str>,
     address: IpAddr,
     nodes: impl IntoIterator<Item = (&'a String, &'a String)>,
-    remembered: impl IntoIterator<Item = &'a KnownMembers>,
+    serf_snapshots: impl IntoIterator<Item = &'a KnownMembers>,
 ) -> Option<&'a String> {
     let mut nodes = nodes.into_iter();
-    if let Some((_, name)) = nodes.find(|(known, _)| Some(known.as_str()) == id) {
+    if let Some((_, name)) = nodes.find(|(node_id, _)| Some(node_id.as_str()) == id) {
         return Some(name);
     }
-    let names: BTreeSet<_> = remembered
+    let names: BTreeSet<_> = serf_snapshots
         .into_iter()
         .flatten()
         .filter(|(_, addresses)| addresses.contains(&address))
@@ -160,16 +162,16 @@ pub fn name_of_peer<'a>(
 }
 
 /// Returns the free space, in bytes, that a `peers.json` recovery may need. Consul writes a full
-/// snapshot, which is no larger than the log plus one snapshot, and then starts a new log. `raft`
-/// is the size of the `raft` directory, including the `snapshots`.
-pub fn space_for_recovery(raft: u64, snapshots: &[u64]) -> u64 {
-    let log = raft.saturating_sub(snapshots.iter().sum());
-    log + snapshots.iter().max().unwrap_or(&0) + WAL_SEGMENT_SIZE
+/// snapshot, which is no larger than the log plus one snapshot, and then starts a new log.
+/// `raft_size` is the size of the `raft` directory, including its snapshots.
+pub fn space_for_recovery(raft_size: u64, snapshot_sizes: &[u64]) -> u64 {
+    let log_size = raft_size.saturating_sub(snapshot_sizes.iter().sum());
+    log_size + snapshot_sizes.iter().max().unwrap_or(&0) + WAL_SEGMENT_SIZE
 }
 
 /// Whether `free` bytes are enough to copy the `raft` directory and then recover the copy.
-pub fn has_room_for_copy(free: u64, raft: u64, snapshots: &[u64]) -> bool {
-    free >= raft + space_for_recovery(raft, snapshots)
+pub fn has_room_for_copy(free: u64, raft_size: u64, snapshot_sizes: &[u64]) -> bool {
+    free >= raft_size + space_for_recovery(raft_size, snapshot_sizes)
 }
 
 /// Whether this Consul version drops log entries during a `peers.json` recovery. True for an
@@ -225,7 +227,7 @@ mod tests {
 
     #[test]
     fn resolves_peer_name_by_id_then_unique_address() {
-        let remembered = super::parse_serf_snapshot(
+        let serf_snapshots = super::parse_serf_snapshot(
             "alive: a 10.0.0.1:8301\nalive: a 10.0.0.2:8301\nalive: b 10.0.0.2:8301\nclock: 7",
         );
         let node = ("id".to_owned(), "c".to_owned());
@@ -236,7 +238,7 @@ mod tests {
             ("other", "10.0.0.3", None),
         ] {
             let (address, nodes) = (address.parse().unwrap(), [(&node.0, &node.1)]);
-            let name = super::name_of_peer(Some(id), address, nodes, [&remembered]);
+            let name = super::name_of_peer(Some(id), address, nodes, [&serf_snapshots]);
             assert_eq!(name.map(String::as_str), expected, "{id} {address}");
         }
     }

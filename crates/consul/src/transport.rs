@@ -13,8 +13,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 /// An alternative loopback source address. Consul limits connections per source address, and all
-/// processes in a Pod share 127.0.0.1. Only used for retries, because `allow_write_http_from` may
-/// not include it.
+/// processes in a Pod share 127.0.0.1. This address is only used to retry a request that hit the
+/// limit, because `allow_write_http_from` may not include it.
 const FALLBACK_SOURCE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 85));
 
 /// The last certificates that worked for the agent's HTTP API. The initial fallback is to use none,
@@ -32,6 +32,8 @@ struct HttpRequest<'a> {
 }
 
 impl AgentClient {
+    /// Sends a request and returns the response body. Retries with the last working client
+    /// certificate if the current one is unusable.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -55,6 +57,8 @@ impl AgentClient {
         }
     }
 
+    /// Sends `request` with `certificates`. Retries from [`FALLBACK_SOURCE_IP`] if the local agent
+    /// may have rejected the connection because of its connection limit.
     async fn send_with(
         &self,
         certificates: Certificates,
@@ -66,9 +70,9 @@ impl AgentClient {
         if !can_change_source || !result.as_ref().is_err_and(may_be_connection_limit) {
             return result;
         }
-        let fallback =
+        let fallback_client =
             client::build(client::local_builder(identity)?.local_address(FALLBACK_SOURCE_IP))?;
-        match self.send_via(fallback, request).await {
+        match self.send_via(fallback_client, request).await {
             retried @ (Ok(_) | Err(Error::Status { .. })) => retried,
             Err(_) => result,
         }

@@ -128,20 +128,23 @@ impl SecretsController {
 
     /// Runs the reconciliation loop. Only returns on an error that needs manual intervention.
     pub async fn run(mut self) -> Failure {
-        let retry = RETRY_INTERVAL.min(self.config.interval);
-        // The volume survives a container restart, so remove the previous run's file. Otherwise the
-        // startup probe would pass before the first reconciliation.
+        let retry_interval = RETRY_INTERVAL.min(self.config.interval);
+        // The volume survives a container restart, so remove the previous run's `COMPLETE_FILE`.
+        // Otherwise the startup probe would pass before the first reconciliation.
         let _ = std::fs::remove_file(self.config.credentials_dir.join(COMPLETE_FILE));
         loop {
             let reconcile = async {
                 let credentials = self.reconcile_kubernetes().await?;
-                self.reconcile_consul(&credentials, retry).await
+                self.reconcile_consul(&credentials, retry_interval).await
             };
             match reconcile.await {
                 Ok(true) => sleep(self.config.interval).await,
+                // Consul has not accepted the management token yet. Start over immediately.
                 Ok(false) => {}
                 // An object was modified concurrently. Retry with its latest version.
-                Err(Error::Kubernetes(kubernetes::Error::Conflict { .. })) => sleep(retry).await,
+                Err(Error::Kubernetes(kubernetes::Error::Conflict { .. })) => {
+                    sleep(retry_interval).await
+                }
                 Err(error) => {
                     let (reason, is_fatal) = error.reason_and_is_fatal();
                     if is_fatal {
@@ -153,7 +156,7 @@ impl SecretsController {
                         self.last_message.clear();
                     }
                     self.warn_deduplicated(reason, error_chain(&error));
-                    sleep(retry).await;
+                    sleep(retry_interval).await;
                 }
             }
         }
@@ -251,7 +254,7 @@ impl SecretsController {
     async fn reconcile_consul(
         &mut self,
         credentials: &Credentials,
-        retry: Duration,
+        retry_interval: Duration,
     ) -> Result<bool, Error> {
         let service = &self.config.consul;
         let acl = Acl::new(
@@ -262,7 +265,7 @@ impl SecretsController {
         )
         .await?;
         if !self
-            .wait_for_management_token(&acl, &credentials.tokens, retry)
+            .wait_for_management_token(&acl, &credentials.tokens, retry_interval)
             .await?
         {
             return Ok(false);
@@ -284,7 +287,7 @@ impl SecretsController {
         &mut self,
         acl: &Acl,
         tokens: &Tokens,
-        retry: Duration,
+        retry_interval: Duration,
     ) -> Result<bool, Error> {
         let mut denial = None;
         for _ in 0..MAX_TOKEN_ATTEMPTS {
@@ -302,14 +305,15 @@ impl SecretsController {
                         format!("waiting until Consul is reachable and has a leader: {error}");
                     self.warn_deduplicated(Reason::NoLeader, text);
                 }
-                // DNS may have returned the stale address of a deleted Service. Resolve it again.
+                // DNS may have returned the stale address of a deleted Service. Start a new
+                // reconciliation, which resolves the name again.
                 if matches!(error, consul::Error::Timeout { .. }) {
                     return Ok(false);
                 }
             } else if let Some(old) = &tokens.previous_management {
                 self.create_management_token(acl, old, tokens).await;
             }
-            sleep(retry).await;
+            sleep(retry_interval).await;
         }
         let Some(denial) = denial else {
             return Ok(false);
@@ -351,10 +355,10 @@ impl SecretsController {
         tokens: &Tokens,
     ) {
         let description = format!("Secret {}", tokens::MANAGEMENT_ACL_SECRET);
-        let created = acl
+        let result = acl
             .create_token(old, &tokens.management, Grant::Management, &description)
             .await;
-        match created {
+        match result {
             Ok(()) => self.info_deduplicated(format!("created the token from the {description}")),
             // The old token does not exist in Consul, or not yet.
             Err(error) if error.is_denied() => {}
@@ -392,13 +396,13 @@ impl SecretsController {
     /// Atomically writes a file that only the current user can read.
     fn write_file(&self, name: &str, text: &str) -> io::Result<()> {
         let path = self.config.credentials_dir.join(name);
-        let new = path.with_extension("new");
+        let temporary_path = path.with_extension("new");
         // `create_new` never follows a symlink, but fails on a leftover of an interrupted write.
-        let _ = std::fs::remove_file(&new);
+        let _ = std::fs::remove_file(&temporary_path);
         let mut options = OpenOptions::new();
         let options = options.create_new(true).write(true).mode(0o600);
-        options.open(&new)?.write_all(text.as_bytes())?;
-        std::fs::rename(new, path)
+        options.open(&temporary_path)?.write_all(text.as_bytes())?;
+        std::fs::rename(temporary_path, path)
     }
 
     /// Logs `text`, unless it repeats the previous message.

@@ -153,7 +153,7 @@ impl AgentState {
             .map(|raft| raft.servers)
             .or_else(|| local_raft_config(parsed_self.as_ref()?));
         // After a restart, a server does not apply its log until a leader has contacted it.
-        let commit_index = parsed_self.as_ref().and_then(|it| it.raft("commit_index"));
+        let commit_index = parsed_self.as_ref().and_then(|it| it.numeric_raft_stat("commit_index"));
         let has_applied = has_leader || commit_index > Some(0);
         let (leader, commits) = if parsed_self.as_ref().is_some_and(AgentSelf::is_candidate) {
             (None, Some(false))
@@ -167,7 +167,7 @@ impl AgentState {
             is_leader_untracked: is_leader_untracked(&write_result),
             is_denied: write_result.is_err_and(|error| error.is_denied()),
             last_log: parsed_self.as_ref().and_then(|agent| {
-                known_position((agent.raft("last_log_term")?, agent.raft("last_log_index")?))
+                known_position((agent.numeric_raft_stat("last_log_term")?, agent.numeric_raft_stat("last_log_index")?))
             }),
             // The cluster ID is the first label of the trust domain.
             cluster_id: roots

@@ -74,8 +74,8 @@ pub async fn disable_autopilot_cleanup(
 
 /// Whether the agent's latest Raft configuration is committed.
 pub fn has_committed_peers(agent: &AgentSelf) -> bool {
-    let latest = agent.raft("latest_configuration_index");
-    latest.is_some() && latest <= agent.raft("commit_index")
+    let latest = agent.numeric_raft_stat("latest_configuration_index");
+    latest.is_some() && latest <= agent.numeric_raft_stat("commit_index")
 }
 
 /// Warns once if this server's PVC is being deleted. Kubernetes only removes the PVC and its data

@@ -52,8 +52,8 @@ struct FsmSample {
 impl FsmSample {
     fn of(agent: &AgentSelf) -> Option<Self> {
         Some(Self {
-            index: agent.raft("applied_index")?,
-            pending: agent.raft("fsm_pending")?,
+            index: agent.numeric_raft_stat("applied_index")?,
+            pending: agent.numeric_raft_stat("fsm_pending")?,
         })
     }
 
@@ -150,11 +150,11 @@ async fn leader_last_index(
     leader: SocketAddr,
 ) -> Option<u64> {
     if agent_self.is_some_and(AgentSelf::is_leader) {
-        return agent_self?.raft("last_log_index");
+        return agent_self?.numeric_raft_stat("last_log_index");
     }
     port::last_index(&local.agent, leader)
         .await
-        .or_else(|| agent_self?.raft("commit_index"))
+        .or_else(|| agent_self?.numeric_raft_stat("commit_index"))
 }
 
 #[cfg(test)]

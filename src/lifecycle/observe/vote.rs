@@ -66,7 +66,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
         }
         // The commit index stays 0 until log entries arrive. Heartbeats alone do not advance it.
         if agent_self
-            .raft("commit_index")
+            .numeric_raft_stat("commit_index")
             .is_none_or(|index| index == 0)
         {
             return failed(

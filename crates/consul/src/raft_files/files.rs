@@ -73,7 +73,7 @@ impl Files {
                 let meta = serde_json::from_reader(BufReader::new(file.open().ok()?)).ok()?;
                 Some((name.parent()?, meta))
             })
-            // Skip incomplete snapshots.
+            // Skip incomplete snapshots, whose directories end in `.tmp`.
             .filter(|(directory, _)| {
                 directory
                     .extension()

@@ -25,6 +25,7 @@ const LEAF_PAGE: u64 = 2;
 /// The maximum plausible size of an entry or page. A larger size indicates corruption.
 const MAX_SIZE: usize = 256 << 20;
 
+/// A Raft log entry from either log store.
 pub struct LogEntry<'a> {
     pub index: u64,
     pub kind: u64,
@@ -49,7 +50,7 @@ struct BoltEntry<'a> {
 pub fn read_segment(file: impl Read, visit: &mut impl FnMut(LogEntry)) -> io::Result<()> {
     match read_frames(BufReader::new(file), visit) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-        read => read,
+        result => result,
     }
 }
 
@@ -59,10 +60,10 @@ fn read_frames(mut file: impl Read, visit: &mut impl FnMut(LogEntry)) -> io::Res
     if !header.starts_with(&SEGMENT_MAGIC) {
         return Ok(());
     }
-    let (mut frame, mut payload) = ([0; FRAME_HEADER_LEN], Vec::new());
+    let (mut frame_header, mut payload) = ([0; FRAME_HEADER_LEN], Vec::new());
     loop {
-        file.read_exact(&mut frame)?;
-        let [kind, _, _, _, length @ ..] = frame;
+        file.read_exact(&mut frame_header)?;
+        let [kind, _, _, _, length @ ..] = frame_header;
         let length = u32::from_le_bytes(length) as usize;
         match kind {
             // A commit frame has a checksum in place of the length, and no payload.
@@ -80,23 +81,23 @@ fn read_frames(mut file: impl Read, visit: &mut impl FnMut(LogEntry)) -> io::Res
 }
 
 fn decode_entry(mut payload: &[u8]) -> Option<LogEntry<'_>> {
-    let [index, _term, kind] = [(); 3].map(|()| varint(&mut payload));
+    let [index, _term, kind] = [(); 3].map(|()| take_varint(&mut payload));
     Some(LogEntry {
         index: index?,
         kind: kind?,
-        data: field(&mut payload)?,
-        extensions: field(&mut payload).unwrap_or_default(),
+        data: take_bytes(&mut payload)?,
+        extensions: take_bytes(&mut payload).unwrap_or_default(),
     })
 }
 
 /// Consumes a length-prefixed byte string.
-fn field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = usize::try_from(varint(bytes)?).ok()?;
+fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_varint(bytes)?).ok()?;
     bytes.split_off(..length)
 }
 
 /// Consumes an unsigned LEB128 varint.
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *bytes.split_off_first()?;
@@ -113,10 +114,10 @@ pub fn read_database(file: &File, start: u64, visit: &mut impl FnMut(LogEntry)) 
     let Some((mut database, root)) = Database::open(file, start) else {
         return;
     };
-    let mut logs = Vec::new();
+    let mut logs_bucket = Vec::new();
     database.walk(root, &mut |name, bucket| {
         if name == b"logs" {
-            logs = bucket.to_vec();
+            logs_bucket = bucket.to_vec();
         }
     });
     let mut visit_pair = |_: &[u8], value: &[u8]| {
@@ -130,7 +131,10 @@ pub fn read_database(file: &File, start: u64, visit: &mut impl FnMut(LogEntry)) 
         }
     };
     // A small bucket is stored inline after its header, and has root page 0.
-    match (read_le::<8>(&logs, 0), logs.get(BOLT_HEADER_LEN..)) {
+    match (
+        read_le::<8>(&logs_bucket, 0),
+        logs_bucket.get(BOLT_HEADER_LEN..),
+    ) {
         (Some(0), Some(page)) => _ = visit_leaf(page, &mut visit_pair),
         (Some(root), _) => _ = database.walk(root, &mut visit_pair),
         (None, _) => {}
@@ -144,7 +148,7 @@ struct Database<'a> {
     start: u64,
     page_size: usize,
     /// The pages read so far, to detect cycles in a corrupt file.
-    seen: BTreeSet<u64>,
+    visited_pages: BTreeSet<u64>,
 }
 
 impl<'a> Database<'a> {
@@ -168,7 +172,7 @@ impl<'a> Database<'a> {
             file,
             start,
             page_size: page_size.try_into().ok()?,
-            seen: BTreeSet::new(),
+            visited_pages: BTreeSet::new(),
         };
         Some((database, root))
     }
@@ -181,7 +185,7 @@ impl<'a> Database<'a> {
             match read_le::<2>(&page, 8)? {
                 LEAF_PAGE => visit_leaf(&page, visit)?,
                 BRANCH_PAGE => {
-                    for element in elements(&page)?.rev() {
+                    for element in element_offsets(&page)?.rev() {
                         // The child's page ID is the second half of a branch element.
                         stack.push(read_le::<8>(&page, element + 8)?);
                     }
@@ -200,7 +204,7 @@ impl<'a> Database<'a> {
         let mut header = [0; BOLT_HEADER_LEN];
         self.file.read_exact_at(&mut header, at).ok()?;
         let length = (read_size(&header, 12)? + 1).checked_mul(self.page_size)?;
-        if length > MAX_SIZE || !self.seen.insert(id) {
+        if length > MAX_SIZE || !self.visited_pages.insert(id) {
             return None;
         }
         let mut page = vec![0; length];
@@ -212,21 +216,25 @@ impl<'a> Database<'a> {
 /// Visits each key and value of a leaf page. A leaf element has four 4-byte fields: flags, the
 /// key's offset from the element, the key's length and the value's length.
 fn visit_leaf(page: &[u8], visit: &mut impl FnMut(&[u8], &[u8])) -> Option<()> {
-    for element in elements(page)? {
-        let key = element + read_size(page, element + 4)?;
-        let value = key + read_size(page, element + 8)?;
-        let end = value + read_size(page, element + 12)?;
-        visit(page.get(key..value)?, page.get(value..end)?);
+    for element in element_offsets(page)? {
+        let key_start = element + read_size(page, element + 4)?;
+        let value_start = key_start + read_size(page, element + 8)?;
+        let value_end = value_start + read_size(page, element + 12)?;
+        visit(
+            page.get(key_start..value_start)?,
+            page.get(value_start..value_end)?,
+        );
     }
     Some(())
 }
 
 /// Returns the offsets of a page's elements.
-fn elements(page: &[u8]) -> Option<impl DoubleEndedIterator<Item = usize> + use<>> {
+fn element_offsets(page: &[u8]) -> Option<impl DoubleEndedIterator<Item = usize> + use<>> {
     let count = usize::try_from(read_le::<2>(page, 10)?).ok()?;
     Some((1..=count).map(|position| position * BOLT_HEADER_LEN))
 }
 
+/// Reads a 4-byte length, count or offset that is stored at offset `at`.
 fn read_size(bytes: &[u8], at: usize) -> Option<usize> {
     read_le::<4>(bytes, at)?.try_into().ok()
 }

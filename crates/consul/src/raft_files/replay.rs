@@ -21,7 +21,8 @@ const REGISTER: u8 = 0;
 /// The type bytes of the other commands that may need a virtual IP: transaction, intention and
 /// config entry.
 const MESH_COMMANDS: [u8; 3] = [8, 12, 22];
-/// Command types from this value up are for virtual IPs, peering or newer features.
+/// Command types from this value up are for virtual IPs, peering or newer features. All of them are
+/// assumed to need a virtual IP.
 const FIRST_UNKNOWN_COMMAND: u8 = 32;
 /// The flag in the type byte that allows older Consul versions to ignore the command.
 const IGNORE_UNKNOWN_FLAG: u8 = 0x80;
@@ -35,7 +36,8 @@ const CHECKPOINT_MAGIC: [u8; 8] = 0xafd1_f9d6_0392_a503_u64.to_le_bytes();
 pub struct Replay {
     /// The last index included in the latest snapshot, or 0.
     pub snapshot: u64,
-    /// The index of the last chunk of a chunked log entry, or 0.
+    /// The index of the last chunk of a chunked log entry after the snapshot, or 0. Consul splits a
+    /// large value into chunks, and stores each one as a log entry.
     pub last_chunk: u64,
     /// The index of the last entry that recovery [may
     /// drop](crate::survivors::recovery_drops_entries), or 0. `None` if no entry could be read.
@@ -82,11 +84,12 @@ impl Replay {
         let (snapshot, mut size) = files
             .newest_snapshot()
             .map_or((0, 0), |(_, meta)| (meta.index, meta.size));
-        let (mut chunks, mut droppable, mut has_entries) = (Vec::new(), Vec::new(), false);
+        let (mut chunk_indexes, mut droppable_indexes, mut has_entries) =
+            (Vec::new(), Vec::new(), false);
         files.read_log(&mut |entry| {
             has_entries = true;
             // An entry supersedes those at or after its index: a new leader may truncate the log.
-            for indexes in [&mut chunks, &mut droppable] {
+            for indexes in [&mut chunk_indexes, &mut droppable_indexes] {
                 indexes.truncate(indexes.partition_point(|index| *index < entry.index));
             }
             if entry.index <= snapshot || !changes_data(&entry) {
@@ -94,15 +97,15 @@ impl Replay {
             }
             size = size.saturating_add(entry.data.len() as u64);
             if !entry.extensions.is_empty() {
-                chunks.push(entry.index);
+                chunk_indexes.push(entry.index);
             } else if may_need_virtual_ip(entry.data) {
-                droppable.push(entry.index);
+                droppable_indexes.push(entry.index);
             }
         })?;
         Ok(Self {
             snapshot,
-            last_chunk: chunks.pop().unwrap_or(0),
-            last_droppable: has_entries.then_some(droppable.pop().unwrap_or(0)),
+            last_chunk: chunk_indexes.pop().unwrap_or(0),
+            last_droppable: has_entries.then_some(droppable_indexes.pop().unwrap_or(0)),
             size,
         })
     }
@@ -130,9 +133,8 @@ fn may_need_virtual_ip(command: &[u8]) -> bool {
         return false;
     };
     match kind & !IGNORE_UNKNOWN_FLAG {
-        REGISTER => {
-            rmp_serde::from_slice(data).map_or(true, |it: Registration| it.is_mesh_service())
-        }
+        REGISTER => rmp_serde::from_slice(data)
+            .map_or(true, |request: Registration| request.is_mesh_service()),
         kind => kind >= FIRST_UNKNOWN_COMMAND || MESH_COMMANDS.contains(&kind),
     }
 }

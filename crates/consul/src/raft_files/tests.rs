@@ -11,6 +11,7 @@ const PAGE: usize = 4096;
 /// An entry's index, type and data.
 type TestEntry = (u8, u64, Vec<u8>);
 
+/// Serializes as MessagePack binary data instead of as an array of integers.
 struct Bytes<'a>(&'a [u8]);
 
 impl serde::Serialize for Bytes<'_> {
@@ -23,16 +24,19 @@ fn msgpack(value: &Value) -> Vec<u8> {
     rmp_serde::to_vec_named(value).unwrap()
 }
 
+/// Returns a Raft configuration with one voter, whose node ID is `id`.
 fn servers(id: &str) -> Value {
     json!({"Servers": [{"Suffrage": 0, "ID": id, "Address": "10.0.0.1:8300"}]})
 }
 
+/// Encodes a KV command. Its `ClusterID` field is a decoy for a reader that ignores the type byte.
 fn kv_write(value: &[u8]) -> Vec<u8> {
     let entry = BTreeMap::from([("ClusterID", Bytes(value)), ("Value", Bytes(value))]);
     [vec![KV_COMMAND], rmp_serde::to_vec(&entry).unwrap()].concat()
 }
 
-/// Returns a cluster's log, whose last entry writes `value` to the KV store.
+/// Returns a cluster's log, whose last entry writes `value` to the KV store. `cluster` serves as
+/// both the cluster ID and the node ID in the latest Raft configuration.
 fn log_of(cluster: &str, value: &[u8]) -> Vec<TestEntry> {
     let config = msgpack(&json!({"Op": "set-config", "Config": {"ClusterID": cluster}}));
     vec![
@@ -51,6 +55,7 @@ fn segment(log: &[TestEntry]) -> Vec<u8> {
     }))
 }
 
+/// Builds a WAL segment with an entry frame and a commit frame for each payload.
 fn frames(payloads: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut bytes = 0x58eb_6b0d_u64.to_le_bytes().to_vec();
     bytes.resize(32, 0);
@@ -70,8 +75,8 @@ fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     let mut page = [[0; 8], [2, 0, pairs.len() as u8, 0, 0, 0, 0, 0]].concat();
     let mut data = Vec::new();
     for (position, (key, value)) in pairs.iter().enumerate() {
-        let distance = 16 * (pairs.len() - position) + data.len();
-        for number in [0, distance, key.len(), value.len()] {
+        let key_offset = 16 * (pairs.len() - position) + data.len();
+        for number in [0, key_offset, key.len(), value.len()] {
             page.extend((number as u32).to_le_bytes());
         }
         data.extend([&key[..], value].concat());
@@ -90,10 +95,10 @@ fn database(log: &[TestEntry]) -> Vec<u8> {
     let bucket = [3_u64.to_le_bytes(), [0; 8]].concat();
     let entries = Vec::from_iter(log.iter().map(|(index, kind, data)| {
         let data = rmp_serde::to_vec(&Bytes(data)).unwrap();
-        let numbers = [b"\xa5Index", &[*index][..], b"\xa4Type", &[*kind as u8]].concat();
+        let index_and_type = [b"\xa5Index", &[*index][..], b"\xa4Type", &[*kind as u8]].concat();
         (
             vec![*index],
-            [b"\x83\xa4Data", &data[..], &numbers].concat(),
+            [b"\x83\xa4Data", &data[..], &index_and_type].concat(),
         )
     }));
     [
@@ -145,9 +150,9 @@ fn volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
 
 /// Returns the peers' node IDs and the cluster ID.
 fn read(files: &[(&str, Vec<u8>)]) -> (Vec<String>, Option<String>) {
-    let found = RaftFiles::read(volume(files).path()).unwrap();
-    let ids = found.peers.into_iter().map(|peer| peer.id);
-    (ids.collect(), found.cluster_id)
+    let raft_files = RaftFiles::read(volume(files).path()).unwrap();
+    let ids = raft_files.peers.into_iter().map(|peer| peer.id);
+    (ids.collect(), raft_files.cluster_id)
 }
 
 fn noise() -> impl Strategy<Value = Vec<u8>> {
@@ -164,9 +169,9 @@ proptest! {
 
     #[test]
     fn kv_values_do_not_affect_membership(before in noise(), layout in 0..3_usize, after in noise()) {
-        let other = layouts("68af913c-e0bd-dbaf-b45e-1706f3382a60", b"");
-        let copy = other[layout].iter().flat_map(|(_, bytes)| bytes.clone()).collect();
-        for files in layouts("own", &[before, copy, after].concat()) {
+        let other_cluster = layouts("68af913c-e0bd-dbaf-b45e-1706f3382a60", b"");
+        let foreign_files = other_cluster[layout].iter().flat_map(|(_, bytes)| bytes.clone()).collect();
+        for files in layouts("own", &[before, foreign_files, after].concat()) {
             prop_assert_eq!(read(&files), (vec!["own".to_owned()], Some("own".to_owned())));
         }
     }
@@ -186,10 +191,10 @@ proptest! {
 #[test]
 fn ignores_entries_superseded_by_later_segment() {
     assert_eq!(read(&[]), (Vec::new(), None));
-    let later = segment(&[(3, COMMAND, kv_write(b""))]);
+    let later_segment = segment(&[(3, COMMAND, kv_write(b""))]);
     let files = [
         ("wal/1.wal", segment(&log_of("own", b""))),
-        ("wal/3.wal", later),
+        ("wal/3.wal", later_segment),
     ];
     assert_eq!(read(&files).0, ["first"]);
 }
@@ -197,9 +202,14 @@ fn ignores_entries_superseded_by_later_segment() {
 #[test]
 fn reads_database_written_by_consul() {
     let volume = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/format-1/volume");
-    let found = RaftFiles::read(&volume).unwrap();
+    let raft_files = RaftFiles::read(&volume).unwrap();
     let id = fs::read_to_string(volume.join("node-id")).unwrap();
-    assert!(found.peers.iter().any(|peer| peer.id == id && peer.voter));
+    assert!(
+        raft_files
+            .peers
+            .iter()
+            .any(|peer| peer.id == id && peer.voter)
+    );
 }
 
 #[test]
@@ -218,22 +228,28 @@ fn replay_only_considers_live_entries_after_snapshot() {
     let proxy = register(json!({"Kind": "connect-proxy"}));
     let native = register(json!({"Connect": {"Native": true}}));
     let chunk = |index| (index, vec![22], &[8, 1][..]);
-    let whole = |index, data| (index, data, &[][..]);
-    // The snapshot's last index is 9.
+    let unchunked = |index, data| (index, data, &[][..]);
+    // The snapshot's last index is 9. Command type 22 is a config entry, and 169 a WAL checkpoint.
     for (log, expected) in [
         (vec![], (false, None)),
         (vec![chunk(9), chunk(10)], (true, Some(false))),
-        (vec![whole(8, vec![22]), chunk(9)], (false, Some(false))),
+        (vec![unchunked(8, vec![22]), chunk(9)], (false, Some(false))),
         (
-            vec![chunk(11), whole(10, kv_write(b""))],
+            vec![chunk(11), unchunked(10, kv_write(b""))],
             (false, Some(false)),
         ),
         (vec![(10, vec![169], &checkpoint[..])], (false, Some(false))),
-        (vec![whole(10, vec![22])], (false, Some(true))),
-        (vec![whole(10, proxy)], (false, Some(true))),
-        (vec![whole(10, native)], (false, Some(true))),
-        (vec![whole(10, register(json!({})))], (false, Some(false))),
-        (vec![whole(10, register(json!(null)))], (false, Some(false))),
+        (vec![unchunked(10, vec![22])], (false, Some(true))),
+        (vec![unchunked(10, proxy)], (false, Some(true))),
+        (vec![unchunked(10, native)], (false, Some(true))),
+        (
+            vec![unchunked(10, register(json!({})))],
+            (false, Some(false)),
+        ),
+        (
+            vec![unchunked(10, register(json!(null)))],
+            (false, Some(false)),
+        ),
     ] {
         let payloads = log.iter().map(|(index, data, extensions)| {
             let header = [*index, 1, COMMAND as u8, data.len() as u8];

@@ -37,16 +37,21 @@ pub async fn ensure(acl: &Acl, policies: &Policies, tokens: &Tokens) -> Result<(
     Ok(())
 }
 
-async fn ensure_policy(acl: &Acl, tokens: &Tokens, file: &str, rules: &str) -> Result<(), Error> {
-    let name = format!("consul-{file}");
+async fn ensure_policy(
+    acl: &Acl,
+    tokens: &Tokens,
+    file_stem: &str,
+    rules: &str,
+) -> Result<(), Error> {
+    let name = format!("consul-{file_stem}");
     let existing = acl.policy(&tokens.management, &name).await?;
     let is_new = existing.is_none();
-    let Some(id) = id_to_write(file, existing, rules) else {
+    let Some(id) = id_to_write(file_stem, existing, rules) else {
         return Ok(());
     };
     let policy = AclPolicy {
         id,
-        description: description(file, rules),
+        description: description(file_stem, rules),
         rules: rules.to_owned(),
         name,
     };
@@ -58,30 +63,31 @@ async fn ensure_policy(acl: &Acl, tokens: &Tokens, file: &str, rules: &str) -> R
 
 /// Returns the ID under which to write the policy, which is empty for a new one. Returns `None` if
 /// the policy is up to date, or was edited in Consul and must not be overwritten.
-fn id_to_write(file: &str, existing: Option<AclPolicy>, rules: &str) -> Option<String> {
+fn id_to_write(file_stem: &str, existing: Option<AclPolicy>, rules: &str) -> Option<String> {
     let Some(existing) = existing else {
         return Some(String::new());
     };
-    let is_unedited = existing.description == description(file, &existing.rules);
+    let is_unedited = existing.description == description(file_stem, &existing.rules);
     (existing.rules != rules && is_unedited).then_some(existing.id)
 }
 
 /// Returns a policy's description: its source file, and a checksum of the rules that reveals manual
 /// edits. [`id_to_write`] compares against stored descriptions, so the format must not change.
-fn description(file: &str, rules: &str) -> String {
+fn description(file_stem: &str, rules: &str) -> String {
     let hash = digest(&SHA256, rules.as_bytes());
     let hash: String = hash
         .as_ref()
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
-    format!("deploy/policies/{file}.hcl, SHA-256 {hash}")
+    format!("deploy/policies/{file_stem}.hcl, SHA-256 {hash}")
 }
 
-async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Error> {
-    let secret = secret_name(file);
-    // A user-provided Secret may have no token. Consul would generate one that no agent could use.
-    let Some(token) = tokens.agents.get(file).into_iter().flatten().next() else {
+async fn ensure_token(acl: &Acl, tokens: &Tokens, file_stem: &str) -> Result<(), Error> {
+    let secret = secret_name(file_stem);
+    // A user-provided Secret may have no token. Skip it, because Consul would generate a random
+    // token that no agent has.
+    let Some(token) = tokens.agents.get(file_stem).into_iter().flatten().next() else {
         return Ok(());
     };
     if acl.accessor_id(token).await?.is_some() {
@@ -95,7 +101,7 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Erro
         );
         return Ok(());
     }
-    let grant = Grant::Policy(&format!("consul-{file}"));
+    let grant = Grant::Policy(&format!("consul-{file_stem}"));
     acl.create_token(
         &tokens.management,
         token,
@@ -113,21 +119,21 @@ mod tests {
 
     #[test]
     fn updates_only_policies_not_edited_in_consul() {
-        let policy = |rules: &str, described: &str| {
+        let policy = |rules: &str, checksummed_rules: &str| {
             Some(AclPolicy {
                 id: "id".to_owned(),
                 name: "consul-a".to_owned(),
-                description: description("a", described),
+                description: description("a", checksummed_rules),
                 rules: rules.to_owned(),
             })
         };
-        for (existing, written) in [
+        for (existing, expected_id) in [
             (None, Some("")),
             (policy("new", "new"), None),
             (policy("old", "old"), Some("id")),
             (policy("changed", "old"), None),
         ] {
-            assert_eq!(id_to_write("a", existing, "new").as_deref(), written);
+            assert_eq!(id_to_write("a", existing, "new").as_deref(), expected_id);
         }
     }
 }

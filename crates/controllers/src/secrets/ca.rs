@@ -90,16 +90,16 @@ pub fn is_valid_for(
     names: &[String],
     time: SystemTime,
 ) -> bool {
-    let read = |text: &str| -> Vec<CertificateDer> {
+    let parse_pem = |text: &str| -> Vec<CertificateDer> {
         CertificateDer::pem_slice_iter(text.as_bytes())
             .flatten()
             .collect()
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(read(ca_bundle));
+    roots.add_parsable_certificates(parse_pem(ca_bundle));
     let provider = Arc::new(convene_network::tls::provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    let chain = read(certificate);
+    let chain = parse_pem(certificate);
     let (Ok(verifier), Some((leaf, intermediates))) = (verifier, chain.split_first()) else {
         return false;
     };
@@ -140,10 +140,11 @@ impl CertificateAuthority {
         let common_name = names.first().map_or("", String::as_str);
         let mut params = params(common_name, now, CERTIFICATE_VALIDITY);
         params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
-        // For `kubectl exec consul-server-0 -- consul …`.
-        let local = ["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
-        let local = CertificateParams::new(local)?.subject_alt_names;
-        params.subject_alt_names.extend(local);
+        // Add the loopback names, so that `kubectl exec consul-server-0 -- consul …` can verify the
+        // certificate.
+        let loopback_names = ["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
+        let loopback_names = CertificateParams::new(loopback_names)?.subject_alt_names;
+        params.subject_alt_names.extend(loopback_names);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![
             KeyUsagePurpose::DigitalSignature,
@@ -165,9 +166,9 @@ impl CertificateAuthority {
         })
     }
 
-    /// Replaces the certificate's issuer with the CA's exact subject, and signs it again. Verifiers
-    /// compare these names byte for byte, and rcgen cannot encode every name, such as one with two
-    /// organizational units.
+    /// Replaces the certificate's issuer with the CA's exact subject, and signs the certificate
+    /// again. Verifiers compare issuer and subject byte for byte, and rcgen cannot encode every
+    /// name, such as one with two organizational units.
     fn replace_issuer(&self, certificate: &[u8]) -> Result<Vec<u8>, Error> {
         let [content, algorithm, _] = elements(certificate)?
             .try_into()
@@ -184,6 +185,7 @@ impl CertificateAuthority {
     }
 }
 
+/// Returns the parameters for a certificate with the common name `name`, valid from `now`.
 fn params(name: &str, now: SystemTime, validity: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -200,15 +202,18 @@ fn to_pem(label: &str, content: &[u8]) -> String {
 }
 
 /// Parses a private key. ring only supports PKCS#8, but Consul's CLI writes SEC1 and some tools
-/// write PKCS#1. Both are converted by wrapping them with their algorithm identifier.
+/// write PKCS#1. Those two formats are converted to PKCS#8 by wrapping the key with its algorithm
+/// identifier. For SEC1, each supported curve is tried.
 fn read_key(text: &str) -> Result<KeyPair, Error> {
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| Error::Key)?;
-    let to_pkcs8 = |kind: &[u64], curve: Option<&[u64]>| {
+    let to_pkcs8 = |algorithm: &[u64], curve: Option<&[u64]>| {
         yasna::construct_der(|writer| {
             writer.write_sequence(|writer| {
                 writer.next().write_u8(0);
                 writer.next().write_sequence(|writer| {
-                    writer.next().write_oid(&ObjectIdentifier::from_slice(kind));
+                    writer
+                        .next()
+                        .write_oid(&ObjectIdentifier::from_slice(algorithm));
                     match curve {
                         Some(curve) => {
                             writer
@@ -230,8 +235,8 @@ fn read_key(text: &str) -> Result<KeyPair, Error> {
         PrivateKeyDer::Pkcs1(_) => vec![to_pkcs8(RSA, None)],
         _ => vec![key.secret_der().to_vec()],
     };
-    let mut read = candidates.into_iter().map(KeyPair::try_from);
-    read.find_map(Result::ok).ok_or(Error::Key)
+    let mut parsed_keys = candidates.into_iter().map(KeyPair::try_from);
+    parsed_keys.find_map(Result::ok).ok_or(Error::Key)
 }
 
 /// Splits a DER sequence into its encoded elements.

@@ -27,13 +27,15 @@ const RENEW_BEFORE: Duration = Duration::from_hours(335 * 24);
 /// clients must trust.
 pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, Error> {
     let now = SystemTime::now();
-    let certificate = objects.secret(SERVER_SECRET).await?;
-    let mut trusted = objects.config_map(CA_CONFIG_MAP).await?;
-    if certificate
+    let server_secret = objects.secret(SERVER_SECRET).await?;
+    let mut ca_config_map = objects.config_map(CA_CONFIG_MAP).await?;
+    if server_secret
         .as_ref()
         .is_some_and(|secret| !secret.is_managed)
     {
-        let ca_bundle = trusted.as_ref().and_then(|map| map.text(CA_BUNDLE_KEY));
+        let ca_bundle = ca_config_map
+            .as_ref()
+            .and_then(|map| map.text(CA_BUNDLE_KEY));
         return ca_bundle.map(str::to_owned).ok_or_else(|| {
             Error::Unusable(
                 "the Secret consul-server-tls is user-provided, so you must also create the \
@@ -45,12 +47,12 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
     }
     let ca_pair = match objects.secret(CA_SECRET).await? {
         Some(secret) => certificate_in(&secret),
-        None => create_ca(objects, trusted.as_mut(), now).await?,
+        None => create_ca(objects, ca_config_map.as_mut(), now).await?,
     };
     // Parse the key even if no renewal is due, so that a bad key is reported now, not in a month.
     let authority = CertificateAuthority::read(&ca_pair.certificate, &ca_pair.key)
         .map_err(|error| Error::Unusable(format!("the Secret {CA_SECRET} is unusable: {error}")))?;
-    let trusted = match trusted {
+    let ca_bundle = match ca_config_map {
         Some(map) => map.text(CA_BUNDLE_KEY).unwrap_or_default().to_owned(),
         None => {
             let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), ca_pair.certificate.clone())]);
@@ -58,39 +60,39 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
             ca_pair.certificate
         }
     };
-    let is_fresh = certificate.as_ref().is_some_and(|secret| {
+    let is_fresh = server_secret.as_ref().is_some_and(|secret| {
         let certificate = secret.text(CERTIFICATE_KEY).unwrap_or_default();
-        is_valid_for(certificate, &trusted, &names.required, now + RENEW_BEFORE)
+        is_valid_for(certificate, &ca_bundle, &names.required, now + RENEW_BEFORE)
     });
     if is_fresh {
-        return Ok(trusted);
+        return Ok(ca_bundle);
     }
-    let mut new = authority.sign(&names.all, now)?;
-    if !is_valid_for(&new.certificate, &trusted, &names.required, now) {
+    let mut new_pair = authority.sign(&names.all, now)?;
+    if !is_valid_for(&new_pair.certificate, &ca_bundle, &names.required, now) {
         // A user-provided CA may have name constraints that exclude the optional names, so retry
         // with only the required ones.
-        new = authority.sign(&names.required, now)?;
+        new_pair = authority.sign(&names.required, now)?;
     }
-    if !is_valid_for(&new.certificate, &trusted, &names.required, now) {
+    if !is_valid_for(&new_pair.certificate, &ca_bundle, &names.required, now) {
         return Err(Error::Unusable(format!(
             "the CA in the Secret {CA_SECRET} is not the one in the ConfigMap {CA_CONFIG_MAP}, \
              which all agents trust, or its key does not match its certificate"
         )));
     }
-    match certificate {
+    match server_secret {
         Some(old) => {
             objects
-                .update_secret(SERVER_SECRET, &old, &secret_data(&new))
+                .update_secret(SERVER_SECRET, &old, &secret_data(&new_pair))
                 .await?;
             info!("renewed the servers' certificate");
         }
         None => {
             objects
-                .create_secret(SERVER_SECRET, &secret_data(&new))
+                .create_secret(SERVER_SECRET, &secret_data(&new_pair))
                 .await?
         }
     }
-    Ok(trusted)
+    Ok(ca_bundle)
 }
 
 /// Returns the server certificate and key. Missing values are empty.
@@ -101,11 +103,11 @@ pub async fn read(objects: &ObjectStore) -> Result<CertificateWithKey, Error> {
 }
 
 /// Describes what is wrong with the server certificate, which may be user-provided, or returns
-/// `None` if it is usable. `servers_name` is the hostname that servers verify on each other.
+/// `None` if it is usable. `server_hostname` is the hostname that servers verify on each other.
 pub fn validation_error(
     server_pair: &CertificateWithKey,
     ca_bundle: &str,
-    servers_name: &str,
+    server_hostname: &str,
 ) -> Option<String> {
     if server_pair.certificate.is_empty() || server_pair.key.is_empty() {
         return Some(format!(
@@ -114,7 +116,7 @@ pub fn validation_error(
     }
     // Backups and `helm test` connect to `localhost`, and the `consul` CLI in this controller's
     // container connects to the `consul` Service.
-    let mut names = vec![servers_name, "localhost", "consul"];
+    let mut names = vec![server_hostname, "localhost", "consul"];
     let now = SystemTime::now();
     names.retain(|name| !is_valid_for(&server_pair.certificate, ca_bundle, &[(*name).into()], now));
     // Only the names that failed verification remain. If there are none, there is no problem.
@@ -127,14 +129,14 @@ pub fn validation_error(
 }
 
 /// Creates a CA. If a bundle already exists, the new CA is appended to it, because agents must
-/// trust both until all servers have new certificates.
+/// trust both the old and the new CA until all servers have new certificates.
 async fn create_ca(
     objects: &ObjectStore,
-    trusted: Option<&mut StoredObject>,
+    ca_config_map: Option<&mut StoredObject>,
     now: SystemTime,
 ) -> Result<CertificateWithKey, Error> {
     let new = ca::create(now)?;
-    if let Some(map) = trusted {
+    if let Some(map) = ca_config_map {
         if !map.is_managed {
             return Err(Error::Unusable(format!(
                 "the ConfigMap {CA_CONFIG_MAP} exists, but the CA's private key is missing, so no \
@@ -146,10 +148,10 @@ async fn create_ca(
             .data
             .get(CA_BUNDLE_KEY)
             .map_or("", |text| text.trim_end());
-        let both = format!("{old}\n{}", new.certificate)
+        let ca_bundle = format!("{old}\n{}", new.certificate)
             .trim_start()
             .to_owned();
-        let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), both)]);
+        let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), ca_bundle)]);
         objects.update_config_map(CA_CONFIG_MAP, map, &data).await?;
         map.data = data;
         warn!(
@@ -184,18 +186,20 @@ mod tests {
     #[test]
     fn certificate_needs_required_names_and_trusted_ca() {
         let now = SystemTime::now();
-        let [own, other] = [(); 2].map(|()| ca::create(now).unwrap());
-        let authority = CertificateAuthority::read(&own.certificate, &own.key).unwrap();
-        for (names, trusted, is_valid) in [
-            (&["server.dc1.consul", "consul"][..], &own, true),
-            (&["server.dc1.consul", "consul"], &other, false),
-            (&["server.dc2.consul", "consul"], &own, false),
-            (&["server.dc1.consul"], &own, false),
+        let [issuing_ca, other_ca] = [(); 2].map(|()| ca::create(now).unwrap());
+        let authority =
+            CertificateAuthority::read(&issuing_ca.certificate, &issuing_ca.key).unwrap();
+        for (names, trusted_ca, is_valid) in [
+            (&["server.dc1.consul", "consul"][..], &issuing_ca, true),
+            (&["server.dc1.consul", "consul"], &other_ca, false),
+            (&["server.dc2.consul", "consul"], &issuing_ca, false),
+            (&["server.dc1.consul"], &issuing_ca, false),
         ] {
             let names: Vec<_> = names.iter().map(ToString::to_string).collect();
             let server_pair = authority.sign(&names, now).unwrap();
-            let found = validation_error(&server_pair, &trusted.certificate, "server.dc1.consul");
-            assert_eq!(found.is_none(), is_valid, "{names:?}");
+            let problem =
+                validation_error(&server_pair, &trusted_ca.certificate, "server.dc1.consul");
+            assert_eq!(problem.is_none(), is_valid, "{names:?}");
         }
     }
 }

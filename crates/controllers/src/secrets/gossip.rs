@@ -39,7 +39,7 @@ fn has_key(entries: &ObjectData) -> bool {
             Some((_, "hcl")) => Format::Hcl,
             _ => continue,
         };
-        // Consul reports an invalid file itself, by refusing to start.
+        // Ignore parse errors. Consul reports an invalid file itself, by refusing to start.
         let _ = config.merge(text.as_bytes(), format);
     }
     config.text("encrypt").is_some()
