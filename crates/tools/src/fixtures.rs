@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+/// Deserializes a JSON literal into the type that the caller expects.
 pub fn typed<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
@@ -16,11 +17,13 @@ pub fn merge<T: Serialize + DeserializeOwned>(object: &mut T, change: &Value) {
     *object = typed(value);
 }
 
+/// Returns `view` after applying `change` to it.
 pub fn changed(mut view: ClusterState, change: impl FnOnce(&mut ClusterState)) -> ClusterState {
     change(&mut view);
     view
 }
 
+/// Returns the value inside `fact`. Panics if it is unknown.
 pub fn known<T>(fact: &mut Known<T>) -> &mut T {
     let Known::Is(fact) = fact else {
         panic!("unknown")
@@ -28,28 +31,28 @@ pub fn known<T>(fact: &mut Known<T>) -> &mut T {
     fact
 }
 
-pub fn agent(view: &mut ClusterState, number: usize) -> &mut AgentState {
-    known(&mut view.servers[number].agent)
+pub fn agent(view: &mut ClusterState, server_index: usize) -> &mut AgentState {
+    known(&mut view.servers[server_index].agent)
 }
 
-pub fn disk(view: &mut ClusterState, number: usize) -> &mut DiskState {
-    known(&mut view.servers[number].disk)
+pub fn disk(view: &mut ClusterState, server_index: usize) -> &mut DiskState {
+    known(&mut view.servers[server_index].disk)
 }
 
 /// Asserts that the runbook shows `output` for `command`. With `UPDATE` set, rewrites the runbook
 /// instead.
 pub fn assert_matches_runbook(command: &str, output: &str) {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbook.md");
-    let (page, begin) = (
+    let (page, block_start) = (
         std::fs::read_to_string(path).unwrap(),
         format!("```console\n$ {command}\n"),
     );
-    let (before, rest) = page.split_once(&begin).unwrap();
-    let (shown, after) = rest.split_once("\n```\n").unwrap();
+    let (before, rest) = page.split_once(&block_start).unwrap();
+    let (documented_output, after) = rest.split_once("\n```\n").unwrap();
     let output = anstream::adapter::strip_str(output).to_string();
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(path, format!("{before}{begin}{output}\n```\n{after}")).unwrap();
+        std::fs::write(path, format!("{before}{block_start}{output}\n```\n{after}")).unwrap();
     } else {
-        assert_eq!(shown, output, "run `make reference`");
+        assert_eq!(documented_output, output, "run `make reference`");
     }
 }

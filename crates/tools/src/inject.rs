@@ -3,9 +3,9 @@
 //! Objects are edited as untyped JSON values, because typed structs would drop unknown fields. Only
 //! what is missing gets added, so the command is idempotent.
 
-// Reading a JSON value by index yields null instead of panicking, and a value's type is known
-// before it is modified. A mutable index inserts a missing key as null, so use one only for
-// assignment.
+// Indexing a JSON value does not panic here: a read yields null if the key is missing, and the code
+// checks a value's type before modifying it. A mutable index inserts a missing key as null, so use
+// a mutable index only for assignment.
 #![allow(clippy::indexing_slicing)]
 
 mod changes;
@@ -25,7 +25,7 @@ use convene_report::Failure;
 use documents::Manifest;
 use serde_json::Value;
 use stateful_set::ServerSet;
-use values::{name, update};
+use values::{name, update_generated};
 
 /// The output of [`inject`].
 #[derive(Debug)]
@@ -65,21 +65,21 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
                 changes.record_object("updated", object, ": also binds the new ServiceAccount");
             }
         }
-        let mut new = Vec::new();
+        let mut new_objects = Vec::new();
         for wanted in servers.companion_objects()? {
             match manifest.find(&wanted) {
                 None => {
                     changes.record_object("added", &wanted, "");
-                    new.push(wanted);
+                    new_objects.push(wanted);
                 }
                 Some(existing) => {
-                    if update(existing, &wanted) {
+                    if update_generated(existing, &wanted) {
                         changes.record_object("updated", existing, "");
                     }
                 }
             }
         }
-        manifest.insert(position, new);
+        manifest.insert(position, new_objects);
         let mut lines = vec![format!("{title}:")];
         lines.extend(changes.list());
         lines.extend(servers.notes(&changes));
@@ -97,9 +97,12 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
     if manifest.remove_server_fields() {
         report.push("removed server-generated fields, such as `uid` and `status`".to_owned());
     }
-    let (manifest, dropped) = manifest.print()?;
-    if !dropped.is_empty() {
-        let lines: Vec<String> = dropped.iter().map(ToString::to_string).collect();
+    let (manifest, dropped_comment_lines) = manifest.print()?;
+    if !dropped_comment_lines.is_empty() {
+        let lines: Vec<String> = dropped_comment_lines
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         report.push(format!(
             "dropped the comments on lines {}",
             lines.join(", ")
@@ -109,8 +112,8 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
 }
 
 /// Returns advice if `object` is a Deployment of Consul servers, which `inject` does not modify.
-fn deployment_note(object: &Value, all: &[Value]) -> Option<String> {
-    if object["kind"] != "Deployment" || matches!(ServerSet::find(object, all), Ok(None)) {
+fn deployment_note(object: &Value, input: &[Value]) -> Option<String> {
+    if object["kind"] != "Deployment" || matches!(ServerSet::find(object, input), Ok(None)) {
         return None;
     }
     Some(format!(

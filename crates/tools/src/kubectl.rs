@@ -98,7 +98,7 @@ impl Kubectl {
             .spawn()?;
         let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let mut lines = BufReader::new(stdout).lines();
-        // Forwarding from 127.0.0.1:40123 -> 8500
+        // kubectl's first line has the local address: "Forwarding from 127.0.0.1:40123 -> 8500".
         let line = timeout(CONNECT_TIMEOUT, lines.next_line()).await??;
         let Some(address) =
             line.and_then(|line| line.split(' ').find_map(|word| word.parse().ok()))
@@ -145,9 +145,9 @@ impl Kubectl {
 
 /// Whether `kubectl delete` supports `--interactive`. Older versions reject the flag.
 pub async fn supports_interactive() -> bool {
-    let mut help = command(&["delete".to_owned(), "--help".to_owned()]);
-    let help = run_with_timeout(&mut help, CONNECT_TIMEOUT).await;
-    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--interactive"))
+    let mut help_command = command(&["delete".to_owned(), "--help".to_owned()]);
+    let output = run_with_timeout(&mut help_command, CONNECT_TIMEOUT).await;
+    output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("--interactive"))
 }
 
 /// Builds a `kubectl` command in its own process group, so that Ctrl-C cannot interrupt it halfway.

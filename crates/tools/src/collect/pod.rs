@@ -18,7 +18,8 @@ const STARTUP_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 const TERMINATION_MARGIN: SignedDuration = SignedDuration::from_secs(30);
 /// The exit codes of an agent that a rescue killed with SIGQUIT or SIGKILL.
 const RESCUE_EXIT_CODES: [i32; 2] = [2, 137];
-/// An agent that fails at startup exits within this time.
+/// An agent that exits within this time after starting has crashed at startup, and was not killed
+/// by a rescue.
 const STARTUP_CRASH_WINDOW: SignedDuration = SignedDuration::from_secs(5);
 /// The maximum time between an agent's exit and a rescue's last step for the exit to be attributed
 /// to that rescue.
@@ -35,18 +36,19 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
         .status
         .iter()
         .flat_map(|status| &status.container_statuses);
-    let status = statuses.flatten().find(|one| one.name == container);
-    let current = status.and_then(|status| status.state.as_ref());
+    let status = statuses.flatten().find(|status| status.name == container);
+    let container_state = status.and_then(|status| status.state.as_ref());
     server.created = pod.creation_timestamp().map(|time| time.0);
-    server.started = current.and_then(|state| Some(state.running.as_ref()?.started_at.as_ref()?.0));
+    server.started =
+        container_state.and_then(|state| Some(state.running.as_ref()?.started_at.as_ref()?.0));
     server.starts = status.map_or(0, |status| {
         let has_started = status.container_id.is_some() || server.started.is_some();
         status.restart_count + i32::from(has_started)
     });
-    server.state = if node.is_some_and(|node| !is_reachable(node)) || is_abandoned(pod, now) {
+    server.state = if node.is_some_and(|node| !is_reachable(node)) || is_kubelet_gone(pod, now) {
         PodState::NodeUnreachable
     } else {
-        state(
+        pod_state(
             pod,
             status,
             now.duration_since(server.created.unwrap_or_default()),
@@ -75,7 +77,7 @@ pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
 /// Marks a container as restarting instead of crashed if a rescue killed its agent. `last_step_at`
 /// is the time of the rescue's last step.
 pub fn attribute_exit_to_rescue(server: &mut Server, container: &str, last_step_at: Timestamp) {
-    let is_by_rescue = last_termination(server, container).is_some_and(|terminated| {
+    let was_killed_by_rescue = last_termination(server, container).is_some_and(|terminated| {
         let times = terminated
             .started_at
             .as_ref()
@@ -87,7 +89,7 @@ pub fn attribute_exit_to_rescue(server: &mut Server, container: &str, last_step_
                     && finished.0.duration_since(last_step_at).abs() < RESCUE_WINDOW
             })
     });
-    if is_by_rescue && matches!(server.state, PodState::Down(_)) {
+    if was_killed_by_rescue && matches!(server.state, PodState::Down(_)) {
         server.state =
             PodState::Transitioning("is restarting, because a rescue stopped its agent".into());
     }
@@ -100,7 +102,7 @@ pub fn last_termination<'a>(
 ) -> Option<&'a ContainerStateTerminated> {
     let statuses = server.pod.as_ref()?.status.as_ref()?;
     let mut statuses = statuses.container_statuses.iter().flatten();
-    let status = statuses.find(|one| one.name == container)?;
+    let status = statuses.find(|status| status.name == container)?;
     [&status.state, &status.last_state]
         .into_iter()
         .find_map(|state| state.as_ref()?.terminated.as_ref())
@@ -110,16 +112,18 @@ pub fn last_termination<'a>(
 pub fn unfinished_init(server: &Server) -> Option<String> {
     let pod = server.pod.as_ref()?;
     unmet_condition(pod, "Initialized")?;
-    // Init containers start in order, so an earlier one that is still running is a sidecar.
+    // Init containers start in order, so only the last one that started can be blocking. An earlier
+    // one that is still running is a sidecar.
     let mut statuses = pod
         .status
         .as_ref()?
         .init_container_statuses
         .iter()
         .flatten();
-    let last = statuses.rfind(|status| status.container_id.is_some())?;
-    let terminated = (last.state.as_ref()).and_then(|state| state.terminated.as_ref());
-    (terminated.is_none_or(|terminated| terminated.exit_code != 0)).then(|| last.name.clone())
+    let last_started = statuses.rfind(|status| status.container_id.is_some())?;
+    let terminated = (last_started.state.as_ref()).and_then(|state| state.terminated.as_ref());
+    (terminated.is_none_or(|terminated| terminated.exit_code != 0))
+        .then(|| last_started.name.clone())
 }
 
 pub fn is_out_of_memory(terminated: &ContainerStateTerminated) -> bool {
@@ -130,27 +134,29 @@ fn is_reachable(node: &Node) -> bool {
     let conditions = node.status.iter().flat_map(|status| &status.conditions);
     !conditions
         .flatten()
-        .any(|one| one.type_ == "Ready" && one.status == "Unknown")
+        .any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }
 
-/// Whether the Pod's status shows that its kubelet is gone. In that case Kubernetes marks the Pod
-/// as not ready, but not its containers.
-fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
-    let has_gates = pod
+/// Whether the Pod shows that its kubelet is gone: it still exists long after its deletion
+/// deadline, or Kubernetes has marked it as not ready while its containers still appear ready.
+fn is_kubelet_gone(pod: &Pod, now: Timestamp) -> bool {
+    let has_readiness_gates = pod
         .spec
         .as_ref()
         .is_some_and(|spec| spec.readiness_gates.is_some());
-    // With fast failover, the leader marks a Pod the same way even if its node is healthy.
+    // Even on a healthy node, ready containers can be in a Pod that is not ready: because of a
+    // readiness gate, or because the leader marked an unresponsive server's Pod (fast failover).
     let is_marked_by_leader = unmet_condition(pod, "Ready")
         .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
     match &pod.metadata.deletion_timestamp {
         Some(deadline) => now.duration_since(deadline.0) > TERMINATION_MARGIN,
-        None if has_gates || is_marked_by_leader => false,
+        None if has_readiness_gates || is_marked_by_leader => false,
         None => !is_ready(pod) && has_condition(pod, "ContainersReady"),
     }
 }
 
-fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> PodState {
+/// Classifies a Pod on a reachable node. `status` is that of the Consul container.
+fn pod_state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> PodState {
     if pod.metadata.deletion_timestamp.is_some() {
         return PodState::Transitioning("is terminating".to_owned());
     }

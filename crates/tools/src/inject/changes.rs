@@ -23,7 +23,7 @@ impl Changes {
         if before == after {
             return;
         }
-        // Probes and hooks are replaced as a whole.
+        // Probes and hooks are replaced as a whole, so report each as one change.
         let is_atomic = path.ends_with("Probe") || path.ends_with("preStop");
         match (children(before), children(after)) {
             (Some(old), Some(new)) if !is_atomic => {
@@ -62,9 +62,10 @@ impl Changes {
                 }
             }
             _ => {
-                let shown = scalar(value).or_else(|| scalar(&value["value"]));
-                let shown = shown.map(|value| format!(": {value}"));
-                self.record("added", path, &shown.unwrap_or_default());
+                // An environment variable is an object with its value in the field `value`.
+                let printed_value = scalar(value).or_else(|| scalar(&value["value"]));
+                let details = printed_value.map(|value| format!(": {value}"));
+                self.record("added", path, &details.unwrap_or_default());
             }
         }
     }
@@ -103,8 +104,8 @@ fn join(path: &str, key: &str) -> String {
     }
 }
 
-/// Returns the fields of an object, or the items of a list by their merge keys. `None` for scalars
-/// and for lists without such keys.
+/// Returns the fields of an object, or the items of a list keyed by their `mountPath` or `name`.
+/// `None` for scalars and for lists without such keys.
 fn children(value: &Value) -> Option<Vec<(&str, &Value)>> {
     match value {
         Value::Object(fields) => Some(

@@ -1,7 +1,7 @@
 //! Parses a manifest the way kubectl does, and prints it again. Unmodified documents are preserved
 //! byte for byte.
 
-use super::values::is_same;
+use super::values::is_same_object;
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
 use serde_saphyr::granit_parser::{self, Event, Parser};
@@ -35,10 +35,10 @@ impl Manifest {
             });
         }
         let mut documents = Vec::new();
-        let mut line = 0;
-        for text in split(text) {
-            documents.push(Document::new(text, parse(text, line)?));
-            line += text.lines().count();
+        let mut preceding_lines = 0;
+        for text in split_documents(text) {
+            documents.push(Document::new(text, parse(text, preceding_lines)?));
+            preceding_lines += text.lines().count();
         }
         Ok(Self {
             documents,
@@ -50,7 +50,9 @@ impl Manifest {
     pub fn positions(&self) -> Vec<Position> {
         let documents = self.documents.iter().enumerate();
         documents
-            .flat_map(|(at, document)| (0..document.objects().len()).map(move |item| (at, item)))
+            .flat_map(|(index, document)| {
+                (0..document.objects().len()).map(move |item| (index, item))
+            })
             .collect()
     }
 
@@ -74,11 +76,11 @@ impl Manifest {
     /// Returns the object with the same kind, name and namespace as `object`.
     pub fn find(&mut self, object: &Value) -> Option<&mut Value> {
         let positions = self.positions().into_iter();
-        let mut same = positions.filter(|position| {
+        let mut matches = positions.filter(|position| {
             self.get(*position)
-                .is_some_and(|other| is_same(other, object))
+                .is_some_and(|other| is_same_object(other, object))
         });
-        let position = same.next()?;
+        let position = matches.next()?;
         self.get_mut(position)
     }
 
@@ -97,17 +99,17 @@ impl Manifest {
             }
             return;
         }
-        let new = objects.into_iter().map(|value| Document {
+        let new_documents = objects.into_iter().map(|value| Document {
             value,
             ..Document::default()
         });
-        self.documents.splice(document..document, new);
+        self.documents.splice(document..document, new_documents);
     }
 
     /// Removes server-generated fields from the objects of each modified document, since the API
-    /// server would otherwise refuse to recreate them. Returns whether there were any.
+    /// server would otherwise refuse to recreate the objects. Returns whether any were removed.
     pub fn remove_server_fields(&mut self) -> bool {
-        let mut found = false;
+        let mut removed_any = false;
         for position in self.positions() {
             if !self
                 .documents
@@ -134,22 +136,23 @@ impl Manifest {
                     metadata.shift_remove(field);
                 }
                 object.shift_remove("status");
-                found = true;
+                removed_any = true;
             }
         }
-        found
+        removed_any
     }
 
     /// Returns the manifest's text, and the input line numbers of the comments that were dropped.
     pub fn print(&self) -> Result<(String, Vec<usize>), Failure> {
-        let (mut text, mut dropped, mut line) = (String::new(), Vec::new(), 0);
+        let (mut text, mut dropped_comment_lines) = (String::new(), Vec::new());
+        let mut preceding_lines = 0;
         for document in &self.documents {
             if document.value == document.original {
-                let first = document
+                let first_significant_line = document
                     .text
                     .lines()
                     .find(|line| has_content(line) || is_separator(line));
-                separate(&mut text, first.is_some_and(is_separator));
+                separate(&mut text, first_significant_line.is_some_and(is_separator));
                 text += &document.text;
             } else if self.is_json {
                 text += &format!("{:#}\n", document.value);
@@ -158,28 +161,28 @@ impl Manifest {
                 separate(&mut text, header.lines().any(is_separator));
                 text += header;
                 text += &document.render()?;
-                let comments = comments(&document.text);
-                dropped.extend(
-                    comments
+                // Rendering drops every comment below the header.
+                dropped_comment_lines.extend(
+                    comment_lines(&document.text)
                         .into_iter()
                         .filter(|number| *number > header.lines().count())
-                        .map(|number| line + number),
+                        .map(|number| preceding_lines + number),
                 );
             }
-            line += document.text.lines().count();
+            preceding_lines += document.text.lines().count();
         }
         // Keep CRLF line endings if the input used them throughout.
-        let input = || {
+        let input_lines = || {
             self.documents
                 .iter()
                 .flat_map(|document| document.text.split_inclusive('\n'))
         };
-        if input().any(|line| line.ends_with("\r\n"))
-            && !input().any(|line| line.ends_with('\n') && !line.ends_with("\r\n"))
+        if input_lines().any(|line| line.ends_with("\r\n"))
+            && !input_lines().any(|line| line.ends_with('\n') && !line.ends_with("\r\n"))
         {
             text = text.replace("\r\n", "\n").replace('\n', "\r\n");
         }
-        Ok((text, dropped))
+        Ok((text, dropped_comment_lines))
     }
 }
 
@@ -221,11 +224,11 @@ fn is_list(value: &Value) -> bool {
 }
 
 /// Appends the newline and separator, if any, that the next document needs.
-fn separate(text: &mut String, has_separator: bool) {
+fn separate(text: &mut String, next_has_separator: bool) {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
-    if !text.is_empty() && !has_separator {
+    if !text.is_empty() && !next_has_separator {
         text.push_str("---\n");
     }
 }
@@ -247,24 +250,24 @@ fn has_content(line: &str) -> bool {
 }
 
 /// Splits YAML into documents, each including its leading separator.
-fn split(text: &str) -> Vec<&str> {
-    let (mut parts, mut start, mut at) = (Vec::new(), 0, 0);
-    let mut has_started = false;
+fn split_documents(text: &str) -> Vec<&str> {
+    let (mut parts, mut start, mut offset) = (Vec::new(), 0, 0);
+    let mut is_in_document = false;
     for line in text.split_inclusive('\n') {
-        if is_separator(line) && has_started {
-            parts.extend(text.get(start..at));
-            (start, has_started) = (at, false);
+        if is_separator(line) && is_in_document {
+            parts.extend(text.get(start..offset));
+            (start, is_in_document) = (offset, false);
         }
-        has_started |= is_separator(line) || has_content(line);
-        at += line.len();
+        is_in_document |= is_separator(line) || has_content(line);
+        offset += line.len();
     }
     parts.extend(text.get(start..));
     parts
 }
 
-/// Parses a document that starts after `line` lines of the input. As in kubectl, `0644` is octal,
-/// `yes` is a boolean, and the last of several duplicate keys wins.
-fn parse(text: &str, line: usize) -> Result<Value, Failure> {
+/// Parses a document that starts after `preceding_lines` lines of the input. As in kubectl, `0644`
+/// is octal, `yes` is a boolean, and the last of several duplicate keys wins.
+fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
     if !text.lines().any(has_content) {
         return Ok(Value::Null);
     }
@@ -275,7 +278,9 @@ fn parse(text: &str, line: usize) -> Result<Value, Failure> {
         legacy_octal_numbers: true,
     };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-        let at = error.location().map_or(0, |at| at.line() as usize);
+        let line = error
+            .location()
+            .map_or(0, |location| location.line() as usize);
         // Omit the source snippet, which may contain secrets.
         let problem = error
             .without_snippet()
@@ -286,13 +291,16 @@ fn parse(text: &str, line: usize) -> Result<Value, Failure> {
         } else {
             ""
         };
-        let message = format!("line {} is not valid YAML: {problem}{hint}", line + at);
+        let message = format!(
+            "line {} is not valid YAML: {problem}{hint}",
+            preceding_lines + line
+        );
         Failure::new(Reason::InvalidConfiguration, message)
     })
 }
 
 /// Returns the line numbers of all comments.
-fn comments(text: &str) -> Vec<usize> {
+fn comment_lines(text: &str) -> Vec<usize> {
     let options = granit_parser::options! { max_buffered_comment_events: usize::MAX };
     Parser::new_from_str_with_options(text, options)
         .filter_map(Result::ok)

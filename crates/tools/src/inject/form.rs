@@ -8,7 +8,8 @@ use serde_json::Value;
 /// The way in which convene starts and stops the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// `convene run` supervises the agent and serves HTTP probes. Pods without convene get this.
+    /// `convene run` supervises the agent and serves HTTP probes. Also the default for a Pod that
+    /// does not use convene yet.
     Entrypoint,
     /// `convene run --exec` replaces itself with the agent. Needs a preStop hook and exec probes.
     Exec,
@@ -17,6 +18,7 @@ pub enum Form {
 }
 
 impl Form {
+    /// Detects the form for one container of the Pod spec `pod`.
     pub fn of(pod: &Value, container: &Value) -> Self {
         if calls_convene(container, "run") {
             let is_exec = words(container).contains(&"--exec")
@@ -27,7 +29,8 @@ impl Form {
                 Self::Entrypoint
             };
         }
-        // If only the hook is visible, a script file calls `convene init`.
+        // A `convene leave` hook without a visible `convene run` or `convene init` suggests that
+        // `convene init` is called from a script file, which `inject` cannot read.
         if init_container(pod).is_some() || calls_convene(pre_stop(container), "leave") {
             return Self::Init;
         }
@@ -40,6 +43,7 @@ pub fn init_container(pod: &Value) -> Option<&Value> {
     items(&pod["initContainers"]).find(|container| runs_init(container))
 }
 
+/// Whether a container runs `convene init`.
 pub fn runs_init(container: &Value) -> bool {
     // convene is the entrypoint of its own image, so the arguments may start with the subcommand.
     let words = words(container);

@@ -80,8 +80,9 @@ impl ObjectBuilder<'_> {
         })
     }
 
-    /// Returns the per-Pod Services. Each also selects on the [`REACHABLE`] label, which a server
-    /// sets to `false` when it shuts down.
+    /// Returns the per-Pod Services. Besides the Pod's name, each selects on the [`REACHABLE`]
+    /// label, so that a server can take itself out of its Service by setting the label to `false`
+    /// when it shuts down.
     pub fn services(&self) -> impl Iterator<Item = Value> {
         self.pods.iter().map(|pod| {
             json!({

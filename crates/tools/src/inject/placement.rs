@@ -7,15 +7,16 @@ use super::values::{items, strings};
 use super::version;
 use serde_json::{Value, json};
 
-/// The environment variable that enables convene's HTTP probes. Users also set it to declare that a
-/// script which `inject` cannot read already calls convene.
-pub const PROBE_PORT: &str = "CONVENE_PROBE_PORT";
+/// The environment variable that enables convene's HTTP probes. If the agent is started by a script
+/// that `inject` cannot read, users also set this variable to declare that the script calls
+/// convene.
+pub const PROBE_PORT_VAR: &str = "CONVENE_PROBE_PORT";
 /// The config file that `convene init` writes, relative to the data directory.
 pub const AGENT_CONFIG: &str = "convene/agent.json";
 /// The prefix for a container's command.
 const RUN: [&str; 3] = [CONVENE, "run", "--"];
-/// The default command of Bitnami's image. It starts Consul by absolute path and cannot be wrapped,
-/// so [`BITNAMI_SCRIPT`] replaces it.
+/// The default command of Bitnami's image. This script starts Consul by absolute path and cannot be
+/// wrapped, so [`BITNAMI_SCRIPT`] replaces it.
 const BITNAMI_RUN: &str = "/opt/bitnami/scripts/consul/run.sh";
 const BITNAMI_SCRIPT: &str = r#". /opt/bitnami/scripts/consul-env.sh
 /opt/bitnami/scripts/consul/setup.sh
@@ -29,7 +30,7 @@ exec /convene/convene run -- "$CONSUL_BASE_DIR/bin/consul" agent "$@" -config-di
 #[derive(Debug, PartialEq, Eq)]
 pub enum Placement {
     /// The container already uses convene, and its command needs no change.
-    AlreadyWired,
+    AlreadyUsesConvene,
     /// The container already uses convene, but its script lacked `exec`.
     AddExec(ScriptEdit),
     /// These arguments are prepended to the container's command.
@@ -62,16 +63,16 @@ impl Placement {
             .chain(strings(&container["args"]))
             .collect();
         if command.iter().any(|word| is_convene(word)) {
-            return Some(Self::AlreadyWired);
+            return Some(Self::AlreadyUsesConvene);
         }
-        if let Some(found) = Self::in_script(container, script::exec_convene, Self::AddExec) {
-            return Some(found);
+        if let Some(placement) = Self::in_script(container, script::exec_convene, Self::AddExec) {
+            return Some(placement);
         }
         if form == Form::Init {
             return Self::find_in_init_form(container, &command);
         }
-        if variables(container).any(|variable| variable["name"] == PROBE_PORT) {
-            return Some(Self::AlreadyWired);
+        if variables(container).any(|variable| variable["name"] == PROBE_PORT_VAR) {
+            return Some(Self::AlreadyUsesConvene);
         }
         if inline_script(container).is_some() {
             return Self::in_script(container, script::wrap_agent, Self::Script);
@@ -82,30 +83,32 @@ impl Placement {
     /// Like [`Self::find`], for a Pod whose init container runs `convene init`. The agent's command
     /// then needs no `convene run`, so at most a missing `exec` is added.
     fn find_in_init_form(container: &Value, command: &[&str]) -> Option<Self> {
-        if let Some(found) = Self::in_script(container, script::exec_agent, Self::AddExec) {
-            return Some(found);
+        if let Some(placement) = Self::in_script(container, script::exec_agent, Self::AddExec) {
+            return Some(placement);
         }
+        // Even if the command is not recognized, the hook or convene's config file reveals an
+        // agent.
         let is_agent = calls_convene(pre_stop(container), "leave")
             || command.iter().any(|word| word.contains(AGENT_CONFIG));
         match Self::in_command(container, command) {
             Some(Self::NoArguments) => Some(Self::NoArguments),
-            Some(_) => Some(Self::AlreadyWired),
-            None => is_agent.then_some(Self::AlreadyWired),
+            Some(_) => Some(Self::AlreadyUsesConvene),
+            None => is_agent.then_some(Self::AlreadyUsesConvene),
         }
     }
 
-    /// Applies `edit` to the container's inline script. `None` if there is no script, or if `edit`
-    /// finds nothing in it.
+    /// Applies `edit` to the container's inline script, and wraps a changed script in the variant
+    /// `if_changed`. `None` if there is no script, or if `edit` finds nothing in it.
     fn in_script(
         container: &Value,
         edit: fn(&str) -> ScriptRewrite,
-        changed: fn(ScriptEdit) -> Self,
+        if_changed: fn(ScriptEdit) -> Self,
     ) -> Option<Self> {
         let (field, index, text) = inline_script(container)?;
         match edit(text) {
-            ScriptRewrite::NoAgent => None,
-            ScriptRewrite::Unchanged => Some(Self::AlreadyWired),
-            ScriptRewrite::Changed(text) => Some(changed(ScriptEdit { field, index, text })),
+            ScriptRewrite::NoCall => None,
+            ScriptRewrite::Unchanged => Some(Self::AlreadyUsesConvene),
+            ScriptRewrite::Changed(text) => Some(if_changed(ScriptEdit { field, index, text })),
             ScriptRewrite::NoSigterm => Some(Self::NoSigterm),
             ScriptRewrite::Unclear => Some(Self::Unclear("the script in its command".to_owned())),
         }
@@ -118,6 +121,8 @@ impl Placement {
             .windows(2)
             .any(|pair| matches!(pair, [program, "agent"] if is_consul(program)))
         {
+            // Setting `command` overrides the image's entrypoint, so call the entrypoint
+            // explicitly.
             let entrypoint =
                 (uses_entrypoint && runs_consul_image(container)).then_some(ENTRYPOINT);
             return Some(Self::Command(RUN.into_iter().chain(entrypoint).collect()));
@@ -147,7 +152,7 @@ impl Placement {
                 container["command"] = json!(["/bin/bash", "-ec"]);
                 container["args"] = json!([BITNAMI_SCRIPT]);
             }
-            Self::AlreadyWired | Self::NoArguments | Self::Unclear(_) | Self::NoSigterm => {}
+            Self::AlreadyUsesConvene | Self::NoArguments | Self::Unclear(_) | Self::NoSigterm => {}
         }
     }
 }
@@ -169,7 +174,7 @@ fn inline_script(container: &Value) -> Option<(&'static str, usize, &str)> {
 /// Whether the image is Consul's official one, possibly from a mirror.
 fn runs_consul_image(container: &Value) -> bool {
     let image = container["image"].as_str().unwrap_or_default();
-    ["consul", "consul-enterprise"].contains(&version::name(image))
+    ["consul", "consul-enterprise"].contains(&version::image_name(image))
 }
 
 /// Whether the container runs a server from Bitnami's image, possibly from a mirror.

@@ -22,12 +22,12 @@ const PORTS: [(&str, &str, u16); 9] = [
 /// Returns the default ports, followed by any others that `configs` set.
 pub fn service_ports(configs: &[AgentConfig]) -> Vec<Value> {
     let defaults = PORTS.map(|(name, _, port)| (name, port));
-    let configured = configs.iter().flat_map(|config| {
+    let configured_ports = configs.iter().flat_map(|config| {
         let port = |key: &str| config.port(&format!("ports.{key}"));
         PORTS.map(|(name, key, _)| Some((name, port(key)?)))
     });
     let mut ports = Vec::new();
-    for (name, number) in defaults.into_iter().chain(configured.flatten()) {
+    for (name, number) in defaults.into_iter().chain(configured_ports.flatten()) {
         let mut port = json!({"name": name, "port": number});
         if name.ends_with("-udp") {
             port["protocol"] = "UDP".into();

@@ -9,7 +9,7 @@ use super::programs::{CONVENE, is_consul, is_convene};
 #[derive(Debug, PartialEq, Eq)]
 pub enum ScriptRewrite {
     /// The script does not call the command that was searched for: `consul agent` or `convene run`.
-    NoAgent,
+    NoCall,
     /// The script needs no change.
     Unchanged,
     Changed(String),
@@ -22,18 +22,18 @@ pub enum ScriptRewrite {
 /// Puts `exec convene run --` in front of the agent, which must be the script's last command.
 pub fn wrap_agent(script: &str) -> ScriptRewrite {
     match &find_calls(script, is_consul, "agent")[..] {
-        [] => ScriptRewrite::NoAgent,
+        [] => ScriptRewrite::NoCall,
         [call] => call.prepend(script, &format!("{CONVENE} run -- ")),
         _ => ScriptRewrite::Unclear,
     }
 }
 
-/// Ensures that a script that already calls `convene run` passes SIGTERM on to it.
+/// Ensures that `convene run` receives SIGTERM, in a script that already calls it.
 pub fn exec_convene(script: &str) -> ScriptRewrite {
     ensure_exec(script, &find_calls(script, is_convene, "run"))
 }
 
-/// Ensures that a script that starts the agent after `convene init` passes SIGTERM on to it.
+/// Ensures that the agent receives SIGTERM, in a script that starts it after `convene init`.
 pub fn exec_agent(script: &str) -> ScriptRewrite {
     ensure_exec(script, &find_calls(script, is_consul, "agent"))
 }
@@ -44,7 +44,7 @@ fn ensure_exec(script: &str, calls: &[Invocation]) -> ScriptRewrite {
         && script.contains("wait")
         && (script.contains("TERM") || script.contains(" 15"));
     match calls {
-        [] => ScriptRewrite::NoAgent,
+        [] => ScriptRewrite::NoCall,
         _ if forwards_sigterm || calls.iter().all(Invocation::replaces_shell) => {
             ScriptRewrite::Unchanged
         }
@@ -66,9 +66,10 @@ struct Invocation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flow {
     Last,
-    /// Other commands follow, even if that is only the `fi` of a conditional.
+    /// Other commands follow, even if only the `fi` of a conditional.
     Followed,
-    /// It runs in a pipeline, a subshell or the background, so even `exec` keeps the shell.
+    /// The command runs in a pipeline, a subshell or the background, so even `exec` does not
+    /// replace the main shell.
     Forked,
 }
 
@@ -76,7 +77,7 @@ impl Invocation {
     /// Parses the command whose subcommand starts at byte offset `at`.
     fn parse(script: &str, at: usize) -> Self {
         let (before, after) = script.split_at(at);
-        let (earlier, command) = before.split_at(command_start(before));
+        let (earlier_commands, command) = before.split_at(command_start(before));
         let mut program = command.trim_start();
         while let Some((word, rest)) = program.split_once(char::is_whitespace)
             && (["exec", "then", "do", "else", "\\"].contains(&word) || word.contains('='))
@@ -84,11 +85,11 @@ impl Invocation {
             program = rest.trim_start();
         }
         // A quote may hide a separator, in which case the command starts earlier.
-        let is_certain = !program.is_empty() && !command.contains(['"', '\'', '`']);
+        let is_start_certain = !program.is_empty() && !command.contains(['"', '\'', '`']);
         Self {
-            start: is_certain.then_some(at - program.len()),
+            start: is_start_certain.then_some(at - program.len()),
             has_exec: command.split_whitespace().any(|word| word == "exec"),
-            flow: if ends_with_pipe(earlier) {
+            flow: if ends_with_pipe(earlier_commands) {
                 Flow::Forked
             } else {
                 flow_from_remaining_arguments(after)
@@ -125,9 +126,9 @@ fn find_calls(script: &str, is_program: fn(&str) -> bool, subcommand: &str) -> V
                 .trim_end()
                 .rsplit(|character: char| character.is_whitespace() || ";&|(".contains(character))
                 .next();
-            let next = after[subcommand.len()..].chars().next();
+            let next_character = after[subcommand.len()..].chars().next();
             before.ends_with(char::is_whitespace)
-                && next.is_none_or(char::is_whitespace)
+                && next_character.is_none_or(char::is_whitespace)
                 && program.is_some_and(is_program)
                 && !line.trim_start().starts_with('#')
         })
@@ -153,24 +154,32 @@ fn command_start(text: &str) -> usize {
 /// Whether `text` ends with a pipe operator, which may be followed by blank lines and comments.
 fn ends_with_pipe(text: &str) -> bool {
     text.lines()
-        .rfind(|line| !is_blank(line))
+        .rfind(|line| !is_blank_or_comment(line))
         .and_then(|line| line.split(" #").next())
         .map(str::trim_end)
         .is_some_and(|line| line.ends_with("|&") || line.ends_with('|') && !line.ends_with("||"))
 }
 
-fn is_blank(line: &str) -> bool {
+fn is_blank_or_comment(line: &str) -> bool {
     line.trim().is_empty() || line.trim_start().starts_with('#')
 }
 
 /// Returns the flow of a command that ends just before `text`, which is the rest of the script.
 fn flow_from_following_text(text: &str) -> Flow {
-    let Some(next) = text.lines().map(str::trim).find(|line| !is_blank(line)) else {
+    let Some(next_line) = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !is_blank_or_comment(line))
+    else {
         return Flow::Last;
     };
     // The enclosing group may itself be a subshell, part of a pipeline or a background job.
-    let closes_group = matches!(next.split_whitespace().next(), Some("}" | "fi" | "done"));
-    if next.starts_with(')') || closes_group && flow_from_remaining_arguments(next) == Flow::Forked
+    let closes_group = matches!(
+        next_line.split_whitespace().next(),
+        Some("}" | "fi" | "done")
+    );
+    if next_line.starts_with(')')
+        || closes_group && flow_from_remaining_arguments(next_line) == Flow::Forked
     {
         Flow::Forked
     } else {
@@ -178,8 +187,8 @@ fn flow_from_following_text(text: &str) -> Flow {
     }
 }
 
-/// Returns the flow of the command whose remaining arguments start `text`, by scanning for the
-/// operator that terminates the command.
+/// Returns a command's flow by scanning for the operator that terminates the command. `text` is the
+/// rest of the script, starting with the command's remaining arguments.
 fn flow_from_remaining_arguments(text: &str) -> Flow {
     let (mut quote, mut depth, mut previous) = (None, 0, ' ');
     let mut characters = text.char_indices();

@@ -13,8 +13,8 @@ mod volumes;
 mod zones;
 
 use super::form::{Form, init_container, runs_init};
-use super::placement::{PROBE_PORT, Placement};
-use super::values::{add, items, items_mut, name, object_at, remove, strings, upsert};
+use super::placement::{PROBE_PORT_VAR, Placement};
+use super::values::{add_if_missing, items, items_mut, name, object_at, remove, strings, upsert};
 use super::version;
 use agent_config::AgentRole;
 use binary::VOLUME;
@@ -24,11 +24,11 @@ use serde_json::{Value, json};
 use zones::spread_across_zones;
 
 /// The minimum grace period. A restart takes seconds, but may first have to wait for the restart
-/// lock.
+/// lock, the Lease that lets only one server restart at a time.
 const GRACE_PERIOD_S: u64 = 120;
 /// The environment variable with the grace period, which convene falls back on if the Kubernetes
 /// API is unavailable.
-const GRACE_PERIOD: &str = "CONVENE_GRACE_PERIOD";
+const GRACE_PERIOD_VAR: &str = "CONVENE_GRACE_PERIOD";
 /// Without this annotation, convene's `emptyDir` volume would stop the cluster autoscaler from
 /// removing the node.
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
@@ -37,27 +37,27 @@ const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-loca
 pub struct ServerSet<'a> {
     set: &'a Value,
     /// Every object in the input manifest.
-    all: &'a [Value],
+    input: &'a [Value],
     /// The index of the agent's container.
-    container: usize,
+    container_index: usize,
     form: Form,
     placement: Placement,
 }
 
 impl<'a> ServerSet<'a> {
     /// Returns `None` if the StatefulSet runs no Consul servers.
-    pub fn find(set: &'a Value, all: &'a [Value]) -> Result<Option<Self>, Failure> {
+    pub fn find(set: &'a Value, input: &'a [Value]) -> Result<Option<Self>, Failure> {
         let pod = &set["spec"]["template"]["spec"];
         let mut servers = Vec::new();
-        for (container, value) in items(&pod["containers"]).enumerate() {
-            let form = Form::of(pod, value);
-            let Some(placement) = Placement::find(value, form) else {
+        for (container_index, container) in items(&pod["containers"]).enumerate() {
+            let form = Form::of(pod, container);
+            let Some(placement) = Placement::find(container, form) else {
                 continue;
             };
             let agent = Self {
                 set,
-                all,
-                container,
+                input,
+                container_index,
                 form,
                 placement,
             };
@@ -71,22 +71,22 @@ impl<'a> ServerSet<'a> {
                             "cannot tell whether the container {} runs a Consul server, since its \
                              configuration is not in this manifest: add the flag -server or \
                              -server=false to its command",
-                            value["name"]
+                            container["name"]
                         ),
                     ));
                 }
             }
         }
-        let Some(found) = servers.pop() else {
+        let Some(server) = servers.pop() else {
             return Ok(None);
         };
         if !servers.is_empty() {
-            return Err(found.refuse(
+            return Err(server.refuse(
                 Reason::CommandUnclear,
                 "two containers run a Consul server: give each its own StatefulSet",
             ));
         }
-        found.check().map(|()| Some(found))
+        server.check().map(|()| Some(server))
     }
 
     /// Rejects servers that convene cannot run safely.
@@ -134,7 +134,7 @@ impl<'a> ServerSet<'a> {
             Placement::Unclear(place) if self.form == Form::Entrypoint => format!(
                 "cannot put convene into the container {name} automatically. In {place}, write \
                  `{command}` as the last command. Set the container's environment variable \
-                 {PROBE_PORT} to \"8510\". Then run `convene inject` again"
+                 {PROBE_PORT_VAR} to \"8510\". Then run `convene inject` again"
             ),
             Placement::Unclear(place) => format!(
                 "cannot tell whether the agent in the container {name} receives SIGTERM: end \
@@ -150,7 +150,7 @@ impl<'a> ServerSet<'a> {
     }
 
     fn container(&self) -> &'a Value {
-        &self.set["spec"]["template"]["spec"]["containers"][self.container]
+        &self.set["spec"]["template"]["spec"]["containers"][self.container_index]
     }
 
     /// Returns the container that runs `convene init` for this agent.
@@ -161,7 +161,7 @@ impl<'a> ServerSet<'a> {
             .filter(|_| self.form == Form::Init && self.is_main_container())
     }
 
-    fn labels(&self) -> &'a Value {
+    fn pod_labels(&self) -> &'a Value {
         &self.set["spec"]["template"]["metadata"]["labels"]
     }
 
@@ -207,7 +207,7 @@ impl<'a> ServerSet<'a> {
         spec["podManagementPolicy"] = json!("Parallel");
         let strategy = &spec["updateStrategy"];
         if strategy["type"] == "RollingUpdate" && strategy["rollingUpdate"].is_null() {
-            // Without this field, `kubectl rollout status` does not wait.
+            // Without `rollingUpdate`, `kubectl rollout status` does not wait for the rollout.
             spec["updateStrategy"]["rollingUpdate"] = json!({"partition": 0});
         }
         object_at(spec, &["template", "metadata", "labels"])[REACHABLE] = json!("true");
@@ -219,7 +219,7 @@ impl<'a> ServerSet<'a> {
             let volumes: Vec<&str> = annotation
                 .as_str()
                 .into_iter()
-                .flat_map(|all| all.split(','))
+                .flat_map(|list| list.split(','))
                 .collect();
             if !volumes.contains(&VOLUME) {
                 *annotation = json!([&volumes[..], &[VOLUME]].concat().join(","));
@@ -239,23 +239,24 @@ impl<'a> ServerSet<'a> {
         pod["terminationGracePeriodSeconds"] = json!(self.grace_period());
         spread_across_zones(pod, &self.selector());
         self.install_binary(pod, image);
-        let container = &mut pod["containers"][self.container];
+        let container = &mut pod["containers"][self.container_index];
         self.placement.apply(container);
         self.configure_lifecycle(container);
         upsert(
             container,
             "env",
-            json!({"name": GRACE_PERIOD, "value": format!("{}s", self.grace_period())}),
+            json!({"name": GRACE_PERIOD_VAR, "value": format!("{}s", self.grace_period())}),
         );
-        // With `hostNetwork`, the hostname is the node's and no longer identifies the Pod.
+        // With `hostNetwork`, the hostname is the node's and no longer identifies the Pod, so pass
+        // the Pod's name explicitly.
         if self.uses_host_network() {
             let pod_name = json!({
                 "name": "POD_NAME",
                 "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}},
             });
-            add(container, "env", pod_name.clone());
+            add_if_missing(container, "env", pod_name.clone());
             for init in items_mut(pod, "initContainers").filter(|init| runs_init(init)) {
-                add(init, "env", pod_name.clone());
+                add_if_missing(init, "env", pod_name.clone());
             }
         }
     }

@@ -48,7 +48,7 @@ pub fn items_mut<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = 
 }
 
 /// Whether two objects have the same kind, name and namespace.
-pub fn is_same(one: &Value, other: &Value) -> bool {
+pub fn is_same_object(one: &Value, other: &Value) -> bool {
     one["kind"] == other["kind"] && name(one) == name(other) && is_same_namespace(one, other)
 }
 
@@ -59,24 +59,29 @@ pub fn is_same_namespace(one: &Value, other: &Value) -> bool {
     one.is_null() || other.is_null() || one == other
 }
 
-/// Whether `value` is a superset of `wanted`, which ignores defaults that the API server added.
-pub fn contains(value: &Value, wanted: &Value) -> bool {
+/// Whether `value` has everything in `wanted`. Extra fields, such as defaults that the API server
+/// added, are ignored.
+pub fn is_superset(value: &Value, wanted: &Value) -> bool {
     match (value, wanted) {
         (Value::Object(value), Value::Object(wanted)) => {
             let mut wanted = wanted.iter();
-            wanted.all(|(key, wanted)| value.get(key).is_some_and(|value| contains(value, wanted)))
+            wanted.all(|(key, wanted)| {
+                value
+                    .get(key)
+                    .is_some_and(|value| is_superset(value, wanted))
+            })
         }
         (Value::Array(value), Value::Array(wanted)) => {
             let mut pairs = value.iter().zip(wanted);
-            value.len() == wanted.len() && pairs.all(|(value, wanted)| contains(value, wanted))
+            value.len() == wanted.len() && pairs.all(|(value, wanted)| is_superset(value, wanted))
         }
         _ => value == wanted,
     }
 }
 
 /// Updates an object that an earlier run generated. Returns whether it changed.
-pub fn update(object: &mut Value, wanted: &Value) -> bool {
-    // Adding ports to a load balancer would expose them outside the cluster.
+pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
+    // Leave a load balancer alone, since any added ports would be exposed outside the cluster.
     if object["spec"]["type"] == "LoadBalancer" {
         return false;
     }
@@ -93,7 +98,8 @@ pub fn update(object: &mut Value, wanted: &Value) -> bool {
         for field in ["ipFamilyPolicy", "publishNotReadyAddresses", "selector"] {
             set(spec, field, &wanted["spec"][field]);
         }
-        // The user may have added ports whose configuration is not in the manifest.
+        // Keep the existing ports: the user may have added some whose configuration is not in the
+        // manifest.
         let mut ports: Vec<Value> = items(&wanted["spec"]["ports"]).cloned().collect();
         for port in items(&spec["ports"]) {
             add_port(&mut ports, port.clone());
@@ -105,7 +111,7 @@ pub fn update(object: &mut Value, wanted: &Value) -> bool {
 
 /// Sets a field unless it is already a superset of `wanted`.
 fn set(object: &mut Value, field: &str, wanted: &Value) {
-    if !wanted.is_null() && !contains(&object[field], wanted) {
+    if !wanted.is_null() && !is_superset(&object[field], wanted) {
         object[field] = wanted.clone();
     }
 }
@@ -122,7 +128,7 @@ pub fn object_at<'a>(mut value: &'a mut Value, path: &[&str]) -> &'a mut Value {
 }
 
 /// Appends an item to a list unless one with the same name exists.
-pub fn add(object: &mut Value, list: &str, new: Value) {
+pub fn add_if_missing(object: &mut Value, list: &str, new: Value) {
     if !items(&object[list]).any(|item| item["name"] == new["name"]) {
         push(object, list, new);
     }
@@ -138,10 +144,10 @@ pub fn push(object: &mut Value, list: &str, new: Value) {
 
 /// Replaces the item with the same name, or appends the item if there is none.
 pub fn upsert(object: &mut Value, list: &str, new: Value) {
-    let same = items_mut(object, list).find(|item| item["name"] == new["name"]);
-    match same {
+    let existing = items_mut(object, list).find(|item| item["name"] == new["name"]);
+    match existing {
         Some(item) => *item = new,
-        None => add(object, list, new),
+        None => add_if_missing(object, list, new),
     }
 }
 

@@ -21,14 +21,14 @@ const UPGRADES: [(Version, &str); 9] = [
 pub fn next_upgrade(image: &str) -> Option<&'static str> {
     let version = version(image)?;
     let is_supported = version >= (1, 15, 5) && !((1, 16, 0)..(1, 16, 1)).contains(&version);
-    let next = UPGRADES
+    let (_, next_version) = UPGRADES
         .iter()
         .find(|(upper_bound, _)| version < *upper_bound)?;
-    (!is_supported).then_some(next.1)
+    (!is_supported).then_some(*next_version)
 }
 
 /// Returns the image's name without registry, tag and digest.
-pub fn name(image: &str) -> &str {
+pub fn image_name(image: &str) -> &str {
     let name = image.rsplit('/').next().unwrap_or_default();
     name.split([':', '@']).next().unwrap_or_default()
 }

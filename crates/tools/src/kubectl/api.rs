@@ -13,10 +13,10 @@ use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// Runs `kubectl` until stdin is closed, which also happens if convene is killed. The socket grants
-/// the user's permissions, so it lives in a private directory. `/tmp` is tried first, because
-/// socket paths are limited to about 100 bytes. `kubectl` may be a wrapper script, so the whole
-/// process group is killed.
+/// Runs `kubectl` on a Unix socket until stdin is closed, which also happens if convene is killed.
+/// Anyone who can open the socket has the user's permissions, so it lives in a private directory.
+/// `/tmp` is tried before `$TMPDIR`, because socket paths are limited to about 100 bytes. `kubectl`
+/// may be a wrapper script, so the whole process group is killed.
 const RUN_UNTIL_EOF: &str = r#"d=$(mktemp -d /tmp/convene.XXXXXXXX || mktemp -d) || exit
 kubectl "$@" --unix-socket="$d/api" & exec >&- 2>&-; read -r _; rm -r "$d"; kill 0"#;
 
@@ -39,25 +39,26 @@ pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result
         context: context.map(str::to_owned),
         ..Kubectl::default()
     };
-    let proxied = match through_kubectl(&kubectl).await {
+    let proxy_result = match through_kubectl(&kubectl).await {
         Ok(kube) if kube.is_reachable().await => return Ok(kube),
-        proxied => proxied,
+        result => result,
     };
-    let direct = Kube::for_cli(kubeconfig, context, kuberc::credential_plugins()).await;
-    match (direct, proxied) {
-        // If only the proxy is available, its first request will report why it fails.
+    let direct_result = Kube::for_cli(kubeconfig, context, kuberc::credential_plugins()).await;
+    match (direct_result, proxy_result) {
+        // If only the proxy is available, use it although the API was unreachable through it: the
+        // first request will report the cause.
         (Ok(kube), _) | (Err(_), Ok(kube)) => Ok(kube),
-        (Err(Error::NoAccess(direct)), Err(error)) => {
-            Err(Error::NoAccess(format!("{direct}. With kubectl: {error}")))
-        }
+        (Err(Error::NoAccess(direct_error)), Err(proxy_error)) => Err(Error::NoAccess(format!(
+            "{direct_error}. With kubectl: {proxy_error}"
+        ))),
         (Err(error), Err(_)) => Err(error),
     }
 }
 
 async fn through_kubectl(kubectl: &Kubectl) -> io::Result<Kube> {
     // This prints only the selected context, cluster and user, with secrets redacted.
-    let view = arguments(kubectl, &["config", "view", "--minify", "--output=json"]);
-    let output = run_with_timeout(&mut command(&view), CONNECT_TIMEOUT).await?;
+    let view_arguments = arguments(kubectl, &["config", "view", "--minify", "--output=json"]);
+    let output = run_with_timeout(&mut command(&view_arguments), CONNECT_TIMEOUT).await?;
     if !output.status.success() {
         return Err(failure(&output));
     }
@@ -104,7 +105,7 @@ async fn start_proxy(kubectl: &Kubectl) -> io::Result<Proxy> {
     let mut lines = BufReader::new(stdout).lines();
     while let Some(line) = timeout(CONNECT_TIMEOUT, lines.next_line()).await?? {
         if let Some(socket) = line.strip_prefix("Starting to serve on ") {
-            // `kubectl` logs every failed request, and would block on a full pipe.
+            // Drain stderr: `kubectl` logs every failed request, and would block on a full pipe.
             let mut log = shell.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
             tokio::spawn(async move { copy(&mut log, &mut sink()).await });
             return Ok(Proxy {
@@ -116,6 +117,7 @@ async fn start_proxy(kubectl: &Kubectl) -> io::Result<Proxy> {
     Err(failure(&shell.wait_with_output().await?))
 }
 
+/// Like [`Kubectl::arguments`], but without a namespace.
 fn arguments(kubectl: &Kubectl, words: &[&str]) -> Vec<String> {
     let mut arguments = kubectl.cluster_flags();
     arguments.extend(words.iter().map(ToString::to_string));

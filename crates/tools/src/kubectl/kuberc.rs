@@ -1,4 +1,4 @@
-//! Reads the credential plugin policy from the user's kuberc file.
+//! Reads the credential plugin policy from kuberc, the file with the user's kubectl preferences.
 
 use convene_consul::env_var;
 use convene_kubernetes::CredentialPlugins;

@@ -2,7 +2,7 @@
 //! and ConfigMaps.
 
 use super::ServerSet;
-use crate::inject::placement::{PROBE_PORT, Placement};
+use crate::inject::placement::{PROBE_PORT_VAR, Placement};
 use crate::inject::values::{items, name, strings};
 use crate::inject::version;
 use convene_consul::agent_config::{AgentConfig, Format};
@@ -34,11 +34,13 @@ impl ServerSet<'_> {
         if has("bootstrap_expect") || has("server=true") {
             return AgentRole::Server;
         }
-        let is_hidden = self.has_hidden_config()
+        // Without a ConfigMap, `PROBE_PORT_VAR` suggests that a script file starts and configures
+        // the agent.
+        let is_config_hidden = self.has_hidden_config()
             || self.config_maps().next().is_none()
-                && self.container().to_string().contains(PROBE_PORT);
+                && self.container().to_string().contains(PROBE_PORT_VAR);
         // A PVC suggests a server, unless the agent is a sidecar of another application.
-        if !is_hidden || self.claim_templates().is_empty() {
+        if !is_config_hidden || self.claim_templates().is_empty() {
             AgentRole::Client
         } else if self.is_main_container() {
             AgentRole::AssumedServer
@@ -51,7 +53,8 @@ impl ServerSet<'_> {
 
     /// Whether the agent appears to load configuration that is not in the manifest.
     fn has_hidden_config(&self) -> bool {
-        // After `convene init`, the agent's own command always loads one generated file.
+        // After `convene init`, the agent's own command always loads a generated config file, so
+        // examine the init container instead.
         let container = self.init_container().unwrap_or(self.container());
         let text = container.to_string();
         self.config_maps().next().is_none() && (text.contains("config") || text.contains("CONFIG"))
@@ -66,6 +69,7 @@ impl ServerSet<'_> {
     /// Whether the way in which the servers find each other is configured outside the manifest.
     pub fn has_unknown_discovery(&self) -> bool {
         let config = self.normalized_config().replace('-', "_");
+        // `__discover` is the flag `--discover`, after the replacement above.
         let is_visible = ["retry_join", "__discover", "convene_discover"]
             .iter()
             .any(|setting| config.contains(setting));
@@ -75,7 +79,8 @@ impl ServerSet<'_> {
     /// Whether ACLs deny by default while the manifest gives convene no token.
     pub fn lacks_token(&self) -> bool {
         let config = self.normalized_config();
-        // `convene init` and the hook run in different containers, and both need the token.
+        // `convene init` and the preStop hook run in different containers, and both need the token.
+        // A container with `envFrom` may get it from there.
         let has_token = |container: &Value| container.to_string().contains("CONSUL_HTTP_TOKEN");
         let only_one_has_token = self.init_container().is_some_and(|init| {
             [(init, self.container()), (self.container(), init)]
@@ -108,11 +113,12 @@ impl ServerSet<'_> {
     /// one that the StatefulSet is named after, or else the first one.
     pub(super) fn is_main_container(&self) -> bool {
         let containers = self.set["spec"]["template"]["spec"]["containers"].as_array();
-        let named = containers.and_then(|all| {
-            all.iter()
+        let namesake_index = containers.and_then(|containers| {
+            containers
+                .iter()
                 .position(|container| is_named_after(self.set, container))
         });
-        named.unwrap_or(0) == self.container
+        namesake_index.unwrap_or(0) == self.container_index
     }
 
     /// Returns every piece of the visible configuration that may set ports: each ConfigMap entry,
@@ -121,7 +127,7 @@ impl ServerSet<'_> {
         let files = self.config_maps().filter_map(|map| map["data"].as_object());
         let variables = items(&self.container()["env"]).map(|variable| &variable["value"]);
         let texts = files.flat_map(|data| data.values()).chain(variables);
-        let parsed = texts.filter_map(Value::as_str).filter_map(|text| {
+        let parsed_configs = texts.filter_map(Value::as_str).filter_map(|text| {
             let mut config = AgentConfig::default();
             config.merge(text.as_bytes(), Format::Hcl).ok()?;
             Some(config)
@@ -132,14 +138,14 @@ impl ServerSet<'_> {
             .flat_map(|text| text.split([' ', '\t', '\n', '=', ';', '"', '\'']))
             .filter(|word| !word.is_empty())
             .collect();
-        let flags = words.windows(2).filter_map(|pair| {
+        let flag_configs = words.windows(2).filter_map(|pair| {
             let name = pair[0].strip_prefix('-')?.strip_suffix("-port")?;
             let setting = format!("ports.{}", name.trim_start_matches('-').replace('-', "_"));
             let mut config = AgentConfig::default();
             config.put(&setting, pair[1].into());
             Some(config)
         });
-        parsed.chain(flags).collect()
+        parsed_configs.chain(flag_configs).collect()
     }
 
     /// Returns all visible configuration as one string, normalized so that a setting reads like
@@ -163,7 +169,7 @@ impl ServerSet<'_> {
         let volumes = &self.set["spec"]["template"]["spec"]["volumes"];
         let init = self.init_container().unwrap_or(&Value::Null);
         let references = format!("{}{init}{volumes}", self.container());
-        self.all.iter().filter(move |object| {
+        self.input.iter().filter(move |object| {
             let name = format!("\"name\":{}", object["metadata"]["name"]);
             object["kind"] == "ConfigMap" && references.contains(&name)
         })
@@ -178,6 +184,6 @@ fn implies_server(flag: &str) -> bool {
 /// Whether the StatefulSet's name contains the name of the container or of its image.
 fn is_named_after(set: &Value, container: &Value) -> bool {
     let text = |field: &str| container[field].as_str().unwrap_or_default();
-    let mut names = [text("name"), version::name(text("image"))].into_iter();
+    let mut names = [text("name"), version::image_name(text("image"))].into_iter();
     names.any(|program| !program.is_empty() && name(set).contains(program))
 }

@@ -4,7 +4,7 @@ use super::ServerSet;
 use crate::inject::form::{convene_path, flag, init_container, pre_stop, runs_init, variable};
 use crate::inject::placement::Placement;
 use crate::inject::programs::CONVENE;
-use crate::inject::values::{add, items, items_mut, push};
+use crate::inject::values::{add_if_missing, items, items_mut, push};
 use crate::inject::version;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -16,8 +16,8 @@ const MOUNT_PATH: &str = "/convene";
 
 impl ServerSet<'_> {
     /// Returns the path of convene in the agent's container, preferring one that the user chose.
-    pub(super) fn binary(&self) -> String {
-        if !self.is_wired() {
+    pub(super) fn binary_path(&self) -> String {
+        if !self.already_uses_convene() {
             return CONVENE.to_owned();
         }
         let container = self.container();
@@ -35,10 +35,10 @@ impl ServerSet<'_> {
     }
 
     /// Whether the manifest already starts the agent through convene.
-    pub(super) fn is_wired(&self) -> bool {
+    pub(super) fn already_uses_convene(&self) -> bool {
         matches!(
             self.placement,
-            Placement::AlreadyWired | Placement::AddExec(_)
+            Placement::AlreadyUsesConvene | Placement::AddExec(_)
         )
     }
 
@@ -62,14 +62,14 @@ impl ServerSet<'_> {
     pub(super) fn install_binary(&self, pod: &mut Value, image: &str) {
         let mount = items(&self.container()["volumeMounts"])
             .find(|mount| mount["mountPath"].as_str().map(Path::new) == Some(MOUNT_PATH.as_ref()));
-        if self.binary() == CONVENE && mount.is_none_or(|mount| mount["name"] == VOLUME) {
+        if self.binary_path() == CONVENE && mount.is_none_or(|mount| mount["name"] == VOLUME) {
             if !items(&pod["initContainers"]).any(fills_volume) {
                 push(pod, "initContainers", self.install_container(image));
             }
-            add(pod, "volumes", json!({"name": VOLUME, "emptyDir": {}}));
+            add_if_missing(pod, "volumes", json!({"name": VOLUME, "emptyDir": {}}));
             if mount.is_none() {
                 push(
-                    &mut pod["containers"][self.container],
+                    &mut pod["containers"][self.container_index],
                     "volumeMounts",
                     json!({"name": VOLUME, "mountPath": MOUNT_PATH, "readOnly": true}),
                 );
@@ -87,9 +87,10 @@ impl ServerSet<'_> {
     /// quotas.
     fn install_container(&self, image: &str) -> Value {
         let consul = self.container();
-        let is_taken = items(&self.pod()["initContainers"]).any(|other| other["name"] == VOLUME);
+        let is_name_taken =
+            items(&self.pod()["initContainers"]).any(|other| other["name"] == VOLUME);
         let mut install = json!({
-            "name": if is_taken { "convene-install" } else { VOLUME },
+            "name": if is_name_taken { "convene-install" } else { VOLUME },
             "image": image,
             "args": ["install", "/shared"],
             "securityContext": {
@@ -113,6 +114,8 @@ impl ServerSet<'_> {
 
 /// Whether an init container copies convene into the volume.
 fn fills_volume(container: &Value) -> bool {
+    // `convene init` copies the binary only on request. Any other container that mounts the volume
+    // is assumed to copy it.
     let installs = !runs_init(container)
         || flag(container, "--install").is_some()
         || variable(container, "CONVENE_INSTALL").is_some();
@@ -128,5 +131,5 @@ fn runs_convene_image(container: &Value) -> bool {
     uses_entrypoint
         && (runs_init(container)
             || container["name"] == VOLUME
-            || version::name(image) == "convene")
+            || version::image_name(image) == "convene")
 }

@@ -4,7 +4,7 @@ use super::ServerSet;
 use super::permissions::resource_names;
 use crate::inject::objects::{ObjectBuilder, shared_name};
 use crate::inject::ports::service_ports;
-use crate::inject::values::{is_same, is_same_namespace, name, selects};
+use crate::inject::values::{is_same_namespace, is_same_object, name, selects};
 use convene_kubernetes::pod::REACHABLE;
 use convene_report::{Failure, Reason};
 use serde_json::Value;
@@ -13,7 +13,8 @@ use serde_json::Value;
 const MIN_COVERED_REPLICAS: usize = 5;
 
 impl ServerSet<'_> {
-    /// Returns the objects that convene needs. The manifest may have them from an earlier run.
+    /// Returns the objects that convene needs, including any that an earlier run has already added
+    /// to the manifest.
     pub fn companion_objects(&self) -> Result<Vec<Value>, Failure> {
         let (stateful_set, account) = (name(self.set), self.account());
         let pods: Vec<String> = self.pod_names().take(self.generated_replicas()).collect();
@@ -43,10 +44,12 @@ impl ServerSet<'_> {
                 object["metadata"]["namespace"] = namespace.clone();
             }
         }
-        let conflict = self.all.iter().find(|object| {
+        // A Service that does not select on `REACHABLE` is the user's own, and must not be
+        // modified.
+        let conflict = self.input.iter().find(|object| {
             object["kind"] == "Service"
                 && object["spec"]["selector"][REACHABLE].is_null()
-                && objects.iter().any(|wanted| is_same(object, wanted))
+                && objects.iter().any(|wanted| is_same_object(object, wanted))
         });
         match conflict {
             Some(service) => Err(self.refuse(
@@ -62,20 +65,20 @@ impl ServerSet<'_> {
     }
 
     fn needs_disruption_budget(&self) -> bool {
-        // A budget protects nothing with one server, and blocks the drain if that server crashes.
-        // A Pod that matches two budgets cannot be evicted at all.
+        // With one server, a budget protects nothing, and blocks the drain if that server crashes.
+        // An existing budget rules out another, since a Pod that matches two cannot be evicted.
         self.set["spec"]["replicas"] != 1
-            && !self.all.iter().any(|object| {
+            && !self.input.iter().any(|object| {
                 object["kind"] == "PodDisruptionBudget"
                     && is_same_namespace(object, self.set)
-                    && selects(&object["spec"]["selector"], self.labels())
+                    && selects(&object["spec"]["selector"], self.pod_labels())
             })
     }
 
-    /// Returns the names of the StatefulSet's Pods for any number of replicas.
+    /// Returns the endless sequence of the StatefulSet's Pod names, regardless of `replicas`.
     pub(super) fn pod_names(&self) -> impl Iterator<Item = String> {
-        let first = self.set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
-        (first..=u64::MAX).map(|ordinal| format!("{}-{ordinal}", name(self.set)))
+        let first_ordinal = self.set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
+        (first_ordinal..=u64::MAX).map(|ordinal| format!("{}-{ordinal}", name(self.set)))
     }
 
     pub(super) fn replicas(&self) -> usize {
@@ -86,14 +89,14 @@ impl ServerSet<'_> {
     /// Returns how many replicas the generated objects cover. The Role of an earlier run never
     /// shrinks, because servers that are being scaled down need it in order to leave.
     fn generated_replicas(&self) -> usize {
-        let earlier = self.all.iter().find(|object| {
+        let existing_role = self.input.iter().find(|object| {
             object["kind"] == "Role"
                 && name(object) == shared_name(name(self.set))
                 && is_same_namespace(object, self.set)
         });
         self.replicas()
             .max(MIN_COVERED_REPLICAS)
-            .max(earlier.map_or(0, |role| self.replicas_named_in(role)))
+            .max(existing_role.map_or(0, |role| self.replicas_named_in(role)))
     }
 
     fn replicas_named_in(&self, role: &Value) -> usize {
@@ -104,14 +107,16 @@ impl ServerSet<'_> {
 
     /// Returns how many replicas the Role covers, and the user's Role if that sets the limit.
     pub(super) fn covered_replicas(&self) -> (usize, Option<&Value>) {
-        let generated = self.generated_replicas();
-        // A Role that names no Pod is not restricted to particular ones.
+        let generated_count = self.generated_replicas();
+        // A Role that names no Pod applies to all of them, so it sets no limit.
         match self
             .custom_role()
             .map(|role| (self.replicas_named_in(role), role))
         {
-            Some((named, role)) if (1..=generated).contains(&named) => (named, Some(role)),
-            _ => (generated, None),
+            Some((named_count, role)) if (1..=generated_count).contains(&named_count) => {
+                (named_count, Some(role))
+            }
+            _ => (generated_count, None),
         }
     }
 }

@@ -3,12 +3,12 @@
 
 use super::{ServerSet, liveness};
 use crate::inject::form::{Form, calls_convene, flag, pre_stop, variable, words};
-use crate::inject::placement::PROBE_PORT;
-use crate::inject::values::{add, items_mut, object_at, remove};
+use crate::inject::placement::PROBE_PORT_VAR;
+use crate::inject::values::{add_if_missing, items_mut, object_at, remove};
 use serde_json::{Map, Value, json};
 
 /// The default port of convene's probes, as in `deploy/server`.
-const PORT: u16 = 8510;
+const DEFAULT_PORT: u16 = 8510;
 /// `convene doctor` and Prometheus look the port up by this name.
 const PORT_NAME: &str = "convene";
 
@@ -17,17 +17,18 @@ impl ServerSet<'_> {
     /// connect to, because convene exits before the agent starts or listens on loopback only.
     pub(super) fn probe_port(&self) -> Option<u16> {
         let container = self.container();
-        let configured = flag(container, "--probe-port")
-            .or(variable(container, PROBE_PORT))
+        let setting = flag(container, "--probe-port")
+            .or(variable(container, PROBE_PORT_VAR))
             .unwrap_or_default();
-        let (address, port) = configured.rsplit_once(':').unwrap_or(("", configured));
+        let (address, port) = setting.rsplit_once(':').unwrap_or(("", setting));
         let is_loopback = address.starts_with("127.") || address == "[::1]";
-        (self.form == Form::Entrypoint && !is_loopback).then(|| port.parse().unwrap_or(PORT))
+        (self.form == Form::Entrypoint && !is_loopback)
+            .then(|| port.parse().unwrap_or(DEFAULT_PORT))
     }
 
     /// Returns the script file that the preStop hook runs in place of a visible `convene leave`.
-    /// Such a hook is kept, since the script may call it.
-    pub(super) fn opaque_pre_stop(&self) -> Option<&str> {
+    /// Such a hook is kept, since the script may call `convene leave`.
+    pub(super) fn pre_stop_script(&self) -> Option<&str> {
         let hook = pre_stop(self.container());
         if self.form == Form::Entrypoint || calls_convene(hook, "leave") {
             return None;
@@ -36,7 +37,7 @@ impl ServerSet<'_> {
     }
 
     pub(super) fn configure_lifecycle(&self, container: &mut Value) {
-        let binary = self.binary();
+        let binary = self.binary_path();
         if let Some(port) = self.probe_port() {
             declare_probe_port(container, port);
         }
@@ -50,7 +51,8 @@ impl ServerSet<'_> {
         if self.form != Form::Init {
             remove(container, "startupProbe");
         }
-        // Only convene may decide whether a server leaves the cluster.
+        // Only convene may decide whether a server leaves the cluster, so any other hook is removed
+        // or replaced. As the entrypoint, convene needs no hook.
         if self.form == Form::Entrypoint {
             if let Some(lifecycle) = container.get_mut("lifecycle") {
                 remove(lifecycle, "preStop");
@@ -58,7 +60,7 @@ impl ServerSet<'_> {
             if container["lifecycle"].as_object().is_none_or(Map::is_empty) {
                 remove(container, "lifecycle");
             }
-        } else if !calls_convene(pre_stop(container), "leave") && self.opaque_pre_stop().is_none() {
+        } else if !calls_convene(pre_stop(container), "leave") && self.pre_stop_script().is_none() {
             object_at(container, &["lifecycle"])["preStop"] =
                 json!({"exec": {"command": [binary, "leave"]}});
         }
@@ -75,7 +77,8 @@ impl ServerSet<'_> {
                 "failureThreshold": 15,
             });
         }
-        // In the init form, the liveness probe starts only after convene has finished waiting.
+        // In the init form, keep the liveness probe: it starts only after `convene init` has
+        // finished waiting for the peers.
         if self.form != Form::Init
             && let Some(probe) = container.get_mut("livenessProbe")
         {
@@ -85,17 +88,17 @@ impl ServerSet<'_> {
 }
 
 fn declare_probe_port(container: &mut Value, port: u16) {
-    add(
+    add_if_missing(
         container,
         "env",
-        json!({"name": PROBE_PORT, "value": port.to_string()}),
+        json!({"name": PROBE_PORT_VAR, "value": port.to_string()}),
     );
-    let declared = items_mut(container, "ports").find(|declared| declared["containerPort"] == port);
-    match declared {
-        // Other objects may refer to the port by its name.
-        Some(declared) if !declared["name"].is_null() => {}
-        Some(declared) => declared["name"] = json!(PORT_NAME),
-        None => add(
+    let existing = items_mut(container, "ports").find(|entry| entry["containerPort"] == port);
+    match existing {
+        // Keep an existing name, since other objects may refer to the port by it.
+        Some(entry) if !entry["name"].is_null() => {}
+        Some(entry) => entry["name"] = json!(PORT_NAME),
+        None => add_if_missing(
             container,
             "ports",
             json!({"name": PORT_NAME, "containerPort": port}),

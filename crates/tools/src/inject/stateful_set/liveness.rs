@@ -1,8 +1,9 @@
 //! Redirects an existing liveness probe to convene, because a probe of the agent would kill a
 //! server that is waiting for its peers.
 //!
-//! convene's check also fails while the agent is starved of CPU, which a restart does not fix. So
-//! no probe is added, and no probe fails sooner than it did before.
+//! convene's check also fails while the agent is starved of CPU, which a restart does not fix. So a
+//! container without a liveness probe gets none, and a redirected probe never fails sooner than it
+//! did before.
 
 use crate::inject::form::calls_convene;
 use serde_json::{Value, json};
@@ -20,8 +21,11 @@ pub(super) fn use_http(probe: &mut Value, port: u16) {
     if probe.is_null() || probe["httpGet"]["port"] == port {
         return;
     }
-    // A TCP probe stays one: the kernel accepts connections however busy the agent is.
-    if let Some(socket) = probe.get_mut("tcpSocket").filter(|it| it.is_object()) {
+    // Keep a TCP probe as TCP: the kernel accepts connections however busy the agent is.
+    if let Some(socket) = probe
+        .get_mut("tcpSocket")
+        .filter(|socket| socket.is_object())
+    {
         socket["port"] = json!(port);
         return;
     }
@@ -38,16 +42,21 @@ pub(super) fn use_exec(probe: &mut Value, binary: &str) {
     }
 }
 
-/// Replaces `probe` with the handler `new`, tolerating failures for at least as long as before.
-fn replace(probe: &mut Value, mut new: Value) {
-    let number = |field: &str, default| probe[field].as_u64().unwrap_or(default);
-    let tolerated_s = number("periodSeconds", DEFAULT_PERIOD_S)
-        .saturating_mul(number("failureThreshold", DEFAULT_FAILURE_THRESHOLD));
-    new["periodSeconds"] = json!(PERIOD_S);
-    new["timeoutSeconds"] = json!(number("timeoutSeconds", 0).max(TIMEOUT_S));
-    new["failureThreshold"] = json!(tolerated_s.div_ceil(PERIOD_S).max(MIN_FAILURE_THRESHOLD));
+/// Replaces `probe` with `new_probe`, whose timing is set to tolerate failures for at least as long
+/// as before.
+fn replace(probe: &mut Value, mut new_probe: Value) {
+    let old_setting = |field: &str, default| probe[field].as_u64().unwrap_or(default);
+    let tolerated_failure_s = old_setting("periodSeconds", DEFAULT_PERIOD_S)
+        .saturating_mul(old_setting("failureThreshold", DEFAULT_FAILURE_THRESHOLD));
+    new_probe["periodSeconds"] = json!(PERIOD_S);
+    new_probe["timeoutSeconds"] = json!(old_setting("timeoutSeconds", 0).max(TIMEOUT_S));
+    new_probe["failureThreshold"] = json!(
+        tolerated_failure_s
+            .div_ceil(PERIOD_S)
+            .max(MIN_FAILURE_THRESHOLD)
+    );
     if let Some(delay) = probe.get("initialDelaySeconds") {
-        new["initialDelaySeconds"] = delay.clone();
+        new_probe["initialDelaySeconds"] = delay.clone();
     }
-    *probe = new;
+    *probe = new_probe;
 }

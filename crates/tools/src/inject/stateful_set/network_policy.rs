@@ -8,7 +8,8 @@ use super::ServerSet;
 use crate::inject::values::{is_same_namespace, items, name, selects, strings};
 use serde_json::Value;
 
-/// The usual ports of the API server. Policies apply after the Service's port has been translated.
+/// The usual ports of the API server. Port 443 of its Service is not enough, because policies apply
+/// to the target port.
 const API_PORTS: [u16; 3] = [443, 6443, 8443];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,7 +20,7 @@ enum Direction {
 
 impl ServerSet<'_> {
     /// Warns if the servers cannot reach the Kubernetes API.
-    pub(super) fn blocked_api(&self) -> Option<String> {
+    pub(super) fn blocked_api_warning(&self) -> Option<String> {
         let policies = self.blocking_policies(Direction::Egress, |rule| {
             // The API server is not a Pod, so only an `ipBlock` can match it.
             allows(&rule["to"], |peer| !peer["ipBlock"].is_null())
@@ -33,33 +34,33 @@ impl ServerSet<'_> {
     }
 
     /// Warns if the servers cannot reach each other's probe port.
-    pub(super) fn blocked_probe_port(&self) -> Option<String> {
+    pub(super) fn blocked_probe_port_warning(&self) -> Option<String> {
         let port = self.probe_port()?;
         let port_name = items(&self.container()["ports"])
-            .find(|declared| declared["containerPort"] == port)
-            .and_then(|declared| declared["name"].as_str())
+            .find(|entry| entry["containerPort"] == port)
+            .and_then(|entry| entry["name"].as_str())
             .unwrap_or("convene");
-        let blocked: Vec<String> = [
+        let blockers: Vec<String> = [
             (Direction::Ingress, "from", "ingress"),
             (Direction::Egress, "to", "egress"),
         ]
         .into_iter()
-        .filter_map(|(direction, peers, label)| {
+        .filter_map(|(direction, peers_field, label)| {
             let policies = self.blocking_policies(direction, |rule| {
                 allows_port(rule, port, Some(port_name))
-                    && allows(&rule[peers], |peer| {
+                    && allows(&rule[peers_field], |peer| {
                         peer["podSelector"].is_null()
-                            || selects(&peer["podSelector"], self.labels())
+                            || selects(&peer["podSelector"], self.pod_labels())
                     })
             })?;
             Some(format!("{policies} ({label})"))
         })
         .collect();
-        (!blocked.is_empty()).then(|| {
+        (!blockers.is_empty()).then(|| {
             format!(
                 "NetworkPolicy {} blocks the probe port {port}, on which the servers query each \
                  other's disk status: allow TCP port {port} between the servers",
-                blocked.join(" and ")
+                blockers.join(" and ")
             )
         })
     }
@@ -75,11 +76,11 @@ impl ServerSet<'_> {
             Direction::Egress => "egress",
         };
         let policies: Vec<&Value> = self
-            .all
+            .input
             .iter()
             .filter(|object| object["kind"] == "NetworkPolicy")
             .filter(|policy| is_same_namespace(policy, self.set))
-            .filter(|policy| isolates(&policy["spec"], direction, self.labels()))
+            .filter(|policy| isolates(&policy["spec"], direction, self.pod_labels()))
             .collect();
         let is_allowed = policies
             .iter()

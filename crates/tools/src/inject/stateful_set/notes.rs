@@ -5,7 +5,7 @@ use super::{AgentRole, GRACE_PERIOD_S, ServerSet};
 use crate::inject::changes::Changes;
 use crate::inject::form::{Form, flag, pre_stop, words};
 use crate::inject::placement::AGENT_CONFIG;
-use crate::inject::values::{contains, name};
+use crate::inject::values::{is_superset, name};
 use serde_json::Value;
 
 /// The LAN gossip port, which an agent connects to in order to join.
@@ -15,53 +15,53 @@ impl ServerSet<'_> {
     /// Returns the notes, warnings and next steps, one per line.
     pub fn notes(&self, changes: &Changes) -> Vec<String> {
         let warnings = [
-            self.assumed_role(),
-            self.missing_token(),
-            self.lost_pull_secrets(changes),
-            self.lost_permissions(),
-            self.blocked_api(),
-            self.blocked_probe_port(),
-            self.missing_config_flag(),
-            self.unverified_pre_stop(),
-            self.stale_grace_period_flag(),
-            self.uncovered_replicas(),
-            self.other_datacenters(),
-            self.external_agents(),
-            self.slow_sidecars(),
-            self.missing_volume(),
-            self.explicit_node_id(),
+            self.assumed_role_warning(),
+            self.missing_token_warning(),
+            self.lost_pull_secrets_warning(changes),
+            self.lost_permissions_warning(),
+            self.blocked_api_warning(),
+            self.blocked_probe_port_warning(),
+            self.missing_config_flag_warning(),
+            self.unverified_pre_stop_warning(),
+            self.stale_grace_period_flag_warning(),
+            self.uncovered_replicas_warning(),
+            self.other_datacenters_warning(),
+            self.external_agents_warning(),
+            self.slow_sidecars_warning(),
+            self.missing_volume_warning(),
+            self.explicit_node_id_warning(),
         ];
-        let notes = [self.list_permission(), Some(self.coverage())];
+        let notes = [self.list_permission_note(), Some(self.coverage_note())];
         labeled("note", notes.into_iter().flatten())
             .chain(labeled("warning", warnings.into_iter().flatten()))
             .chain(labeled("next", self.next_steps(changes)))
             .collect()
     }
 
-    fn list_permission(&self) -> Option<String> {
+    fn list_permission_note(&self) -> Option<String> {
         self.grants_list().then(|| {
             "the Role may `list` all Pods in the namespace, because discovery uses a label selector"
                 .to_owned()
         })
     }
 
-    fn coverage(&self) -> String {
+    fn coverage_note(&self) -> String {
         let (replicas, custom_role) = self.covered_replicas();
         let objects = if self.needs_services() {
             "the Role and the per-Pod Services cover"
         } else {
             "the Role covers"
         };
-        let extend = custom_role
+        let extra_step = custom_role
             .map(|role| format!("add the new Pods and PVCs to the Role {}, ", name(role)))
             .unwrap_or_default();
         format!(
-            "{objects} up to {replicas} replicas. For more, {extend}raise `replicas` in the \
+            "{objects} up to {replicas} replicas. For more, {extra_step}raise `replicas` in the \
              manifest and run `convene inject` again"
         )
     }
 
-    fn uncovered_replicas(&self) -> Option<String> {
+    fn uncovered_replicas_warning(&self) -> Option<String> {
         let (covered, role) = self.covered_replicas();
         let role = role.filter(|_| covered < self.replicas())?;
         Some(format!(
@@ -72,8 +72,8 @@ impl ServerSet<'_> {
         ))
     }
 
-    fn missing_config_flag(&self) -> Option<String> {
-        // If the agent's command is in a script file, the flag may be there.
+    fn missing_config_flag_warning(&self) -> Option<String> {
+        // Warn only if the whole command is visible. A script file or `$@` may supply the flag.
         let command = words(self.container());
         let is_missing = command.contains(&"agent")
             && !self.container().to_string().contains(AGENT_CONFIG)
@@ -86,17 +86,17 @@ impl ServerSet<'_> {
         })
     }
 
-    fn unverified_pre_stop(&self) -> Option<String> {
-        let script = self.opaque_pre_stop()?;
+    fn unverified_pre_stop_warning(&self) -> Option<String> {
+        let script = self.pre_stop_script()?;
         Some(format!(
             "the preStop hook runs {script}: make sure that it calls `{} leave`, and not `consul \
              leave`",
-            self.binary()
+            self.binary_path()
         ))
     }
 
     /// Warns about a `--grace-period` that overrides the environment variable with another value.
-    fn stale_grace_period_flag(&self) -> Option<String> {
+    fn stale_grace_period_flag_warning(&self) -> Option<String> {
         let command = match self.form {
             Form::Entrypoint => self.container(),
             Form::Exec | Form::Init => pre_stop(self.container()),
@@ -115,7 +115,7 @@ impl ServerSet<'_> {
         })
     }
 
-    fn assumed_role(&self) -> Option<String> {
+    fn assumed_role_warning(&self) -> Option<String> {
         (self.role() == AgentRole::AssumedServer).then(|| {
             "assuming that these are servers, since their configuration is not in this manifest: \
              if they are clients, add the flag -server=false to Consul's command"
@@ -123,7 +123,7 @@ impl ServerSet<'_> {
         })
     }
 
-    fn missing_token(&self) -> Option<String> {
+    fn missing_token_warning(&self) -> Option<String> {
         let containers = match self.form {
             Form::Init => " in both the init container and the agent's container,",
             Form::Entrypoint | Form::Exec => "",
@@ -137,7 +137,7 @@ impl ServerSet<'_> {
         })
     }
 
-    fn explicit_node_id(&self) -> Option<String> {
+    fn explicit_node_id_warning(&self) -> Option<String> {
         self.flags().any(|flag| flag.starts_with("node-id")).then(|| {
             "-node-id must be unique per server and stable across restarts. If it is not, remove \
              the flag after this rollout: convene persists the node ID on the volume"
@@ -145,7 +145,7 @@ impl ServerSet<'_> {
         })
     }
 
-    fn missing_volume(&self) -> Option<String> {
+    fn missing_volume_warning(&self) -> Option<String> {
         (!self.has_persistent_data()).then(|| {
             "the data directory is not on a persistent volume, so each server loses its data with \
              its Pod: add volumeClaimTemplates, as in deploy/server/statefulset.yaml"
@@ -155,11 +155,11 @@ impl ServerSet<'_> {
 
     /// Warns that the image may no longer be pullable: Pods without `imagePullSecrets` inherit
     /// those of their ServiceAccount, which has just changed.
-    fn lost_pull_secrets(&self, changes: &Changes) -> Option<String> {
+    fn lost_pull_secrets_warning(&self, changes: &Changes) -> Option<String> {
         if !changes.has("serviceAccountName") || !self.pod()["imagePullSecrets"].is_null() {
             return None;
         }
-        let default_has_secrets = self.all.iter().any(|object| {
+        let default_has_secrets = self.input.iter().any(|object| {
             object["kind"] == "ServiceAccount"
                 && name(object) == "default"
                 && !object["imagePullSecrets"].is_null()
@@ -176,11 +176,11 @@ impl ServerSet<'_> {
     }
 
     /// Warns about WAN federation, because other datacenters cannot reach a ClusterIP.
-    fn other_datacenters(&self) -> Option<String> {
+    fn other_datacenters_warning(&self) -> Option<String> {
         if !self.advertises_lan_address_to_wan() || self.uses_host_network() {
             return None;
         }
-        let Some(service) = self.first_service() else {
+        let Some(service) = self.first_per_pod_service() else {
             return Some(
                 "retry_join_wan is set and other datacenters cannot reach a ClusterIP, so no \
                  per-Pod Services were added, and each server leaves the cluster when it \
@@ -199,16 +199,15 @@ impl ServerSet<'_> {
 
     /// Warns if there may be agents outside Kubernetes, which cannot reach the ClusterIPs that the
     /// servers will advertise.
-    fn external_agents(&self) -> Option<String> {
-        if !self.needs_services() || self.first_service().is_some() {
+    fn external_agents_warning(&self) -> Option<String> {
+        if !self.needs_services() || self.first_per_pod_service().is_some() {
             return None;
         }
         let labels = &self.set["spec"]["template"]["metadata"]["labels"];
-        let exposed = self
-            .all
-            .iter()
-            .find(|object| exposes_gossip(object) && contains(labels, &object["spec"]["selector"]));
-        let reason = match exposed {
+        let exposing_service = self.input.iter().find(|object| {
+            exposes_gossip(object) && is_superset(labels, &object["spec"]["selector"])
+        });
+        let reason = match exposing_service {
             Some(service) => format!("the Service {} exposes port {GOSSIP_PORT}", name(service)),
             None if self.uses_cloud_auto_join() => "retry_join uses cloud auto-join".to_owned(),
             None => return None,
@@ -221,18 +220,18 @@ impl ServerSet<'_> {
         ))
     }
 
-    /// Warns about sidecars, since Kubernetes waits for every container until the grace period
-    /// expires.
-    fn slow_sidecars(&self) -> Option<String> {
-        let original = self.original_grace_period();
-        if original >= GRACE_PERIOD_S {
+    /// Warns about sidecars that may slow down a shutdown: Kubernetes waits for every container to
+    /// exit, until the grace period expires.
+    fn slow_sidecars_warning(&self) -> Option<String> {
+        let original_s = self.original_grace_period();
+        if original_s >= GRACE_PERIOD_S {
             return None;
         }
         if let Some(container) = self.sidecar_ignoring_sigterm() {
             return Some(format!(
                 "the container {container} ignores SIGTERM, so terminationGracePeriodSeconds \
-                 stays at {original}, which may be too short to wait for another server's restart: \
-                 make the container exit on SIGTERM, and run `convene inject` again"
+                 stays at {original_s}, which may be too short to wait for another server's \
+                 restart: make the container exit on SIGTERM, and run `convene inject` again"
             ));
         }
         let names: Vec<&str> = self
@@ -242,7 +241,7 @@ impl ServerSet<'_> {
         (!names.is_empty()).then(|| {
             format!(
                 "terminationGracePeriodSeconds is now {GRACE_PERIOD_S}: if the container {} \
-                 ignores SIGTERM, each shutdown takes {GRACE_PERIOD_S} s instead of {original} s",
+                 ignores SIGTERM, each shutdown takes {GRACE_PERIOD_S} s instead of {original_s} s",
                 names.join(" or ")
             )
         })
@@ -250,13 +249,14 @@ impl ServerSet<'_> {
 
     fn next_steps(&self, changes: &Changes) -> Vec<String> {
         let mut steps = Vec::new();
-        if !self.is_wired() || changes.has("podManagementPolicy") {
+        if !self.already_uses_convene() || changes.has("podManagementPolicy") {
             let namespace = self.set["metadata"]["namespace"]
                 .as_str()
                 .map(|name| format!(" -n {name}"))
                 .unwrap_or_default();
-            // `podManagementPolicy` is immutable. Also, `kubectl apply` does not remove fields from
-            // an object that another tool, such as Helm, created.
+            // The StatefulSet must be recreated, because `podManagementPolicy` is immutable, and
+            // because `kubectl apply` does not remove fields from an object that another tool, such
+            // as Helm, created.
             steps.push(format!(
                 "if the StatefulSet exists, first delete it without its Pods: kubectl delete \
                  statefulset {} --cascade=orphan{namespace}",

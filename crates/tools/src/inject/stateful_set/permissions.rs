@@ -7,8 +7,9 @@ use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 
 impl<'a> ServerSet<'a> {
-    /// Returns the ServiceAccount for the Pods. Those that use `default` get a dedicated one, since
-    /// every other Pod in the namespace would otherwise gain convene's permissions too.
+    /// Returns the ServiceAccount for the Pods. Pods that use `default` get a dedicated
+    /// ServiceAccount, since every other Pod in the namespace would otherwise gain convene's
+    /// permissions too.
     pub(super) fn account(&self) -> String {
         self.custom_account()
             .map_or_else(|| shared_name(name(self.set)), str::to_owned)
@@ -31,12 +32,12 @@ impl<'a> ServerSet<'a> {
     /// Pods used before. Returns whether it did.
     pub fn extend_binding(&self, object: &mut Value) -> bool {
         let is_binding = object["kind"] == "RoleBinding" || object["kind"] == "ClusterRoleBinding";
-        // Without a token, the Pods could not use the permissions of `default`.
+        // Pods that had no token could not use the permissions of `default`, so they lose nothing.
         if !is_binding || !self.loses_default_token() {
             return false;
         }
         let own_namespace = self.set["metadata"]["namespace"].as_str();
-        let Some(default) = items(&object["subjects"]).find(|subject| {
+        let Some(default_subject) = items(&object["subjects"]).find(|subject| {
             let namespace = subject["namespace"]
                 .as_str()
                 .or(object["metadata"]["namespace"].as_str());
@@ -46,7 +47,7 @@ impl<'a> ServerSet<'a> {
         }) else {
             return false;
         };
-        let mut subject = default.clone();
+        let mut subject = default_subject.clone();
         subject["name"] = json!(self.account());
         match object.get_mut("subjects") {
             Some(Value::Array(subjects)) if !subjects.contains(&subject) => {
@@ -57,11 +58,12 @@ impl<'a> ServerSet<'a> {
         }
     }
 
-    /// Returns the Role in the manifest that grants access to the cluster marker, if it is one that
-    /// the user maintains, such as that of `deploy/server`.
+    /// Returns a Role in the manifest that the user maintains for convene, such as that of
+    /// `deploy/server`. It is recognized by granting access to the cluster marker, the ConfigMap
+    /// that records that the cluster has formed.
     pub(super) fn custom_role(&self) -> Option<&'a Value> {
         let marker = marker_name(name(self.set));
-        self.all.iter().find(|object| {
+        self.input.iter().find(|object| {
             name(object) != shared_name(name(self.set))
                 && is_same_namespace(object, self.set)
                 && resource_names(object).any(|name| name == marker)
@@ -74,7 +76,7 @@ impl<'a> ServerSet<'a> {
     }
 
     /// Warns about discovery that may depend on a permission which the new ServiceAccount lacks.
-    pub(super) fn lost_permissions(&self) -> Option<String> {
+    pub(super) fn lost_permissions_warning(&self) -> Option<String> {
         if !self.loses_default_token() {
             return None;
         }
@@ -102,7 +104,8 @@ impl<'a> ServerSet<'a> {
             .flat_map(str::lines)
             .filter(|line| line.contains("provider=k8s"))
             .filter_map(|line| {
-                // A variable yields an empty name. It usually holds the Pod's own namespace.
+                // A variable such as `$NAMESPACE` yields an empty name, which is skipped below,
+                // since such a variable usually holds the Pod's own namespace.
                 let (_, value) = line.split_once(" namespace=")?;
                 value
                     .trim_start_matches(['\\', '"', '\''])

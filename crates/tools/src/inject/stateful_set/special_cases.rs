@@ -17,13 +17,13 @@ impl ServerSet<'_> {
             return false;
         }
         // Other datacenters cannot reach a ClusterIP, but existing per-Pod Services are kept.
-        !self.advertises_lan_address_to_wan() || self.first_service().is_some()
+        !self.advertises_lan_address_to_wan() || self.first_per_pod_service().is_some()
     }
 
     /// Returns the first server's per-Pod Service if the manifest already has it.
-    pub(super) fn first_service(&self) -> Option<&Value> {
+    pub(super) fn first_per_pod_service(&self) -> Option<&Value> {
         let server = self.pod_names().next()?;
-        self.all
+        self.input
             .iter()
             .find(|object| object["kind"] == "Service" && name(object) == server)
     }
@@ -37,7 +37,8 @@ impl ServerSet<'_> {
 
     /// Returns the `terminationGracePeriodSeconds` to set.
     pub(super) fn grace_period(&self) -> u64 {
-        // Such a sidecar delays every Pod deletion by the full grace period.
+        // A sidecar that ignores SIGTERM delays every Pod deletion by the full grace period, so
+        // don't raise the period.
         if self.sidecar_ignoring_sigterm().is_some() {
             return self.original_grace_period();
         }
@@ -46,8 +47,8 @@ impl ServerSet<'_> {
 
     /// Returns the name of a sidecar that keeps running until SIGKILL.
     pub(super) fn sidecar_ignoring_sigterm(&self) -> Option<&str> {
-        // With a shared PID namespace, the pause container is PID 1 and default signal handling
-        // applies.
+        // With a shared PID namespace, the pause container is PID 1, so SIGTERM terminates a
+        // sidecar even if it has no handler.
         if self.pod()["shareProcessNamespace"] == true {
             return None;
         }
@@ -56,14 +57,14 @@ impl ServerSet<'_> {
 
     /// Returns the containers that run alongside the agent, including native sidecars.
     pub(super) fn sidecars(&self) -> impl Iterator<Item = &Value> {
-        let native = self.pod()["initContainers"]
+        let native_sidecars = self.pod()["initContainers"]
             .as_array()
             .into_iter()
             .flatten()
             .filter(|container| container["restartPolicy"] == "Always");
         self.containers()
             .filter(|container| *container != self.container())
-            .chain(native)
+            .chain(native_sidecars)
     }
 
     pub(super) fn containers(&self) -> impl Iterator<Item = &Value> {

@@ -12,19 +12,21 @@ impl ServerSet<'_> {
         let templates = items(&self.set["spec"]["volumeClaimTemplates"]);
         let names = templates.filter_map(|claim| claim["metadata"]["name"].as_str());
         names
-            .filter(|name| self.mounts(name).next().is_some())
+            .filter(|name| self.mount_paths(name).next().is_some())
             .collect()
     }
 
     /// Returns the names of the PVCs that the agents in these Pods mount.
     pub fn claims(&self, pods: &[String]) -> Vec<String> {
         let templates = self.claim_templates().into_iter();
-        let per_pod =
+        let per_pod_claims =
             templates.flat_map(|claim| pods.iter().map(move |pod| format!("{claim}-{pod}")));
-        let shared = self
+        let shared_claims = self
             .mounted_volumes()
             .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
-        per_pod.chain(shared.map(str::to_owned)).collect()
+        per_pod_claims
+            .chain(shared_claims.map(str::to_owned))
+            .collect()
     }
 
     /// Whether the data directory outlives the Pod. If its path is unknown, any persistent volume
@@ -32,7 +34,7 @@ impl ServerSet<'_> {
     pub fn has_persistent_data(&self) -> bool {
         let directory = self.data_directory();
         let has_data = |volume: &str| {
-            self.mounts(volume).any(|path| {
+            self.mount_paths(volume).any(|path| {
                 directory.is_none_or(|directory| Path::new(directory).starts_with(path))
             })
         };
@@ -51,12 +53,12 @@ impl ServerSet<'_> {
         let volumes = items(&self.set["spec"]["template"]["spec"]["volumes"]);
         volumes.filter(|volume| {
             let name = volume["name"].as_str().unwrap_or_default();
-            self.mounts(name).next().is_some()
+            self.mount_paths(name).next().is_some()
         })
     }
 
     /// Returns the paths at which the agent's container mounts a volume.
-    fn mounts(&self, volume: &str) -> impl Iterator<Item = &str> {
+    fn mount_paths(&self, volume: &str) -> impl Iterator<Item = &str> {
         let mounts = items(&self.container()["volumeMounts"]);
         let mounts = mounts.filter(move |mount| mount["name"] == volume);
         mounts.map(|mount| mount["mountPath"].as_str().unwrap_or_default())
@@ -69,14 +71,14 @@ impl ServerSet<'_> {
             .into_iter()
             .flat_map(|field| strings(&container[field]))
             .flat_map(str::split_whitespace);
-        let mut after =
+        let mut words_from_flag =
             words.skip_while(|word| !word.trim_start_matches('-').starts_with("data-dir"));
-        let flag = after.next()?;
+        let flag = words_from_flag.next()?;
         let value = flag
             .split_once('=')
-            .map_or_else(|| after.next(), |(_, value)| Some(value))?;
+            .map_or_else(|| words_from_flag.next(), |(_, value)| Some(value))?;
         let value = value.trim_matches(['"', '\'', ';']);
-        // The value may be a variable reference.
+        // Ignore anything but an absolute path, such as a variable reference.
         value.starts_with('/').then_some(value)
     }
 }

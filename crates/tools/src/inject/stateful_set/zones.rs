@@ -19,7 +19,7 @@ pub fn spread_across_zones(pod: &mut Value, selector: &Value) {
     }
     // On nodes without a zone label, the zone constraint makes the scheduler ignore all
     // `ScheduleAnyway` constraints, so duplicate those as anti-affinity.
-    let soft: Vec<Value> = rules
+    let fallback_terms: Vec<Value> = rules
         .iter()
         .filter(|rule| {
             rule["whenUnsatisfiable"] == "ScheduleAnyway"
@@ -28,12 +28,12 @@ pub fn spread_across_zones(pod: &mut Value, selector: &Value) {
         .map(as_anti_affinity)
         .collect();
     rules.push(constraint(selector));
-    if !soft.is_empty() {
+    if !fallback_terms.is_empty() {
         let anti_affinity = object_at(pod, &["affinity", "podAntiAffinity"]);
         let preferred = &mut anti_affinity["preferredDuringSchedulingIgnoredDuringExecution"];
         match preferred {
-            Value::Array(terms) => terms.extend(soft),
-            _ => *preferred = json!(soft),
+            Value::Array(terms) => terms.extend(fallback_terms),
+            _ => *preferred = json!(fallback_terms),
         }
     }
 }
