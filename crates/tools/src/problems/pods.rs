@@ -78,7 +78,7 @@ pub const SIDECARS: [(&str, &str, &str); 3] = [
 
 pub fn not_running(view: &ClusterState) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
-        // These findings are more specific.
+        // Skip the server if another check reports a more specific cause.
         if data_permission_error(view, server).is_some()
             || shared_nodes(view, server).is_some()
             || was_oom_killed(view, server)
@@ -87,14 +87,14 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
         }
         let why = why_not_running(view, server)?;
         // The first text is from Kubernetes before 1.34, the second from newer versions.
-        let lost_volume = [
+        let node_affinity_errors = [
             "volume node affinity conflict",
             "PersistentVolume's node affinity",
         ];
         if why.contains(UNBOUND_CLAIM)
-            && let Some(missing) = missing_class(view)
+            && let Some(details_and_fix) = missing_class(view)
         {
-            return Some(missing);
+            return Some(details_and_fix);
         }
         let missing_name = server.last_event().and_then(missing_object);
         if missing_name.is_some_and(|name| view.is_created_by_secure(name)) {
@@ -105,17 +105,24 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
         }
         let fix = if why.contains("anti-affinity") {
             too_few_nodes_fix(view)
-        } else if let Some((_, fix)) = KNOWN_ERRORS.iter().find(|(words, _)| why.contains(words)) {
+        } else if let Some((_, fix)) = KNOWN_ERRORS
+            .iter()
+            .find(|(fragment, _)| why.contains(fragment))
+        {
             (*fix).to_owned()
         } else if why.contains(UNBOUND_CLAIM) {
             let why = "no volume was provisioned for the PersistentVolumeClaim".to_owned();
             return Some((why, view.kubectl("describe pvc")));
-        } else if lost_volume.iter().any(|words| why.contains(words)) && view.accepts_writes() {
-            let empty = view.wipe_server_command(&server.name);
+        } else if node_affinity_errors
+            .iter()
+            .any(|fragment| why.contains(fragment))
+            && view.accepts_writes()
+        {
+            let wipe_command = view.wipe_server_command(&server.name);
             commented_out(&format!(
                 "# only if the node or zone of this volume is permanently lost. The server then \
                  rejoins with an empty disk\n\
-                 {empty}"
+                 {wipe_command}"
             ))
         } else {
             view.kubectl(&format!(
@@ -143,12 +150,12 @@ pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
             view.plain_kubectl()
         );
         if view.servers.len() > 2 {
-            let replace = commented_out(&view.kubectl(&format!("delete pod {}", server.name)));
+            let delete_pod = commented_out(&view.kubectl(&format!("delete pod {}", server.name)));
             fix += &format!(
                 "\n\
                  # then, while all other servers are healthy: this server gets a new volume and \
                  replicates its data from them\n\
-                 {replace}"
+                 {delete_pod}"
             );
         }
         Some((claim.name_any(), fix))
@@ -157,7 +164,8 @@ pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the fix for a Pod that is unschedulable because every node already runs a server.
 fn too_few_nodes_fix(view: &ClusterState) -> String {
-    // A scale-down removes the highest ordinals. Without a leader, their data may be needed.
+    // A scale-down removes the highest ordinals, so suggest it only if those are the unscheduled
+    // servers. Never suggest it without a leader, because their data may be needed.
     let unscheduled_are_last = view
         .servers
         .is_sorted_by_key(|server| server.node.is_none());
@@ -193,10 +201,10 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
 
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
 fn waits_for_secure(view: &ClusterState, why: &str) -> (String, String) {
-    let secure = view.objects.secure_pod.as_ref();
-    let unscheduled =
-        secure.and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
-    let details = match unscheduled {
+    let secure_pod = view.objects.secure_pod.as_ref();
+    let scheduler_message =
+        secure_pod.and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
+    let details = match scheduler_message {
         Some(message) => format!("{why}. The consul-secure Pod cannot be scheduled: {message}"),
         None => why.to_owned(),
     };
@@ -223,17 +231,18 @@ fn missing_class(view: &ClusterState) -> Option<(String, String)> {
         .volume_claim_templates
         .iter()
         .flatten();
-    let mut wanted = claims.map(|claim| claim.spec.as_ref()?.storage_class_name.as_deref());
-    let missing = wanted.find(|wanted| match wanted {
+    let mut requested_classes =
+        claims.map(|claim| claim.spec.as_ref()?.storage_class_name.as_deref());
+    let missing_name = requested_classes.find(|class_name| match class_name {
         // An empty name requests a statically provisioned volume.
         Some(name) => !name.is_empty() && classes.iter().all(|class| class.name_any() != *name),
         None => !has_default,
     })?;
     let names: Vec<_> = classes.iter().map(ResourceExt::name_any).collect();
-    let existing = format!("Existing StorageClasses: {}", names.join(", "));
-    if let Some(name) = missing {
+    let class_list = format!("Existing StorageClasses: {}", names.join(", "));
+    if let Some(name) = missing_name {
         return Some((
-            format!("StorageClass {name} does not exist. {existing}"),
+            format!("StorageClass {name} does not exist. {class_list}"),
             "create this StorageClass, because the class of a PersistentVolumeClaim cannot be \
              changed"
                 .to_owned(),
@@ -244,14 +253,15 @@ fn missing_class(view: &ClusterState) -> Option<(String, String)> {
         "{} annotate storageclass {name} {DEFAULT_CLASS}=true --overwrite",
         view.plain_kubectl()
     );
-    Some((format!("no StorageClass is the default. {existing}"), fix))
+    Some((format!("no StorageClass is the default. {class_list}"), fix))
 }
 
 /// Explains why a server's Pod is missing, unscheduled or failing. `None` if it runs or is starting
 /// normally.
 fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
     if server.pod.is_none() {
-        // Kubernetes reports the cause only for the first missing Pod.
+        // Kubernetes reports the cause only for the first missing Pod, so use the latest creation
+        // error of any Pod.
         let mut causes = view
             .objects
             .events
@@ -261,11 +271,12 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
         if let Some((_, cause)) = causes.next_back() {
             return Some(format!("the Pod cannot be created: {cause}"));
         }
-        // Kubernetes may still be creating the Pods in order.
+        // While other servers are starting, the StatefulSet may not have reached this Pod yet.
         let is_missing = view.settling_servers().is_empty();
         return is_missing.then(|| "the Pod does not exist".to_owned());
     }
-    // A new Pod can wait for its volume, or for a Secret that another Pod creates.
+    // Don't report a new Pod that is still waiting for its volume, or for a Secret that another Pod
+    // creates.
     let is_new = view.has_changed_recently(server);
     if matches!(server.state, PodState::Unscheduled(_)) && !is_new {
         return Some(server.state.text().to_owned());
@@ -279,8 +290,8 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
     containers.find_map(|container| why_waiting(view, container, server, is_new))
 }
 
-/// Explains why a container is not running. `is_new` means that the Pod has changed too recently
-/// for a missing object to count.
+/// Explains why a container is not running. If `is_new`, the Pod has changed so recently that a
+/// missing Secret or ConfigMap is not reported yet.
 fn why_waiting(
     view: &ClusterState,
     container: &ContainerStatus,
@@ -307,12 +318,13 @@ fn why_waiting(
             || message.contains("\" not found") && !view.is_slow(server);
         return (is_missing && !is_new).then(|| message.to_owned());
     }
-    // The previous exit does not explain why the next container cannot be created.
-    let last = terminated
+    // Quote the previous exit only for a crash loop. It does not explain other failures, such as an
+    // image that cannot be pulled.
+    let last_exit = terminated
         .or_else(|| container.last_state.as_ref()?.terminated.as_ref())
         .filter(|_| reason == "CrashLoopBackOff");
-    let code = last
-        .map(|last| format!(" (exit code {})", last.exit_code))
+    let exit_note = last_exit
+        .map(|last_exit| format!(" (exit code {})", last_exit.exit_code))
         .unwrap_or_default();
     let log = match &server.init {
         Some(init) if init.name == container.name => init.log.as_slice(),
@@ -321,8 +333,8 @@ fn why_waiting(
     };
     let log = log.iter().map(|line| line.text.as_str());
     let texts = [
-        last.and_then(|last| last.message.as_deref().map(redact_secrets)),
-        last.map(|_| log.collect::<Vec<_>>().join("\n")),
+        last_exit.and_then(|last_exit| last_exit.message.as_deref().map(redact_secrets)),
+        last_exit.map(|_| log.collect::<Vec<_>>().join("\n")),
         waiting.message.clone(),
     ];
     let text = texts
@@ -332,7 +344,7 @@ fn why_waiting(
         .unwrap_or_default();
     let last_lines = exit_message(&text);
     Some(format!(
-        "container {} is in {reason}{code}: {last_lines}",
+        "container {} is in {reason}{exit_note}: {last_lines}",
         container.name
     ))
 }
@@ -373,7 +385,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
         if why_not_running(view, server).is_some() {
             return None;
         }
-        let waited = view.now.duration_since(not_ready_since(pod)?);
+        let not_ready_for = view.now.duration_since(not_ready_since(pod)?);
         let event = server.events.items_or_empty().last();
         let event = event.and_then(|event| {
             Some(format!(
@@ -399,9 +411,9 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
         } else {
             (why, view.logs_command(&server.name))
         };
-        (waited > SETTLE_TIME).then(|| {
+        (not_ready_for > SETTLE_TIME).then(|| {
             (
-                format!("not ready for {} min. {why}", waited.as_mins()),
+                format!("not ready for {} min. {why}", not_ready_for.as_mins()),
                 fix,
             )
         })
@@ -423,7 +435,8 @@ pub fn unprotected(view: &ClusterState) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         let mut events = server.events.items_or_empty().iter();
         let event = events.rfind(|event| event.reason.as_ref() == Some(&reason));
-        // The container may have restarted since the Event, with a repaired configuration.
+        // Prefer the server's current status to the Event, because the container may have restarted
+        // since then with a repaired configuration.
         let is_unprotected = server.is_unprotected.unwrap_or(event.is_some());
         let why = event.and_then(|event| event.message.clone());
         let logs = format!(
@@ -435,9 +448,12 @@ pub fn unprotected(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn volumes_empty(view: &ClusterState) -> Option<Finding> {
-    let empty =
+    let empty_servers =
         view.server_names_where(|server| server.is_waiting_for(Reason::ClusterMarkerExists));
-    if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
+    if empty_servers.is_empty()
+        || empty_servers.len() < view.servers.len()
+        || view.has_marker == Some(false)
+    {
         return None;
     }
     let marker = marker_name(&view.name);
@@ -490,7 +506,7 @@ fn prefer_other_hosts(view: &ClusterState) -> Value {
     let rules = affinity.pod_anti_affinity.unwrap_or_default();
     let term =
         json!({"topologyKey": zones::HOST, "labelSelector": view.objects.stateful_set.selector});
-    // A patch replaces the whole list.
+    // A patch replaces the whole list, so include the existing rules.
     let mut preferred = rules
         .preferred_during_scheduling_ignored_during_execution
         .map_or_else(Vec::new, |rules| {
@@ -522,7 +538,7 @@ fn move_server(view: &ClusterState, servers: &[&str]) -> String {
 }
 
 pub fn sidecar(view: &ClusterState) -> Option<Finding> {
-    // Native sidecars are init containers.
+    // Search the init containers too, because native sidecars are declared there.
     let pods = view
         .servers
         .iter()

@@ -9,16 +9,18 @@ use kube::ResourceExt;
 
 pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
     let roles = view.objects.roles.items_or_empty();
-    let (marker, first) = (marker_name(&view.name), view.servers.first()?);
-    // A Role that names no Pod applies to all of them.
+    let (marker, first_server) = (marker_name(&view.name), view.servers.first()?);
+    // convene's Role is the one that names both the cluster marker and the first Pod. A Role that
+    // names no Pod covers all of them, so there is nothing to report for it.
     let role = roles.iter().find(|role| {
-        lists_resource(role, "configmaps", &marker) && lists_resource(role, "pods", &first.name)
+        lists_resource(role, "configmaps", &marker)
+            && lists_resource(role, "pods", &first_server.name)
     })?;
     // The user may have covered the remaining servers with a second Role.
     let uncovered = view.server_names_where(|server| {
         !roles
             .iter()
-            .any(|it| lists_resource(it, "pods", &server.name))
+            .any(|role| lists_resource(role, "pods", &server.name))
     });
     if uncovered.is_empty() {
         return None;
@@ -30,8 +32,8 @@ pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
         )
     } else {
         format!(
-            "# add these Pods, their Services and their PVCs to the resourceNames, also in your \
-             manifest\n{}",
+            "# add these Pods, their Services and their PVCs to the resourceNames, both in the \
+             live Role and in your manifest\n{}",
             view.kubectl(&format!("edit role {}", role.name_any()))
         )
     };
@@ -45,8 +47,15 @@ pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
 /// Whether a rule of the Role lists this object in its `resourceNames`.
 fn lists_resource(role: &Role, resource: &str, name: &str) -> bool {
     role.rules.iter().flatten().any(|rule| {
-        rule.resources.iter().flatten().any(|it| it == resource)
-            && rule.resource_names.iter().flatten().any(|it| it == name)
+        rule.resources
+            .iter()
+            .flatten()
+            .any(|listed_resource| listed_resource == resource)
+            && rule
+                .resource_names
+                .iter()
+                .flatten()
+                .any(|listed_name| listed_name == name)
     })
 }
 
@@ -58,14 +67,14 @@ pub(super) mod tests {
     pub const CASES: &[CheckCase] = &[
         (
             "ServerNotInRole",
-            |view| roles(view, [role("consul-server", 0..2)]),
-            |view| roles(view, [role("consul-server", 0..3)]),
+            |view| set_roles(view, [role("consul-server", 0..2)]),
+            |view| set_roles(view, [role("consul-server", 0..3)]),
         ),
         (
             "ServerNotInRole",
-            |view| roles(view, [role("consul-server", 0..2), role("other", 0..5)]),
+            |view| set_roles(view, [role("consul-server", 0..2), role("other", 0..5)]),
             |view| {
-                roles(
+                set_roles(
                     view,
                     [role("consul-server", 0..2), role("consul-server", 2..3)],
                 )
@@ -73,9 +82,9 @@ pub(super) mod tests {
         ),
         (
             "ServerNotInRole",
-            |view| roles(view, [role("consul-server", 0..1)]),
+            |view| set_roles(view, [role("consul-server", 0..1)]),
             // This Role is not restricted to particular Pods.
-            |view| roles(view, [role("consul-server", 0..0)]),
+            |view| set_roles(view, [role("consul-server", 0..0)]),
         ),
     ];
 
@@ -93,7 +102,7 @@ pub(super) mod tests {
         })
     }
 
-    fn roles(view: &mut ClusterState, roles: impl IntoIterator<Item = Value>) {
+    fn set_roles(view: &mut ClusterState, roles: impl IntoIterator<Item = Value>) {
         view.objects.roles = Known::Is(roles.into_iter().map(typed).collect());
     }
 

@@ -11,11 +11,13 @@ use serde_json::json;
 /// The Secret of deploy/components/gossip-encryption. Its `gossip.json` entry holds the agents'
 /// `encrypt` setting.
 pub(super) const GOSSIP_SECRET: &str = "consul-gossip";
-/// `consul-secure` repeats a warning on every reconciliation, at least every two minutes.
+/// How long a logged warning counts as current. While the problem persists, `consul-secure` repeats
+/// the warning at least every two minutes.
 const WARNING_REPEAT_WINDOW: SignedDuration = SignedDuration::from_secs(150);
 
-/// Reports a `SecretUnusable` warning from the log of `consul-secure`, which exits with the same
-/// reason if the problem keeps the servers from starting.
+/// Reports the latest `SecretUnusable` line in the log of `consul-secure`, if the line is recent or
+/// that Pod is not ready. `consul-secure` exits with this reason, instead of repeating the warning,
+/// if the problem keeps the servers from starting.
 pub fn secure_reports_unusable_secret(view: &ClusterState) -> Option<Finding> {
     let (pod, reason) = (
         view.objects.secure_pod.as_ref()?,
@@ -36,14 +38,15 @@ pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
     volumes.contains(&format!("\"{GOSSIP_SECRET}\""))
 }
 
-/// Finds servers that mount the gossip Secret but have no key. Consul ignores config files without
-/// a `.json` or `.hcl` extension.
+/// Finds servers that mount the gossip Secret but have no gossip key. A likely cause is a misnamed
+/// entry in the Secret: Consul ignores config files without a `.json` or `.hcl` extension.
 pub fn gossip_not_encrypted(view: &ClusterState) -> Option<Finding> {
     view.agents().next()?;
     let has_no_key = view
         .agents()
         .all(|(server, _)| server.has_gossip_key() == Some(false));
-    // During the rollout that enables encryption, some Pods do not mount the Secret yet.
+    // Report only if all Pods mount the Secret. During the rollout that enables encryption, some
+    // don't yet.
     let is_mounted = view
         .agents()
         .all(|(server, _)| (server.pod.iter().flat_map(|pod| &pod.spec)).any(mounts_gossip_secret));
@@ -59,13 +62,13 @@ pub fn gossip_not_encrypted(view: &ClusterState) -> Option<Finding> {
 
 /// Finds a configured key that the servers ignore, because their volumes hold a different one.
 pub fn key_not_used(view: &ClusterState) -> Option<Finding> {
-    stale_keys(view).filter(|_| !is_locked_out(view))
+    stale_key_finding(view).filter(|_| !is_locked_out(view))
 }
 
 /// Finds a server that cannot join because its new volume uses the configured gossip key, while
 /// other servers still use a different key from their volumes.
 pub fn stale_key_blocks_join(view: &ClusterState) -> Option<Finding> {
-    stale_keys(view).filter(|_| is_locked_out(view))
+    stale_key_finding(view).filter(|_| is_locked_out(view))
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.
@@ -78,29 +81,31 @@ fn is_locked_out(view: &ClusterState) -> bool {
 }
 
 fn has_stale_key(server: &Server) -> bool {
-    let used = server.disk.get().and_then(|disk| disk.keyring.first());
-    used.zip(server.settings.gossip_key)
-        .is_some_and(|(used, configured)| *used != configured)
+    let active_key = server.disk.get().and_then(|disk| disk.keyring.first());
+    active_key
+        .zip(server.settings.gossip_key)
+        .is_some_and(|(active_key, configured_key)| *active_key != configured_key)
 }
 
-fn stale_keys(view: &ClusterState) -> Option<Finding> {
-    let stale = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
-    stale.first()?;
+fn stale_key_finding(view: &ClusterState) -> Option<Finding> {
+    let stale_servers = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
+    stale_servers.first()?;
     let fix = if view.objects.secure_pod.is_some() {
-        let read = format!(r"get secret {GOSSIP_SECRET} -o jsonpath='{{.data.gossip\.json}}'");
-        let install = r#"exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); consul keyring -install="$key" && consul keyring -use="$key"'"#;
+        let read_secret =
+            format!(r"get secret {GOSSIP_SECRET} -o jsonpath='{{.data.gossip\.json}}'");
+        let install_key = r#"exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); consul keyring -install="$key" && consul keyring -use="$key"'"#;
         format!(
             "# this makes all agents use the key of the Secret, without a restart\n\
              {} | base64 -d | {}",
-            view.kubectl(&read),
-            view.kubectl(install)
+            view.kubectl(&read_secret),
+            view.kubectl(install_key)
         )
     } else {
         "switch all agents to the key in the encrypt setting, with consul keyring -install and \
          consul keyring -use. Or set encrypt to the key in serf/local.keyring"
             .to_owned()
     };
-    Some(view.finding(format!("stale gossip key on {}", names(stale)), fix))
+    Some(view.finding(format!("stale gossip key on {}", names(stale_servers)), fix))
 }
 
 #[cfg(test)]
@@ -128,10 +133,10 @@ pub(super) mod tests {
         let mut view = deploy_server(3);
         secure(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
-        for (number, keys) in keyrings.into_iter().enumerate() {
-            pod(&mut view, number, volumes.clone());
-            view.servers[number].settings.gossip_key = Some(KeyId::of("new"));
-            disk(&mut view, number).keyring = keys.iter().map(|key| KeyId::of(key)).collect();
+        for (ordinal, keys) in keyrings.into_iter().enumerate() {
+            pod(&mut view, ordinal, volumes.clone());
+            view.servers[ordinal].settings.gossip_key = Some(KeyId::of("new"));
+            disk(&mut view, ordinal).keyring = keys.iter().map(|key| KeyId::of(key)).collect();
         }
         view
     }
@@ -155,7 +160,7 @@ pub(super) mod tests {
         for (keyrings, is_cause) in [
             ([&["old"][..], &["old"], &["old"]], false),
             ([&["old"], &["old"], &["new"]], true),
-            // A rescue has shared the keys, so the server is about to join.
+            // A rescue has added both keys to every keyring, so the server is about to join.
             ([&["old", "new"], &["old", "new"], &["new", "old"]], false),
         ] {
             let mut view = with_keyrings(keyrings);

@@ -40,9 +40,9 @@ enum DiscoveryService {
 
 fn discovery_service(view: &ClusterState) -> DiscoveryService {
     let sources = setup::sources(&view.objects);
-    let own = view.objects.stateful_set.service_name.as_deref();
+    let governing_service = view.objects.stateful_set.service_name.as_deref();
 
-    let names = sources
+    let hostnames = sources
         .iter()
         .filter(|source| !source.contains('=') && !matches!(source.parse(), Ok(Source::Pods(_))))
         .flat_map(|source| {
@@ -51,13 +51,15 @@ fn discovery_service(view: &ClusterState) -> DiscoveryService {
                 .find_map(|kind| source.strip_prefix(kind));
             hosts.unwrap_or(source).split(',')
         });
-    // A name has the form `[POD.]SERVICE[.NAMESPACE…]`. An SRV name starts with a port and
-    // protocol.
-    let mut named = names.filter_map(|name| {
+    // Extract the Service name from `[POD.]SERVICE[.NAMESPACE…]`. Skip the Pod name, and the
+    // `_port._protocol` labels at the start of an SRV name.
+    let mut service_names = hostnames.filter_map(|name| {
         name.split(['.', ':'])
             .find(|label| !label.starts_with('_') && view.server(label).is_none())
     });
-    if let Some(name) = named.find(|name| own == Some(*name) || selects_servers(view, name)) {
+    if let Some(name) =
+        service_names.find(|name| governing_service == Some(*name) || selects_servers(view, name))
+    {
         return DiscoveryService::Named(name.to_owned());
     }
 
@@ -87,28 +89,28 @@ fn selects_servers(view: &ClusterState, name: &str) -> bool {
 
 pub fn headless_service(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
-    let own = objects.stateful_set.service_name.as_deref();
+    let governing_service = objects.stateful_set.service_name.as_deref();
     let discovery = discovery_service(view);
     let name = match &discovery {
         _ if !has_multiple_servers(view) => return None,
         DiscoveryService::Named(name) => name,
-        DiscoveryService::Likely => own?,
+        DiscoveryService::Likely => governing_service?,
         DiscoveryService::NoService => return None,
     };
-    let service = if own == Some(name) {
+    let service = if governing_service == Some(name) {
         objects.headless.get()?.as_ref()
     } else {
         let mut services = objects.services.items_or_empty().iter();
         services.find(|service| service.name_any() == name)
     };
-    let headless = format!(
+    let required_spec = format!(
         "with clusterIP: None, publishNotReadyAddresses: true, and the selector {}",
         objects.selector()
     );
     let (details, fix) = match service {
         None => (
             "this Service does not exist",
-            format!("create this Service, {headless}"),
+            format!("create this Service, {required_spec}"),
         ),
         Some(service)
             if publishes_not_ready(service)
@@ -127,7 +129,7 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
         Some(_) if matches!(discovery, DiscoveryService::Named(_)) => (
             "this Service is not headless, and routes only to ready servers",
             format!(
-                "keep this Service for your applications. Create another one, {headless}, and \
+                "keep this Service for your applications. Create another one, {required_spec}, and \
                  use its name as the join address"
             ),
         ),
@@ -164,8 +166,8 @@ pub fn server_service(view: &ClusterState) -> Option<Finding> {
 /// Finds a Service that still targets a default port that the servers no longer listen on.
 pub fn moved_port(view: &ClusterState) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
-    let moved = &server.settings.overridden_ports;
-    // A sidecar proxy may be listening on the default port.
+    let overridden_ports = &server.settings.overridden_ports;
+    // Skip Pods with a sidecar, which may be a proxy that listens on the default port.
     if view.objects.pod_spec.containers.len() > 1 {
         return None;
     }
@@ -184,9 +186,11 @@ pub fn moved_port(view: &ClusterState) -> Option<Finding> {
                 .filter_map(|port| Some((target_port(view, port)?, &port.protocol)))
                 .collect();
             let (default_port, port) = targets.iter().find_map(|(default_port, protocol)| {
-                let port = moved.get(default_port)?;
-                let is_used = moved.values().any(|other| other == default_port);
-                (!is_used && !targets.contains(&(*port, protocol))).then_some((default_port, port))
+                let port = overridden_ports.get(default_port)?;
+                let is_still_listened_on =
+                    overridden_ports.values().any(|other| other == default_port);
+                (!is_still_listened_on && !targets.contains(&(*port, protocol)))
+                    .then_some((default_port, port))
             })?;
             let fix = format!(
                 "# set targetPort to {port}, here and in your manifest\n{}",
@@ -215,7 +219,8 @@ pub fn server_address(view: &ClusterState) -> Option<Finding> {
              servers have"
                 .to_owned()
         }
-        // convene makes such a server leave the cluster and rejoin at its new address.
+        // No problem: convene makes a server without a per-Pod Service leave the cluster on
+        // shutdown, and rejoin at its new address.
         _ if setup::convene_handles_shutdown(&view.objects) => return None,
         _ => "add convene leave as the preStop hook, as in \
               deploy/examples/init-container-selector.yaml"
@@ -253,8 +258,8 @@ pub fn service_not_advertised(view: &ClusterState) -> Option<Finding> {
 fn add_convene(view: &ClusterState) -> String {
     // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
     // convene.
-    let is_old = joined_command(&view.objects.container).contains("exec /bin/consul agent");
-    let upgrade = if is_old {
+    let is_old_chart = joined_command(&view.objects.container).contains("exec /bin/consul agent");
+    let upgrade = if is_old_chart {
         ". First upgrade the chart to 0.33.0 or newer"
     } else {
         ""
@@ -272,7 +277,7 @@ fn add_convene(view: &ClusterState) -> String {
 
 pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
     let hook = setup::pre_stop(&view.objects)?;
-    let leaves =
+    let leaves_needlessly =
         hook.contains("consul leave") && has_stable_addresses(view) && has_multiple_servers(view);
     let fix = if LaunchMode::of(&view.objects).exits_before_agent() {
         "replace consul leave with convene leave, as in \
@@ -281,7 +286,7 @@ pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
     } else {
         view.patch_container("lifecycle", &json!({"preStop": null}))
     };
-    leaves.then(|| view.finding("", fix))
+    leaves_needlessly.then(|| view.finding("", fix))
 }
 
 #[cfg(test)]
@@ -335,16 +340,16 @@ pub(super) mod tests {
         ),
         (
             "ServiceNotAdvertised",
-            |view| service_at(view, "10.96.0.7"),
+            |view| set_service_ip(view, "10.96.0.7"),
             |view| {
-                service_at(view, "10.96.0.7");
+                set_service_ip(view, "10.96.0.7");
                 agent(view, 1).peers[1] = "10.96.0.7:8300".parse().unwrap();
             },
         ),
         (
             "ServiceNotAdvertised",
-            |view| service_at(view, "fd00:10:96::7"),
-            |view| service_at(view, "None"),
+            |view| set_service_ip(view, "fd00:10:96::7"),
+            |view| set_service_ip(view, "None"),
         ),
         (
             "PreStopLeave",
@@ -359,7 +364,7 @@ pub(super) mod tests {
     ];
 
     /// Gives the Service of server 1 this address.
-    fn service_at(view: &mut ClusterState, address: &str) {
+    fn set_service_ip(view: &mut ClusterState, address: &str) {
         let spec = json!({"clusterIP": address, "clusterIPs": [address]});
         service(&mut view.servers[1].service, json!({ "spec": spec }));
     }
@@ -380,8 +385,9 @@ pub(super) mod tests {
         assert_eq!(reasons(&view), ["ServerService"]);
         let ports = json!({"spec": {"ports": [{"port": 8600, "targetPort": 8653}]}});
         let mut services = known(&mut view.objects.services).iter_mut();
-        let for_applications = services.find(|it| it.metadata.name.as_deref() == Some("consul"));
-        merge(for_applications.unwrap(), &ports);
+        let app_service =
+            services.find(|service| service.metadata.name.as_deref() == Some("consul"));
+        merge(app_service.unwrap(), &ports);
         assert_eq!(reasons(&view), [""; 0]);
     }
 }

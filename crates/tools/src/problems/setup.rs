@@ -16,13 +16,14 @@ use serde_json::{Map, json};
 const TOKEN_VARIABLES: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
 /// The name that the suggested fix uses for the token's Secret and volume.
 const TOKEN_SECRET: &str = "convene-token";
-/// The default of `--grace-period`, in seconds, which is enough for any leave.
-const GRACE_PERIOD_S: u64 = 30;
+/// The default of `--grace-period`, in seconds. It is long enough for a server to leave the
+/// cluster.
+const DEFAULT_GRACE_PERIOD_S: u64 = 30;
 
 /// How convene starts the servers, as inferred from the manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LaunchMode {
-    /// The manifest does not mention convene.
+    /// The servers run without convene.
     Plain,
     /// `convene run`, which also stops the agent.
     Run,
@@ -38,13 +39,14 @@ impl LaunchMode {
         let arguments = arguments(container);
         if calls(&arguments, "run") {
             let is_exec = arguments.iter().any(|word| word == "--exec")
-                || variable(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
+                || env_value(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
             return if is_exec { Self::Exec } else { Self::Run };
         }
         if init_container(objects).is_some() {
             return Self::Init;
         }
-        // In this image, the entrypoint is convene.
+        // The manifest need not mention convene if it uses the consul-convene image, whose
+        // entrypoint is convene.
         let uses_entrypoint = container.command.is_none()
             || joined_command(container).contains("docker-entrypoint.sh");
         if image(container).0 == "consul-convene" && uses_entrypoint {
@@ -53,15 +55,15 @@ impl LaunchMode {
         Self::Plain
     }
 
-    /// Whether convene exits before the agent starts. If so, it serves no HTTP probes and needs a
-    /// preStop hook.
+    /// Whether convene exits before the agent starts. If so, convene cannot serve HTTP probes, and
+    /// can handle the shutdown only from a preStop hook.
     pub fn exits_before_agent(self) -> bool {
         matches!(self, Self::Exec | Self::Init)
     }
 }
 
 /// Returns the value of a container's environment variable.
-fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
+fn env_value<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
     let mut variables = container.env.iter().flatten();
     let variable = variables.rfind(|variable| variable.name == name)?;
     // Represent `valueFrom` as a shell variable, so that callers treat the value as unknown.
@@ -70,13 +72,13 @@ fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the values of a flag, such as `retry-join`.
-fn values(container: &Container, flag: &str) -> Vec<String> {
-    values_in(&arguments(container), flag)
+fn flag_values(container: &Container, flag: &str) -> Vec<String> {
+    flag_values_in(&arguments(container), flag)
 }
 
-fn values_in(words: &[String], flag: &str) -> Vec<String> {
+fn flag_values_in(words: &[String], flag: &str) -> Vec<String> {
     let mut values = Vec::new();
-    for (at, word) in words
+    for (index, word) in words
         .iter()
         .enumerate()
         .filter(|(_, word)| word.starts_with('-'))
@@ -84,7 +86,7 @@ fn values_in(words: &[String], flag: &str) -> Vec<String> {
         match word.trim_start_matches('-').split_once('=') {
             Some((name, value)) if name == flag => values.push(value.to_owned()),
             None if word.trim_start_matches('-') == flag => {
-                values.extend(words.get(at + 1).cloned());
+                values.extend(words.get(index + 1).cloned());
             }
             _ => {}
         }
@@ -93,15 +95,15 @@ fn values_in(words: &[String], flag: &str) -> Vec<String> {
 }
 
 /// Returns the values of a convene flag, or else of its environment variable.
-pub fn option(objects: &Objects, flag: &str) -> Vec<String> {
+pub fn convene_option(objects: &Objects, flag: &str) -> Vec<String> {
     let container = init_container(objects).unwrap_or(&objects.container);
-    let given = values(container, flag);
-    if !given.is_empty() {
-        return given;
+    let from_flags = flag_values(container, flag);
+    if !from_flags.is_empty() {
+        return from_flags;
     }
     let name = format!("CONVENE_{}", flag.to_uppercase().replace('-', "_"));
-    let listed = variable(container, &name).unwrap_or_default().split(';');
-    listed
+    let from_variable = env_value(container, &name).unwrap_or_default().split(';');
+    from_variable
         .filter(|value| !value.is_empty())
         .map(str::to_owned)
         .collect()
@@ -110,10 +112,10 @@ pub fn option(objects: &Objects, flag: &str) -> Vec<String> {
 /// Returns the discovery sources in the manifest. Empty if they come only from a config file or a
 /// default.
 pub fn sources(objects: &Objects) -> Vec<String> {
-    let mut sources = option(objects, "discover");
+    let mut sources = convene_option(objects, "discover");
     if sources.is_empty() {
-        sources.extend(values(&objects.container, "retry-join"));
-        sources.extend(values(&objects.container, "join"));
+        sources.extend(flag_values(&objects.container, "retry-join"));
+        sources.extend(flag_values(&objects.container, "join"));
     }
     sources
 }
@@ -123,7 +125,7 @@ pub fn convene_handles_shutdown(objects: &Objects) -> bool {
     match LaunchMode::of(objects) {
         LaunchMode::Plain => false,
         LaunchMode::Run => true,
-        // A custom script may call `convene leave`.
+        // Assume that a hook that runs a script file calls `convene leave`.
         LaunchMode::Exec | LaunchMode::Init => pre_stop(objects)
             .is_some_and(|hook| calls(&split(&hook), "leave") || hook.ends_with(".sh")),
     }
@@ -146,8 +148,8 @@ fn variables_from_env_from(view: &ClusterState) -> Option<&[String]> {
 }
 
 /// Returns a server's per-Pod Service, if the server uses it. The Service is unused if it selects
-/// convene's label and the Pod lacks that label, or if a server without convene advertises its Pod
-/// IP.
+/// convene's `REACHABLE` label and the Pod lacks that label, or if a server without convene
+/// advertises its Pod IP.
 pub fn per_pod_service<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
     let Some(pod) = &server.pod else {
@@ -192,16 +194,16 @@ pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
     }
     // Parse the command both as given, which keeps an `-hcl` value intact, and as a shell script.
     let container = &view.objects.container;
-    let whole = container.command.iter().chain(&container.args).flatten();
-    let script = arguments(container);
-    let is_set = Settings::read(whole.map(String::as_str), []).bootstraps_alone
-        || Settings::read(script.iter().map(String::as_str), []).bootstraps_alone;
+    let raw_words = container.command.iter().chain(&container.args).flatten();
+    let shell_words = arguments(container);
+    let bootstraps_alone = Settings::read(raw_words.map(String::as_str), []).bootstraps_alone
+        || Settings::read(shell_words.iter().map(String::as_str), []).bootstraps_alone;
     let fix = format!(
-        "# remove -bootstrap and -bootstrap-expect=1 from both containers, also in your manifest. \
-         Give convene init --expect={replicas} instead\n{}",
+        "# remove -bootstrap and -bootstrap-expect=1 from both containers, in the live StatefulSet \
+         and in your manifest. Give convene init --expect={replicas} instead\n{}",
         view.kubectl(&format!("edit {}", view.stateful_set_ref()))
     );
-    is_set.then(|| view.finding("", fix))
+    bootstraps_alone.then(|| view.finding("", fix))
 }
 
 /// Finds a termination grace period that is shorter than the one convene assumes when it cannot
@@ -210,7 +212,7 @@ pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let actual = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
     let assumed = assumed_grace_period(objects)?;
-    let is_short = actual < assumed.min(GRACE_PERIOD_S);
+    let is_short = actual < assumed.min(DEFAULT_GRACE_PERIOD_S);
     if !is_short || reads_pods(view) || !convene_handles_shutdown(objects) || view.servers.len() < 2
     {
         return None;
@@ -240,12 +242,12 @@ fn assumed_grace_period(objects: &Objects) -> Option<u64> {
     } else {
         arguments(&objects.container)
     };
-    let flag = values_in(&command, "grace-period").pop();
-    let given = flag
+    let flag = flag_values_in(&command, "grace-period").pop();
+    let configured = flag
         .as_deref()
-        .or(variable(&objects.container, "CONVENE_GRACE_PERIOD"));
-    let Some(text) = given.filter(|text| !text.is_empty()) else {
-        return Some(GRACE_PERIOD_S);
+        .or(env_value(&objects.container, "CONVENE_GRACE_PERIOD"));
+    let Some(text) = configured.filter(|text| !text.is_empty()) else {
+        return Some(DEFAULT_GRACE_PERIOD_S);
     };
     let with_unit = humantime::parse_duration(text).map(|duration| duration.as_secs());
     with_unit.or_else(|_| text.parse()).ok()
@@ -254,18 +256,18 @@ fn assumed_grace_period(objects: &Objects) -> Option<u64> {
 /// Whether Consul has ACLs, and convene is known to have no token.
 pub fn lacks_token(view: &ClusterState) -> bool {
     let (objects, container) = (&view.objects, &view.objects.container);
-    // In HashiCorp's chart, convene reads the chart's own token.
+    // With HashiCorp's chart, no token is missing: convene reads the chart's own token.
     if LaunchMode::of(objects) == LaunchMode::Plain || view.is_hashicorps_chart() {
         return false;
     }
     let needs_token = view.agents().any(|(server, agent)| {
-        let denies = agent
+        let denies_anonymous = agent
             .runtime_config
             .as_ref()
             .map_or(agent.is_denied, |runtime_config| !runtime_config.is_open);
-        denies && !server.settings.has_default_token
+        denies_anonymous && !server.settings.has_default_token
     });
-    let Some(inherited) = variables_from_env_from(view) else {
+    let Some(env_from_names) = variables_from_env_from(view) else {
         return false;
     };
     let scripts = format!(
@@ -274,8 +276,8 @@ pub fn lacks_token(view: &ClusterState) -> bool {
         pre_stop(objects).unwrap_or_default()
     );
     let has_token = TOKEN_VARIABLES.iter().any(|name| {
-        variable(container, name).is_some_and(|value| !value.is_empty())
-            || inherited.iter().any(|other| other == name)
+        env_value(container, name).is_some_and(|value| !value.is_empty())
+            || env_from_names.iter().any(|other| other == name)
             || scripts.contains(name)
     });
     needs_token && !has_token

@@ -252,7 +252,8 @@ checks! {
         "A low CPU limit can throttle the leader until it loses leadership.";
 }
 
-/// The findings that any mistake in a new StatefulSet causes, and that are therefore listed last.
+/// Generic findings that any mistake in a new StatefulSet causes. Until a cluster has formed, they
+/// are listed last.
 const SYMPTOMS: [Problem; 3] = [
     Problem::NoLeader,
     Problem::NotBootstrapped,
@@ -277,28 +278,30 @@ pub fn examine(view: &ClusterState) -> DoctorReport {
             CheckOutcome::Unknown(reasons) => report.not_checked.extend(reasons),
         }
     }
-    let changing = view.settling_servers().join(", ");
-    if !changing.is_empty() {
+    let settling_names = view.settling_servers().join(", ");
+    if !settling_names.is_empty() {
         let seconds = SETTLE_TIME.as_secs();
         report.not_checked.push(format!(
-            "{changing} started or failed less than {seconds} s ago: run this again in {seconds} s"
+            "{settling_names} started or failed less than {seconds} s ago: run this again in {seconds} s"
         ));
     }
     report.not_checked.sort();
     report.not_checked.dedup();
     let findings = &mut report.findings;
-    // During an outage, non-urgent findings are a distraction.
+    // During an outage, drop non-urgent findings, which would be a distraction.
     if findings
         .iter()
         .any(|(check, _)| check.kind == OutageRelevance::Outage)
     {
         findings.retain(|(check, _)| check.kind != OutageRelevance::NotUrgent);
     }
-    // If no cluster has formed yet, any other finding is more likely to be the cause.
+    // If no cluster has formed yet, move the generic symptoms to the end, because any other finding
+    // is more likely to be the cause.
     if wiring::has_not_formed(view) {
         findings.sort_by_key(|(check, _)| SYMPTOMS.contains(&check.problem));
     }
-    // With two clusters, any restart can destroy data, so suppress all other fixes.
+    // With two clusters, any restart can destroy data, so keep only that finding, which is the
+    // first in `CHECKS`.
     if findings
         .iter()
         .any(|(check, _)| check.problem == Problem::TwoClusters)

@@ -35,10 +35,10 @@ const FIXES: &[&[FixCase]] = &[
 
 /// Returns one view for each fault in `CASES` and `FIXES`.
 fn faulty_views() -> impl Iterator<Item = ClusterState> {
-    let of_cases = CASES.concat().into_iter().map(|(_, change, _)| change);
-    let of_fixes = FIXES.concat().into_iter().map(|(change, _)| change);
-    of_cases
-        .chain(of_fixes)
+    let case_faults = CASES.concat().into_iter().map(|(_, change, _)| change);
+    let fix_faults = FIXES.concat().into_iter().map(|(change, _)| change);
+    case_faults
+        .chain(fix_faults)
         .map(|change| changed(deploy_server(3), change))
 }
 
@@ -62,16 +62,17 @@ fn pasting_a_whole_fix_destroys_no_data() {
             destructive.extend(["delete pod", "patch statefulset"]);
         }
         for (check, finding) in findings(&view) {
-            let mut runs = finding.fix.lines().filter(|line| !line.starts_with('#'));
-            let found = runs.find(|line| destructive.iter().any(|words| line.contains(words)));
-            assert_eq!(found, None, "{}", check.reason);
+            let mut commands = finding.fix.lines().filter(|line| !line.starts_with('#'));
+            let destructive_command =
+                commands.find(|line| destructive.iter().any(|fragment| line.contains(fragment)));
+            assert_eq!(destructive_command, None, "{}", check.reason);
         }
     }
 }
 
 #[test]
 fn every_fix_is_valid_shell_syntax() {
-    let (mut script, special) = (
+    let (mut script, shell_metacharacters) = (
         String::new(),
         ['\'', '"', '`', ';', '&', '|', '(', '<', '>'],
     );
@@ -90,29 +91,32 @@ fn every_fix_is_valid_shell_syntax() {
             }
         }
     }
-    let checked = Command::new("sh").args(["-n", "-c", &script]).output();
-    let message = String::from_utf8(checked.unwrap().stderr).unwrap();
+    let syntax_check = Command::new("sh").args(["-n", "-c", &script]).output();
+    let message = String::from_utf8(syntax_check.unwrap().stderr).unwrap();
     assert_eq!(message, "", "{script}");
 }
 
 #[test]
-fn each_check_finds_its_case_and_no_other() {
+fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
     for (reason, apply_fault, apply_harmless_change) in CASES.concat() {
-        let (mut found, mut harmless) = (deploy_server(3), deploy_server(3));
-        apply_fault(&mut found);
-        assert_eq!(reasons(&found), [reason]);
-        apply_harmless_change(&mut harmless);
+        let (mut faulty_view, mut harmless_view) = (deploy_server(3), deploy_server(3));
+        apply_fault(&mut faulty_view);
+        assert_eq!(reasons(&faulty_view), [reason]);
+        apply_harmless_change(&mut harmless_view);
         assert_eq!(
-            reasons(&harmless),
+            reasons(&harmless_view),
             [""; 0],
             "a harmless change near {reason}"
         );
     }
-    let mut tried: BTreeSet<_> = CASES.concat().iter().map(|case| case.0).collect();
+    let mut covered_checks: BTreeSet<_> = CASES.concat().iter().map(|case| case.0).collect();
     // This check always accompanies an outage, so it has its own test.
-    tried.insert("ServerPortClosed");
-    tried.extend(wiring::tests::REPORTED);
-    assert_eq!(tried, CHECKS.iter().map(|check| check.reason).collect());
+    covered_checks.insert("ServerPortClosed");
+    covered_checks.extend(wiring::tests::REPORTED);
+    assert_eq!(
+        covered_checks,
+        CHECKS.iter().map(|check| check.reason).collect()
+    );
 }
 
 #[test]
@@ -133,13 +137,19 @@ fn secondary_symptoms_are_not_reported() {
     assert!(fix(&view).ends_with("--replicas=5"));
     pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
     assert!(fix(&view).ends_with("--replicas=3"));
-    // The PVC of the removed server is retained.
+    // The fix must make Kubernetes retain the PVC of the server that it removes.
     retention(&mut view, "Delete");
-    let found = findings(&view);
-    let scale = found
+    let all_findings = findings(&view);
+    let scale_down = all_findings
         .iter()
-        .find(|found| found.1.fix.ends_with("--replicas=3"));
-    assert!(scale.unwrap().1.fix.contains(r#""whenScaled":"Retain""#));
+        .find(|(_, finding)| finding.fix.ends_with("--replicas=3"));
+    assert!(
+        scale_down
+            .unwrap()
+            .1
+            .fix
+            .contains(r#""whenScaled":"Retain""#)
+    );
 }
 
 #[test]
@@ -161,7 +171,7 @@ fn new_failure_is_reported_immediately() {
 fn two_clusters_suppresses_other_findings() {
     let mut view = deploy_server(3);
     agent(&mut view, 2).cluster_id = Some("other".to_owned());
-    // Another check would restart the servers.
+    // On its own, this probe would cause a finding whose fix restarts the servers.
     liveness(&mut view, &["consul", "operator", "raft", "list-peers"]);
     assert_eq!(reasons(&view), ["TwoClusters"]);
     assert_eq!(findings(&view).remove(0).1.fix, RESCUE);
@@ -199,9 +209,9 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
     ] {
         assert!(fix(reason).contains(expected), "{}", fix(reason));
     }
-    let mut old = hashicorp_chart();
-    old.objects.container.command = Some(vec!["exec /bin/consul agent -server".to_owned()]);
-    assert!(advises(&old, "0.33.0"));
+    let mut old_chart = hashicorp_chart();
+    old_chart.objects.container.command = Some(vec!["exec /bin/consul agent -server".to_owned()]);
+    assert!(advises(&old_chart, "0.33.0"));
 }
 
 #[test]
@@ -238,7 +248,7 @@ fn check_with_missing_inputs_is_unknown() {
             .unwrap()
             .run(view)
     };
-    let hidden: [(&str, ViewMutation); 4] = [
+    let cases: [(&str, ViewMutation); 4] = [
         ("DisruptionBudget", |view| {
             view.objects.budgets = Known::Unknown("why".into())
         }),
@@ -252,10 +262,10 @@ fn check_with_missing_inputs_is_unknown() {
             agent(view, 0).why_incomplete = Some("why".into())
         }),
     ];
-    for (reason, hide) in hidden {
+    for (reason, hide_input) in cases {
         let mut view = deploy_server(3);
         assert!(matches!(verdict(&view, reason), CheckOutcome::No));
-        hide(&mut view);
+        hide_input(&mut view);
         assert!(
             matches!(verdict(&view, reason), CheckOutcome::Unknown(_)),
             "{reason}"
@@ -284,27 +294,30 @@ fn no_findings_if_only_pods_and_services_are_readable() {
 
 #[test]
 fn wiping_a_server_deletes_only_its_data_pvc() {
-    let deleted = |command: &str, data: &str| {
+    let deleted_pvc = |command: &str, data_mount_path: &str| {
         let mut view = deploy_server(3);
         args(&mut view, &[command]);
         let set = &mut view.objects.stateful_set;
-        // The first volume has the configuration.
+        // Add a PVC for the `config` volume, which is the container's first mount.
         let claims = set.volume_claim_templates.as_mut().unwrap();
         claims.push(typed(json!({"metadata": {"name": "config"}})));
         let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
         let mount = mounts.iter_mut().find(|mount| mount.name == "data");
-        mount.unwrap().mount_path = data.to_owned();
+        mount.unwrap().mount_path = data_mount_path.to_owned();
         let command = view.wipe_server_command("consul-server-2");
         let claim = command.split(' ').find(|word| word.starts_with("pvc/"));
         claim.map(str::to_owned)
     };
-    let data = Some("pvc/data-consul-server-2".to_owned());
-    let config = Some("pvc/config-consul-server-2".to_owned());
-    assert_eq!(deleted("consul agent", "/consul/data"), data);
-    assert_eq!(deleted("consul agent -data-dir=/data", "/data"), data);
-    assert_eq!(deleted("consul agent -data-dir=/data", "/other"), None);
-    // The data directory is unknown.
-    assert_eq!(deleted("consul agent", "/other"), config);
+    let data_pvc = Some("pvc/data-consul-server-2".to_owned());
+    let config_pvc = Some("pvc/config-consul-server-2".to_owned());
+    assert_eq!(deleted_pvc("consul agent", "/consul/data"), data_pvc);
+    assert_eq!(
+        deleted_pvc("consul agent -data-dir=/data", "/data"),
+        data_pvc
+    );
+    assert_eq!(deleted_pvc("consul agent -data-dir=/data", "/other"), None);
+    // Nothing reveals the data directory, so the first mounted PVC is assumed to hold it.
+    assert_eq!(deleted_pvc("consul agent", "/other"), config_pvc);
 }
 
 /// A StatefulSet as HashiCorp's chart creates it.

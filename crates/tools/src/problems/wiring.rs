@@ -1,7 +1,7 @@
 //! Checks for mistakes in how a StatefulSet uses convene.
 //!
-//! DNS, RBAC and network access can only be tested from inside the Pod, so these checks repeat
-//! convene's own [`Diagnosis`], with the same reason and message as in the Pod's log.
+//! DNS, RBAC and network access can only be tested from inside the Pod, so these checks pass on the
+//! [`Diagnosis`] that convene made there, with the same reason and message as in the Pod's log.
 
 use super::check::Finding;
 use super::failures::server_port_closed;
@@ -34,33 +34,35 @@ const CAUSES: [fn(&ClusterState) -> Option<Finding>; 11] = [
 ];
 
 pub fn not_a_server(view: &ClusterState) -> Option<Finding> {
-    reported(view, Reason::NotAServer)
+    reported_by_servers(view, Reason::NotAServer)
 }
 
 pub fn config_not_loaded(view: &ClusterState) -> Option<Finding> {
-    reported(view, Reason::ConfigNotLoaded).or_else(|| in_manifest(view, Reason::ConfigNotLoaded))
+    reported_by_servers(view, Reason::ConfigNotLoaded)
+        .or_else(|| found_in_manifest(view, Reason::ConfigNotLoaded))
 }
 
 pub fn init_mismatch(view: &ClusterState) -> Option<Finding> {
-    reported(view, Reason::InitMismatch).or_else(|| in_manifest(view, Reason::InitMismatch))
+    reported_by_servers(view, Reason::InitMismatch)
+        .or_else(|| found_in_manifest(view, Reason::InitMismatch))
 }
 
 /// Reports an unavailable Kubernetes API while a server is waiting for it.
 pub fn api_unavailable(view: &ClusterState) -> Option<Finding> {
-    reported(view, Reason::KubernetesUnavailable).filter(|_| !all_have_leader(view))
+    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| !all_have_leader(view))
 }
 
 /// Reports an unavailable Kubernetes API in a cluster that works without it.
 pub fn api_unavailable_while_healthy(view: &ClusterState) -> Option<Finding> {
-    reported(view, Reason::KubernetesUnavailable).filter(|_| all_have_leader(view))
+    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| all_have_leader(view))
 }
 
 /// Reports `OrderedReady` while it keeps Kubernetes from creating the remaining Pods.
 pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
-    let (first, others) = view.servers.split_first()?;
+    let (first_server, others) = view.servers.split_first()?;
     let is_deadlocked = !has_leader(view)
-        && !first.is_ready
-        && is_past_grace(view, first.created)
+        && !first_server.is_ready
+        && is_past_startup_grace(view, first_server.created)
         && others.iter().any(|server| server.pod.is_none());
     manifests::ordered_start(view).filter(|_| is_deadlocked)
 }
@@ -71,7 +73,7 @@ pub fn ordered_start_risk(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn discovery_failed(view: &ClusterState) -> Option<Finding> {
-    reported(view, Reason::DiscoveryFailed).filter(|_| !all_have_leader(view))
+    reported_by_servers(view, Reason::DiscoveryFailed).filter(|_| !all_have_leader(view))
 }
 
 pub fn no_server_found(view: &ClusterState) -> Option<Finding> {
@@ -79,7 +81,7 @@ pub fn no_server_found(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn gossip_unreachable(view: &ClusterState) -> Option<Finding> {
-    reported(view, Reason::GossipUnreachable)
+    reported_by_servers(view, Reason::GossipUnreachable)
 }
 
 pub fn peer_unreachable(view: &ClusterState) -> Option<Finding> {
@@ -101,7 +103,8 @@ pub fn has_not_formed(view: &ClusterState) -> bool {
     if view.most_current().is_some() {
         return false;
     }
-    // During a rollout, the previous revision may have worked.
+    // During a rollout, a wiring mistake does not prove that no cluster has formed, because the
+    // previous revision may have worked.
     let is_rolling_out = view.rollout.current != view.rollout.newest;
     view.all().all(never_had_data)
         || !is_rolling_out && CAUSES.iter().any(|cause| cause(view).is_some())
@@ -129,7 +132,7 @@ fn all_have_leader(view: &ClusterState) -> bool {
     view.servers.iter().all(Server::reports_leader)
 }
 
-fn is_past_grace(view: &ClusterState, created: Option<Timestamp>) -> bool {
+fn is_past_startup_grace(view: &ClusterState, created: Option<Timestamp>) -> bool {
     created.is_some_and(|created| !view.is_within(STARTUP_GRACE, created))
 }
 
@@ -151,46 +154,52 @@ fn diagnoses(view: &ClusterState, server: &Server) -> Vec<Diagnosis> {
 }
 
 /// Returns one finding for all servers that report `reason`.
-fn reported(view: &ClusterState, reason: Reason) -> Option<Finding> {
+fn reported_by_servers(view: &ClusterState, reason: Reason) -> Option<Finding> {
     let reason = reason.to_string();
     let (servers, messages): (Vec<&Server>, Vec<String>) = view
         .servers
         .iter()
         .filter_map(|server| {
-            let mut all = diagnoses(view, server).into_iter();
-            Some((server, all.rfind(|it| it.reason == reason)?.message))
+            let mut server_diagnoses = diagnoses(view, server).into_iter();
+            Some((
+                server,
+                server_diagnoses
+                    .rfind(|diagnosis| diagnosis.reason == reason)?
+                    .message,
+            ))
         })
         .unzip();
     // The servers share a Pod template, so one message is enough.
     let details = format!("{}: {}", servers.first()?.name, messages.first()?);
     let pods: Vec<_> = servers
         .iter()
-        .map(|it| format!("pod/{}", it.name))
+        .map(|server| format!("pod/{}", server.name))
         .collect();
     Some(Finding::new(pods.join(" "), details, fix(view, &servers)))
 }
 
-/// Like [`reported`], for reasons that a server also reports while other Pods are starting or
-/// down. The wiring is not at fault then.
+/// Like [`reported_by_servers`], but only if all Pods are up. Servers also report these reasons
+/// while other Pods are starting or down, which is not a wiring mistake.
 fn reported_with_all_pods_up(view: &ClusterState, reason: Reason) -> Option<Finding> {
     let is_up = |server: &Server| {
         let has_address = server.pod.iter().any(|pod| !addresses(pod).is_empty());
         let runs_init = server.init.iter().any(|init| init.runs_convene);
         has_address
-            && is_past_grace(view, server.created)
+            && is_past_startup_grace(view, server.created)
             && (server.state == PodState::Running || runs_init)
     };
-    reported(view, reason).filter(|_| view.servers.iter().all(is_up))
+    reported_by_servers(view, reason).filter(|_| view.servers.iter().all(is_up))
 }
 
 /// Finds a mistake in the Pod template. This works even if the agent crashes, or has no probe.
-fn in_manifest(view: &ClusterState, reason: Reason) -> Option<Finding> {
-    let failure = check_pod(&view.objects.pod_spec).filter(|it| it.reason == reason)?;
+fn found_in_manifest(view: &ClusterState, reason: Reason) -> Option<Finding> {
+    let failure = check_pod(&view.objects.pod_spec).filter(|failure| failure.reason == reason)?;
     let servers = Vec::from_iter(&view.servers);
     (!has_leader(view) && !servers.is_empty())
         .then(|| view.finding(failure.message, fix(view, &servers)))
 }
 
+/// Returns the fix for a wiring mistake that affects `servers`.
 fn fix(view: &ClusterState, servers: &[&Server]) -> String {
     const APPLY: &str = "# correct the manifest as described above, and apply it";
     if has_leader(view) {

@@ -31,9 +31,9 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "ProbePort",
-        |view| probes_by_http(view, &json!([])),
+        |view| use_http_probe(view, &json!([])),
         |view| {
-            probes_by_http(
+            use_http_probe(
                 view,
                 &json!([{"name": "CONVENE_PROBE_PORT", "value": "8510"}]),
             )
@@ -52,28 +52,28 @@ pub const CASES: &[CheckCase] = &[
     (
         "DataNotPersistent",
         |view| volume(view, json!({"name": "data", "ephemeral": {}})),
-        |view| volume(view, json!({"name": "data", "hostPath": {"path": "/data"}})),
+        |view| replace_pvc_with(view, json!({"name": "data", "hostPath": {"path": "/data"}})),
     ),
     (
         "DataNotPersistent",
-        |view| script(view, "-data-dir=/var/consul"),
-        |view| script(view, "-data-dir /consul/data/deeper"),
+        |view| start_from_script(view, "-data-dir=/var/consul"),
+        |view| start_from_script(view, "-data-dir /consul/data/deeper"),
     ),
     (
         "DataNotPersistent",
-        |view| script(view, "-data-dir=\"/var/consul\""),
-        |view| script(view, "-data-dir=\"$DIRECTORY\""),
+        |view| start_from_script(view, "-data-dir=\"/var/consul\""),
+        |view| start_from_script(view, "-data-dir=\"$DIRECTORY\""),
     ),
     (
         "DataNotPersistent",
-        |view| image(view, "consul:1.15.4", "/data"),
-        |view| image(view, "consul:1.15.4", "/consul"),
+        |view| use_image(view, "consul:1.15.4", "/data"),
+        |view| use_image(view, "consul:1.15.4", "/consul"),
     ),
     (
         "DataNotPersistent",
-        |view| image(view, "example.org/mirror/consul@sha256:0123", "/data"),
+        |view| use_image(view, "example.org/mirror/consul@sha256:0123", "/data"),
         // This image uses a different data directory.
-        |view| image(view, "example.org/mirror/consul:1.21.4", "/bitnami/consul"),
+        |view| use_image(view, "example.org/mirror/consul:1.21.4", "/bitnami/consul"),
     ),
     (
         "DataNotPersistent",
@@ -106,26 +106,29 @@ pub const CASES: &[CheckCase] = &[
         },
         |view| {
             let budgets = known(&mut view.objects.budgets);
-            let mut others = budgets[0].clone();
+            let mut unrelated_budget = budgets[0].clone();
             let selector = json!({"matchLabels": {"app.kubernetes.io/name": "other"}});
-            merge(&mut others, &json!({"spec": {"selector": selector}}));
-            budgets.push(others);
+            merge(
+                &mut unrelated_budget,
+                &json!({"spec": {"selector": selector}}),
+            );
+            budgets.push(unrelated_budget);
         },
     ),
     (
         "DisruptionBudget",
-        |view| budget(view, 3),
-        |view| budget(view, 2),
+        |view| require_available(view, 3),
+        |view| require_available(view, 2),
     ),
     (
         "DisruptionBudget",
-        |view| budget(view, 1),
-        |view| budget(view, 2),
+        |view| require_available(view, 1),
+        |view| require_available(view, 2),
     ),
     (
         "UpdatesPaused",
-        |view| paused(view, "RollingUpdate"),
-        |view| paused(view, "OnDelete"),
+        |view| pause_for_rescue(view, "RollingUpdate"),
+        |view| pause_for_rescue(view, "OnDelete"),
     ),
     ("CpuLimit", |view| cpu(view, "500m"), |view| cpu(view, "2")),
 ];
@@ -138,7 +141,7 @@ pub const FIXES: &[FixCase] = &[
                 &mut known(&mut view.objects.budgets)[0],
                 &json!({"spec": limit}),
             );
-            budget(view, 1);
+            require_available(view, 1);
         },
         r#"'{"spec":{"minAvailable":2}}'"#,
     ),
@@ -157,7 +160,7 @@ pub const FIXES: &[FixCase] = &[
 ];
 
 /// Makes the PodDisruptionBudget require `min_available` of the three servers to be available.
-fn budget(view: &mut ClusterState, min_available: u32) {
+fn require_available(view: &mut ClusterState, min_available: u32) {
     let status = json!({"expectedPods": 3, "desiredHealthy": min_available, "currentHealthy": 3, "disruptionsAllowed": 3 - min_available});
     merge(
         &mut known(&mut view.objects.budgets)[0],
@@ -166,7 +169,7 @@ fn budget(view: &mut ClusterState, min_available: u32) {
 }
 
 /// Replaces the servers' PersistentVolumeClaims by another volume.
-fn volume(view: &mut ClusterState, volume: Value) {
+fn replace_pvc_with(view: &mut ClusterState, volume: Value) {
     view.objects.stateful_set.volume_claim_templates = None;
     view.objects
         .pod_spec
@@ -177,7 +180,7 @@ fn volume(view: &mut ClusterState, volume: Value) {
 }
 
 /// Switches to another Consul image, with the data volume mounted at `path`.
-fn image(view: &mut ClusterState, image: &str, path: &str) {
+fn use_image(view: &mut ClusterState, image: &str, path: &str) {
     args(view, &["agent", "-server"]);
     view.objects.container.image = Some(image.to_owned());
     let mount = json!({"name": "data", "mountPath": path});
@@ -185,7 +188,7 @@ fn image(view: &mut ClusterState, image: &str, path: &str) {
 }
 
 /// Runs the agent under `convene run`, with an HTTP probe and these environment variables.
-fn probes_by_http(view: &mut ClusterState, variables: &Value) {
+fn use_http_probe(view: &mut ClusterState, variables: &Value) {
     let command = ["convene", "run", "--", "consul", "agent", "-server"];
     merge(
         &mut view.objects.container,
@@ -198,16 +201,17 @@ fn probes_by_http(view: &mut ClusterState, variables: &Value) {
     );
 }
 
-fn paused(view: &mut ClusterState, before: &str) {
+/// Simulates a rescue that paused rolling updates, and saved the previous update strategy.
+fn pause_for_rescue(view: &mut ClusterState, previous_strategy: &str) {
     view.rollout.is_manual = true;
     view.rescue = Some(RescueRecord {
-        strategy: json!({"type": before}),
+        strategy: json!({"type": previous_strategy}),
         ..RescueRecord::default()
     });
 }
 
-/// A script starts the agent with these flags.
-fn script(view: &mut ClusterState, flags: &str) {
+/// Makes the container start the agent from a script, with these flags.
+fn start_from_script(view: &mut ClusterState, flags: &str) {
     view.objects.container.args = Some(vec![format!("consul agent -server {flags}")]);
 }
 
@@ -215,17 +219,20 @@ fn script(view: &mut ClusterState, flags: &str) {
 fn serving_probe_is_treated_like_ready() {
     for path in ["/ready", "/serving"] {
         let mut view = deploy_server(3);
-        probes_by_http(&mut view, &json!([]));
+        use_http_probe(&mut view, &json!([]));
         let probe = json!({"httpGet": {"path": path, "port": 8510}});
         view.objects.container.readiness_probe = Some(typed(probe.clone()));
         view.objects.container.liveness_probe = Some(typed(probe));
         view.objects.stateful_set.pod_management_policy = None;
         view.has_marker = Some(false);
-        let found = reasons(&view);
+        let check_names = reasons(&view);
         for expected in ["OrderedStart", "ProbePort", "LivenessProbe"] {
-            assert!(found.contains(&expected), "{path}: {found:?}");
+            assert!(check_names.contains(&expected), "{path}: {check_names:?}");
         }
-        assert!(!found.contains(&"ReadinessProbe"), "{path}: {found:?}");
+        assert!(
+            !check_names.contains(&"ReadinessProbe"),
+            "{path}: {check_names:?}"
+        );
     }
 }
 
@@ -280,6 +287,6 @@ fn data_outside_the_persistent_volume_is_an_error() {
 
     // Without a PVC, ephemeral data may be intentional.
     let mut view = deploy_server(3);
-    volume(&mut view, json!({"name": "data", "emptyDir": {}}));
+    replace_pvc_with(&mut view, json!({"name": "data", "emptyDir": {}}));
     assert_eq!(severities(&view, "DataNotPersistent"), [Warning]);
 }

@@ -76,8 +76,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "Sidecar",
-        |view| sidecar(view, "istio-proxy"),
-        |view| sidecar(view, "exporter"),
+        |view| set_container_name(view, "istio-proxy"),
+        |view| set_container_name(view, "exporter"),
     ),
     (
         "ClaimTerminating",
@@ -99,7 +99,7 @@ pub const CASES: &[CheckCase] = &[
 pub const FIXES: &[FixCase] = &[
     (
         |view| {
-            one_node(view);
+            allow_shared_nodes(view);
             // The leader is consul-server-0.
             pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
         },
@@ -121,14 +121,14 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            earlier_one_node(view);
+            allow_shared_nodes_by_spread_constraint(view);
             unscheduled(view, "3 node(s) didn't match pod anti-affinity rules");
         },
         r#"{"requiredDuringSchedulingIgnoredDuringExecution":null}"#,
     ),
     (
         |view| {
-            forbidden(
+            forbid_pod_creation(
                 view,
                 "unable to validate against any security context constraint",
             )
@@ -136,7 +136,7 @@ pub const FIXES: &[FixCase] = &[
         "openshift",
     ),
     (
-        |view| forbidden(view, "serviceaccount \"consul\" not found"),
+        |view| forbid_pod_creation(view, "serviceaccount \"consul\" not found"),
         "create the missing object",
     ),
     (
@@ -153,7 +153,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            forbidden(
+            forbid_pod_creation(
                 view,
                 "violates PodSecurity \"restricted:latest\": runAsNonRoot != true",
             )
@@ -169,25 +169,26 @@ fn wait_for_mount(view: &mut ClusterState, message: &str) {
     view.servers[1].events = Known::Is(vec![warning(&message)]);
 }
 
-/// A Pod that Kubernetes refuses to create.
-fn forbidden(view: &mut ClusterState, why: &str) {
+/// Simulates that Kubernetes refuses to create the Pod of server 1.
+fn forbid_pod_creation(view: &mut ClusterState, why: &str) {
     view.servers[1].pod = None;
     view.objects.events = Known::Is(vec![warning(&format!(
         "create Pod a in StatefulSet b failed error: pods \"a\" is forbidden: {why}"
     ))]);
 }
 
-/// deploy/components/one-node, which lets servers share a node.
-fn one_node(view: &mut ClusterState) {
+/// Applies deploy/components/one-node, which lets servers share a node.
+fn allow_shared_nodes(view: &mut ClusterState) {
     view.objects.pod_spec.affinity = None;
     let rule = json!({"weight": 100, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname"}});
     let rules = json!({"preferredDuringSchedulingIgnoredDuringExecution": [rule]});
     view.objects.pod_spec.affinity = Some(typed(json!({"podAntiAffinity": rules})));
 }
 
-/// An earlier version of deploy/components/one-node. The rule of deploy/server stays if an earlier
-/// patch has added it, since `kubectl apply` does not remove it.
-fn earlier_one_node(view: &mut ClusterState) {
+/// Applies an earlier version of deploy/components/one-node, which used a topology spread
+/// constraint. Keeps the required anti-affinity of deploy/server, as `kubectl apply` does if a
+/// patch added that rule.
+fn allow_shared_nodes_by_spread_constraint(view: &mut ClusterState) {
     let rule = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"});
     view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
 }
@@ -200,7 +201,7 @@ fn terminate(view: &mut ClusterState, time: &str) {
     pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
 }
 
-fn sidecar(view: &mut ClusterState, name: &str) {
+fn set_container_name(view: &mut ClusterState, name: &str) {
     pod(view, 0, json!({"spec": {"containers": [{"name": name}]}}));
 }
 
@@ -211,7 +212,7 @@ fn record_unclear_config(view: &mut ClusterState) {
 
 #[test]
 fn unbound_pvc_fix_depends_on_storage_class() {
-    let finding = |classes: Value, wanted: Value| {
+    let finding = |classes: Value, requested_class: Value| {
         let mut view = deploy_server(3);
         unscheduled(
             &mut view,
@@ -224,25 +225,28 @@ fn unbound_pvc_fix_depends_on_storage_class() {
             .volume_claim_templates
             .as_mut()
             .unwrap()[0];
-        merge(claim, &json!({"spec": {"storageClassName": wanted}}));
+        merge(
+            claim,
+            &json!({"spec": {"storageClassName": requested_class}}),
+        );
         findings(&view).remove(0).1
     };
     let class = |is_default: &str| {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default});
         json!([{"metadata": {"name": "local-path", "annotations": annotations}, "provisioner": "any"}])
     };
-    let is_annotated = |classes: Value, wanted: Value| {
-        let fix = finding(classes, wanted).fix;
+    let suggests_annotation = |classes: Value, requested_class: Value| {
+        let fix = finding(classes, requested_class).fix;
         fix.contains("annotate storageclass local-path")
     };
-    assert!(is_annotated(class("false"), json!(null)));
-    assert!(!is_annotated(class("false"), json!("fast")));
-    let missing = finding(class("true"), json!("fast")).message;
+    assert!(suggests_annotation(class("false"), json!(null)));
+    assert!(!suggests_annotation(class("false"), json!("fast")));
+    let message = finding(class("true"), json!("fast")).message;
     assert!(
-        missing.contains("fast") && missing.contains("local-path"),
-        "{missing}"
+        message.contains("fast") && message.contains("local-path"),
+        "{message}"
     );
-    for (classes, wanted) in [
+    for (classes, requested_class) in [
         (class("true"), json!(null)),
         (class("false"), json!("local-path")),
         (class("false"), json!("")),
@@ -250,8 +254,11 @@ fn unbound_pvc_fix_depends_on_storage_class() {
         (json!(null), json!(null)),
         (json!(null), json!("fast")),
     ] {
-        let found = finding(classes, wanted);
-        assert!(found.fix.contains("describe pvc"), "{found:?}");
+        let unbound_finding = finding(classes, requested_class);
+        assert!(
+            unbound_finding.fix.contains("describe pvc"),
+            "{unbound_finding:?}"
+        );
     }
 }
 
@@ -292,32 +299,32 @@ fn crash_finding_quotes_the_line_with_the_cause() {
 
 #[test]
 fn pod_marked_by_fast_failover_is_still_running() {
-    for (reason, is_within_reach) in [("ServerSilent", true), ("", false)] {
+    for (reason, expect_running) in [("ServerSilent", true), ("", false)] {
         let mut view = deploy_server(3);
         let conditions = json!([
             {"type": "Ready", "status": "False", "reason": reason},
             {"type": "ContainersReady", "status": "True"},
         ]);
         pod(&mut view, 1, json!({"status": {"conditions": conditions}}));
-        let runs = view.servers[1].state == PodState::Running;
-        assert_eq!(runs, is_within_reach);
+        let is_running = view.servers[1].state == PodState::Running;
+        assert_eq!(is_running, expect_running);
     }
 }
 
 #[test]
 fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
-    for (number, reduces) in [(2, true), (1, false)] {
+    for (unscheduled_ordinal, expect_scale_down) in [(2, true), (1, false)] {
         let mut view = deploy_server(3);
-        earlier_one_node(&mut view);
+        allow_shared_nodes_by_spread_constraint(&mut view);
         let message = "3 node(s) didn't match pod anti-affinity rules";
         let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
         pod(
             &mut view,
-            number,
+            unscheduled_ordinal,
             json!({"spec": {"nodeName": null}, "status": {"conditions": [condition]}}),
         );
         let fix = findings(&view).remove(0).1.fix;
-        assert_eq!(fix.contains("--replicas=2"), reduces, "{fix}");
+        assert_eq!(fix.contains("--replicas=2"), expect_scale_down, "{fix}");
     }
 }
 
@@ -369,22 +376,32 @@ fn privileged_port_error_is_not_mistaken_for_file_permissions() {
 
 #[test]
 fn only_a_new_pod_in_which_nothing_has_failed_is_slow() {
-    let own = "failed for volume \"a\" : secret \"own\" not found";
-    let of_secure = "failed for volume \"a\" : secret \"consul-gossip\" not found";
+    let user_secret_missing = "failed for volume \"a\" : secret \"own\" not found";
+    let secure_secret_missing = "failed for volume \"a\" : secret \"consul-gossip\" not found";
     for (created, reason, message, is_slow) in [
         (JUST_NOW, "ContainerCreating", ATTACH_FAILED, true),
         (TWO_MINUTES_AGO, "ContainerCreating", ATTACH_FAILED, true),
-        (TWO_MINUTES_AGO, "PodInitializing", of_secure, true),
+        (
+            TWO_MINUTES_AGO,
+            "PodInitializing",
+            secure_secret_missing,
+            true,
+        ),
         (LONG_AGO, "ContainerCreating", ATTACH_FAILED, false),
-        (TWO_MINUTES_AGO, "ContainerCreating", own, false),
+        (
+            TWO_MINUTES_AGO,
+            "ContainerCreating",
+            user_secret_missing,
+            false,
+        ),
         (JUST_NOW, "ImagePullBackOff", "", false),
         (JUST_NOW, "CreateContainerConfigError", "", false),
     ] {
         let mut view = deploy_server(3);
         secure(&mut view);
         replace(&mut view, 1, created, reason, message);
-        let found = view.is_slow(&view.servers[1]);
-        assert_eq!(found, is_slow, "{created} {reason} {message}");
+        let actual = view.is_slow(&view.servers[1]);
+        assert_eq!(actual, is_slow, "{created} {reason} {message}");
     }
 }
 

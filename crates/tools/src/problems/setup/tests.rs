@@ -2,7 +2,9 @@
 
 use crate::problems::fixtures::*;
 
+/// The example manifest that uses `convene run`.
 pub const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");
+/// The example manifest that uses `convene init`.
 pub const INIT: &str = include_str!("../../../../../deploy/examples/init-container-selector.yaml");
 
 /// Search-and-replace pairs for a manifest.
@@ -16,7 +18,8 @@ const NO_SERVICE: (&str, &str) = ("kind: Service", "kind: Other");
 const NO_NOT_READY_ADDRESSES: (&str, &str) = ("Addresses: true", "Addresses: false");
 const EXEC: (&str, &str) = ("- --probe-port=8510", "- --exec");
 
-const BY_COMMAND: (&str, &str) = (
+/// Replaces the readiness probe. The original one moves to the unknown key `old`, which is ignored.
+const USE_EXEC_PROBE: (&str, &str) = (
     "readinessProbe:",
     "readinessProbe: {exec: {command: [/convene/convene, check, ready]}}\n          old:",
 );
@@ -24,7 +27,7 @@ const BY_COMMAND: (&str, &str) = (
 const HTTP_PROBE: &str = "httpGet: {path: /ready, port: 8510}";
 const EXEC_PROBE: &str = "exec: {command: [/convene/convene, check, ready]}";
 
-const HOOK: (&str, &str) = (
+const ADD_LEAVE_HOOK: (&str, &str) = (
     "          resources: {requests: {cpu",
     "          lifecycle: {preStop: {exec: {command: [/convene/convene, leave]}}}
           resources: {requests: {cpu",
@@ -65,18 +68,19 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "BootstrapForced",
-        |view| after_init(view, "-bootstrap-expect=1"),
-        |view| after_init(view, "-bootstrap-expect=3"),
+        |view| use_init_with_flag(view, "-bootstrap-expect=1"),
+        |view| use_init_with_flag(view, "-bootstrap-expect=3"),
     ),
 ];
 
-/// `convene init` prepares an agent with this flag.
-fn after_init(view: &mut ClusterState, flag: &str) {
+/// Adds a `convene init` container, and passes this agent flag to both containers.
+fn use_init_with_flag(view: &mut ClusterState, flag: &str) {
     let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
     view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
     args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 
+/// Returns the state of a cluster that runs this manifest, after applying `changes` to it.
 pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
     let mut text = manifest.to_owned();
     for (old, new) in changes {
@@ -85,8 +89,8 @@ pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
     }
     let objects: Vec<Value> = manifests(&text);
     let of_kind = |kind: &'static str| {
-        let found = objects.iter().filter(move |object| object["kind"] == kind);
-        found.cloned()
+        let matching = objects.iter().filter(move |object| object["kind"] == kind);
+        matching.cloned()
     };
     running(
         of_kind("StatefulSet").next().unwrap(),
@@ -142,12 +146,12 @@ fn harmless_edits_to_the_examples_are_not_reported() {
             &renamed,
             &[ONE_REPLICA, ORDERED, NO_BUDGET],
         ] {
-            let found = reasons(&example(manifest, changes));
-            assert_eq!(found, [""; 0], "{changes:?}");
+            let check_names = reasons(&example(manifest, changes));
+            assert_eq!(check_names, [""; 0], "{changes:?}");
         }
     }
     let cases: [(&str, ManifestEdits<'_>); 6] = [
-        (RUN, &[EXEC, BY_COMMAND, HOOK]),
+        (RUN, &[EXEC, USE_EXEC_PROBE, ADD_LEAVE_HOOK]),
         (RUN, &[("serviceName: consul", "serviceName: none")]),
         (
             RUN,
@@ -158,14 +162,14 @@ fn harmless_edits_to_the_examples_are_not_reported() {
         (INIT, &[(SELECTOR, "statefulset")]),
     ];
     for (manifest, changes) in cases {
-        let found = reasons(&example(manifest, changes));
-        assert_eq!(found, [""; 0], "{changes:?}");
+        let check_names = reasons(&example(manifest, changes));
+        assert_eq!(check_names, [""; 0], "{changes:?}");
     }
 }
 
 #[test]
 fn harmful_edits_to_the_examples_are_reported() {
-    let other_pods = "spec:\n  maxUnavailable: 1\n  selector: {matchExpressions: [{key: app, \
+    let budget_for_other_pods = "spec:\n  maxUnavailable: 1\n  selector: {matchExpressions: [{key: app, \
                       operator: In, values: [web]}]}\nold:\n  maxUnavailable";
     let cases: [(&str, ManifestEdits<'_>, &str); 13] = [
         (RUN, &[ORDERED], "OrderedStart"),
@@ -173,7 +177,7 @@ fn harmful_edits_to_the_examples_are_reported() {
         (RUN, &[NO_BUDGET], "DisruptionBudget"),
         (
             INIT,
-            &[("spec:\n  maxUnavailable", other_pods)],
+            &[("spec:\n  maxUnavailable", budget_for_other_pods)],
             "DisruptionBudget",
         ),
         (RUN, &[NO_SERVICE], "HeadlessService"),
@@ -195,9 +199,9 @@ fn harmful_edits_to_the_examples_are_reported() {
             "HeadlessService",
         ),
         (INIT, &[(SELECTOR, "dns:consul")], "HeadlessService"),
-        (RUN, &[EXEC, HOOK], "ProbePort"),
+        (RUN, &[EXEC, ADD_LEAVE_HOOK], "ProbePort"),
         (INIT, &[(EXEC_PROBE, HTTP_PROBE)], "ProbePort"),
-        (RUN, &[EXEC, BY_COMMAND], "ServerAddress"),
+        (RUN, &[EXEC, USE_EXEC_PROBE], "ServerAddress"),
         (
             INIT,
             &[("[/convene/convene, leave]", "[sleep, '5']")],
@@ -205,19 +209,19 @@ fn harmful_edits_to_the_examples_are_reported() {
         ),
     ];
     for (manifest, changes, reason) in cases {
-        let found = reasons(&example(manifest, changes));
-        assert_eq!(found, [reason], "{changes:?}");
+        let check_names = reasons(&example(manifest, changes));
+        assert_eq!(check_names, [reason], "{changes:?}");
     }
 }
 
 #[test]
 fn no_fix_sends_applications_to_servers_that_are_not_ready() {
-    let is_patched = |manifest: &str, changes: ManifestEdits<'_>| {
+    let patches_service = |manifest: &str, changes: ManifestEdits<'_>| {
         let fix = findings(&example(manifest, changes)).remove(0).1.fix;
         fix.contains("patch service/consul ")
     };
-    assert!(is_patched(RUN, &[NO_NOT_READY_ADDRESSES]));
-    assert!(!is_patched(INIT, &[(SELECTOR, "dns:consul")]));
+    assert!(patches_service(RUN, &[NO_NOT_READY_ADDRESSES]));
+    assert!(!patches_service(INIT, &[(SELECTOR, "dns:consul")]));
 }
 
 #[test]
@@ -239,7 +243,7 @@ fn application_service_is_not_a_stable_address_without_convene() {
 
 #[test]
 fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
-    for (flags, is_found) in [
+    for (flags, expect_finding) in [
         ("-bootstrap", true),
         ("-bootstrap-expect=1", true),
         ("--bootstrap-expect, '1'", true),
@@ -249,13 +253,17 @@ fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
     ] {
         let with_flags = format!("{flags}, {LAST_FLAG}");
         let change = (LAST_FLAG, with_flags.as_str());
-        let found = reasons(&example(INIT, &[change]));
-        assert_eq!(found.contains(&"BootstrapForced"), is_found, "{flags}");
+        let check_names = reasons(&example(INIT, &[change]));
+        assert_eq!(
+            check_names.contains(&"BootstrapForced"),
+            expect_finding,
+            "{flags}"
+        );
         assert_eq!(reasons(&example(INIT, &[change, ONE_REPLICA])), [""; 0]);
         // `run` overrides the flag.
         let with_flags = format!("-server, {flags},");
-        let found = reasons(&example(RUN, &[("-server,", &with_flags)]));
-        assert_eq!(found, [""; 0], "{flags}");
+        let check_names = reasons(&example(RUN, &[("-server,", &with_flags)]));
+        assert_eq!(check_names, [""; 0], "{flags}");
     }
 }
 
@@ -310,13 +318,13 @@ fn missing_token_is_reported_with_and_without_a_user_token() {
             false,
         ),
     ];
-    for (number, (change, is_found)) in cases.into_iter().enumerate() {
+    for (number, (change, expect_finding)) in cases.into_iter().enumerate() {
         for manifest in [RUN, INIT] {
             let mut view = example(manifest, &[]);
             acls(&mut view);
             change(&mut view);
-            let found = reasons(&view).contains(&"TokenMissing");
-            assert_eq!(found, is_found, "case {number}");
+            let has_finding = reasons(&view).contains(&"TokenMissing");
+            assert_eq!(has_finding, expect_finding, "case {number}");
         }
     }
 }
@@ -335,7 +343,7 @@ fn without_a_token_a_rollout_needs_min_ready_seconds() {
 
 #[test]
 fn token_fix_patches_each_container_and_suggests_run_for_init_and_exec() {
-    let exec = [EXEC, BY_COMMAND, HOOK];
+    let exec = [EXEC, USE_EXEC_PROBE, ADD_LEAVE_HOOK];
     for (manifest, changes, containers, offers_run) in [
         (RUN, &[][..], 1, false),
         (RUN, &exec, 1, true),
