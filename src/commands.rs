@@ -128,7 +128,7 @@ fn data_dir_not_found(running: Option<&AgentCommand>, error: volume::Error) -> F
 /// Returns the agent's data directory, and its command if it is running. Without `--data-dir`,
 /// looks for the agent in this container.
 fn find_agent(args: &DataDirArg) -> (PathBuf, Option<AgentCommand>) {
-    let (found, running) = running_agent(args.data_dir.as_deref()).unzip();
-    let data_dir = args.data_dir.clone().or(found);
+    let (agent_data_dir, running) = running_agent(args.data_dir.as_deref()).unzip();
+    let data_dir = args.data_dir.clone().or(agent_data_dir);
     (data_dir.unwrap_or(DEFAULT_DATA_DIR.into()), running)
 }

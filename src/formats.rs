@@ -29,8 +29,8 @@ fn placeholders() -> [(&'static str, Value); 3] {
 
 /// Converts a stored state file to the current fields.
 pub fn read_state(mut stored: Map<String, Value>) -> Map<String, Value> {
-    for (field, unknown) in placeholders() {
-        if stored.get(field) == Some(&unknown) {
+    for (field, placeholder) in placeholders() {
+        if stored.get(field) == Some(&placeholder) {
             stored.remove(field);
         }
     }
@@ -51,12 +51,12 @@ pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
         };
         stored.insert(field.to_owned(), value);
     }
-    for (field, unknown) in placeholders() {
+    for (field, placeholder) in placeholders() {
         if let Some(value @ Value::Null) = stored.get_mut(field) {
-            *value = unknown;
+            *value = placeholder;
         }
     }
-    // Earlier versions stored these two lists, so keep writing them in case of a rollback.
+    // Earlier versions stored these two lists, so keep writing them, empty, in case of a rollback.
     if let Some(Value::Object(recovery)) = stored.get_mut("recovery") {
         recovery.extend(["earlier_ids", "left_out"].map(|field| (field.to_owned(), json!([]))));
     }
@@ -65,8 +65,8 @@ pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
 
 /// Converts a stored marker's data to the current keys.
 pub fn read_marker(mut stored: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    // An older version preserves `claims` and `addresses` without updating them, so they may be
-    // stale if it was the last writer.
+    // An older version of convene preserves `claims` and `addresses` without updating them. If it
+    // was the last writer, they may be stale, so discard them.
     if stored
         .get(FORMAT)
         .is_none_or(|format| format != MARKER_FORMAT)

@@ -75,12 +75,12 @@ fn add_example(command: Command) -> Command {
         return command;
     };
     let header = command.get_styles().get_header();
-    let short = StyledStr::from(format!("{header}Example:{header:#}\n  {example}"));
-    let long = match command.get_after_long_help() {
-        Some(text) => format!("{}\n\n{}", text.ansi(), short.ansi()).into(),
-        None => short.clone(),
+    let short_help = StyledStr::from(format!("{header}Example:{header:#}\n  {example}"));
+    let long_help = match command.get_after_long_help() {
+        Some(text) => format!("{}\n\n{}", text.ansi(), short_help.ansi()).into(),
+        None => short_help.clone(),
     };
-    command.after_help(short).after_long_help(long)
+    command.after_help(short_help).after_long_help(long_help)
 }
 
 /// Returns the example shell command for a subcommand.
@@ -99,14 +99,17 @@ mod tests {
 
     #[test]
     fn every_subcommand_has_a_short_summary_and_a_valid_example() {
-        let mut all = cli::command();
-        let list = all.render_help().to_string();
+        let mut root_command = cli::command();
+        let root_help = root_command.render_help().to_string();
         for command in cli::command().get_subcommands_mut() {
             let name = command.get_name().to_owned();
-            let line = list
+            let line = root_help
                 .lines()
                 .find(|line| line.starts_with(&format!("  {name} ")));
-            assert!(line.is_some_and(|line| line.len() <= 80), "{name}: {list}");
+            assert!(
+                line.is_some_and(|line| line.len() <= 80),
+                "{name}: {root_help}"
+            );
 
             let example = example(&name).unwrap();
             for help in [command.render_help(), command.render_long_help()] {

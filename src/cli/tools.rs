@@ -86,8 +86,8 @@ pub struct RescueArgs {
     /// servers lack
     #[arg(long, env = "CONVENE_LOSE_WRITES")]
     pub lose_writes: bool,
-    /// If the servers form two clusters, allow discarding the one that is known to be smaller in
-    /// every kind of data
+    /// If the servers form two clusters, allow discarding the smaller one, provided that the other
+    /// is known to have at least as much of every kind of data
     #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER")]
     pub lose_smaller_cluster: bool,
     /// If ACLs deny a step and CONSUL_HTTP_TOKEN is not set, create a new management token

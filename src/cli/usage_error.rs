@@ -17,7 +17,7 @@ pub struct UsageError {
     /// The styled clap message, without the trailing `--help` hint.
     message: String,
     /// The command that prints the help, such as `convene run --help`.
-    help: String,
+    help_command: String,
 }
 
 impl UsageError {
@@ -42,17 +42,23 @@ impl UsageError {
                 message = message.replace(word, &redact_secret(word));
             }
         }
-        let help = match subcommand {
+        let help_command = match subcommand {
             Some(name) => format!("{program} {name} --help"),
             None => format!("{program} --help"),
         };
-        Self { message, help }
+        Self {
+            message,
+            help_command,
+        }
     }
 
     /// Returns the styled multi-line message for a terminal.
     pub fn text(&self) -> String {
-        let Self { message, help } = self;
-        format!("{message}\n\nFor more information, try '{help}'.")
+        let Self {
+            message,
+            help_command,
+        } = self;
+        format!("{message}\n\nFor more information, try '{help_command}'.")
     }
 
     /// Returns the message as one unstyled line for a log.
@@ -64,7 +70,7 @@ impl UsageError {
             .map(str::trim)
             .filter(|line| !line.is_empty() && !line.starts_with("Usage:"))
             .collect();
-        format!("{}; see {}", lines.join(" "), self.help)
+        format!("{}; see {}", lines.join(" "), self.help_command)
     }
 }
 
@@ -75,7 +81,7 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
     else {
         return None;
     };
-    let own_flag = match word.split('=').next()? {
+    let convene_flag = match word.split('=').next()? {
         "--bootstrap-expect" => "--expect=3",
         "--retry-join" => "--discover=dns:NAME",
         _ if word.starts_with('-') || arguments.iter().any(|word| word == "--") => return None,
@@ -86,7 +92,7 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
         }
     };
     Some(format!(
-        "convene's own flag is {own_flag}. Consul's flags go after '--'"
+        "convene's own flag is {convene_flag}. Consul's flags go after '--'"
     ))
 }
 

@@ -1,10 +1,10 @@
 //! `convene check ready|live|joined`, used as an exec probe. Prints the result and its reason on
 //! one line, and exits with 0 if the check passes or 1 if it fails.
 //!
-//! If Consul runs without `convene run`, `check ready` also does some of the supervisor's work.
-//! When it passes, it releases the restart lock and records that the server is ready
+//! If Consul runs without `convene run`, `check ready` also does some of that command's work. When
+//! the check passes, it releases the restart lock and records that the server is ready
 //! (`lifecycle::cluster::confirm`), after each start and then every five minutes. When a server
-//! reports no leader, it joins that server to its peers (`lifecycle::rejoin`) and logs any
+//! reports no leader, the check joins that server to its peers (`lifecycle::rejoin`) and logs any
 //! misconfiguration that keeps them apart (`lifecycle::wiring`).
 
 use super::load_started_agent;
@@ -31,10 +31,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::warn;
 
 /// The default time budget of a probe, which fits into a `timeoutSeconds` of 5.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const DEFAULT_TIME_BUDGET: Duration = Duration::from_secs(4);
 const CONFIRM_TIMED_OUT: &str = "timed out recording that the server is ready; the next probe \
     retries. If this persists, raise the readiness probe's timeoutSeconds";
-/// How long the Kubernetes API may take to return a token. The probe then continues without one.
+/// How long to wait for the Kubernetes API to return the ACL token's Secret. After a timeout, the
+/// probe continues without a token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to record that the server is ready, if it runs without `convene run`.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(300);
@@ -42,7 +43,8 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(300);
 pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let start_time = Instant::now();
     let (mut config, state) = load_started_agent(&args.data_dir)?;
-    // With ACLs, Consul reports voter status only to requests that carry a token.
+    // With ACLs, Consul reports voter status only to requests that carry a token. `Context::new`
+    // loads the bootstrap token of HashiCorp's Helm chart from its Secret.
     if args.what == Probe::Ready
         && config.bootstrap_token_secret().is_some()
         && let Ok(Ok(context)) = timeout(TOKEN_TIMEOUT, Context::new(config.clone())).await
@@ -74,7 +76,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
                 && failure.reason == Reason::NoLeader
                 && state.is_some_and(|state| state.server && state.discovery.is_some())
             {
-                let _ = timeout_at(start_time + TIMEOUT, rejoin(config)).await;
+                let _ = timeout_at(start_time + DEFAULT_TIME_BUDGET, rejoin(config)).await;
             }
             Ok(Code::Negative.into())
         }
@@ -83,12 +85,12 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
 
 /// Evaluates a probe. `convene run` keeps earlier results in memory, but each `convene check` is a
 /// new process, so it reads that history from the volume.
-async fn evaluate_probe(what: Probe, observer: &AgentObserver) -> Result<String, Failure> {
-    if what != Probe::Ready {
-        return observer.evaluate(what);
+async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String, Failure> {
+    if probe != Probe::Ready {
+        return observer.evaluate(probe);
     }
     let Ok(data) = DataDir::open(&observer.config.data_dir) else {
-        return observer.evaluate(what);
+        return observer.evaluate(probe);
     };
     let local = observer.local();
     let voter_check_error = observer.state().voter.check_error().cloned();
@@ -98,7 +100,7 @@ async fn evaluate_probe(what: Probe, observer: &AgentObserver) -> Result<String,
         let line = format!("ready: based on an earlier check ({failure})");
         observer.state().voter.restore_success(line);
     }
-    let line = observer.evaluate(what)?;
+    let line = observer.evaluate(probe)?;
     let leader = observer.state().agent.leader_status().leader();
     if let Some(leader) = leader
         && is_log_stalled(&local, leader, &data).await
@@ -108,8 +110,8 @@ async fn evaluate_probe(what: Probe, observer: &AgentObserver) -> Result<String,
     Ok(line)
 }
 
-/// Whether the Raft log is stalled behind the leader's. The modification time of Consul's files
-/// shows how long it has not advanced.
+/// Whether the Raft log is stalled behind the leader's. The modification time of the Raft files
+/// shows how long the log has not advanced.
 async fn is_log_stalled(local: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
     let has_no_recent_write = || {
         let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
@@ -120,7 +122,8 @@ async fn is_log_stalled(local: &LocalAgent, leader: SocketAddr, data: &DataDir) 
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
     let leader_report = port::report(&local.agent, leader, port::RESPONSE_TIMEOUT).await;
-    if local.report().await.and_then(|own| own.last_log) >= leader_report.and_then(|it| it.last_log)
+    if local.report().await.and_then(|report| report.last_log)
+        >= leader_report.and_then(|report| report.last_log)
     {
         return false;
     }
@@ -140,7 +143,7 @@ async fn rejoin(config: Config) {
     let Ok(context) = Context::new(config).await else {
         return;
     };
-    // `convene run` holds this lock and runs discovery itself.
+    // If `convene run` holds the data directory lock, leave discovery to it.
     let Ok(Some(_lock)) = context.data.try_lock() else {
         return;
     };
@@ -166,22 +169,25 @@ async fn record_readiness(
     let is_recent =
         DataDir::open(&config.data_dir).is_ok_and(|data| data.state_is_recent(CONFIRM_INTERVAL));
     // A ready server has a leader, so a pending `convene recover` must be cancelled immediately.
+    // Readiness therefore does not count as recorded while a recovery is pending.
     let is_recorded = state.in_cluster && !state.restarting && state.recovery.is_none();
     if config.role == Role::Client || is_recorded && is_recent {
         return Ok(());
     }
-    let Ok(context) = timeout_at(start_time + TIMEOUT, Context::new(config)).await? else {
+    let Ok(context) = timeout_at(start_time + DEFAULT_TIME_BUDGET, Context::new(config)).await?
+    else {
         return Ok(());
     };
-    // `convene run` holds this lock and records readiness itself.
+    // If `convene run` holds the data directory lock, it records readiness itself.
     let Ok(Some(_lock)) = context.data.try_lock() else {
         return Ok(());
     };
-    let own_pod = context.kube.get::<Pod>(&context.config.pod_name);
-    let budget = match timeout_at(start_time + TIMEOUT, own_pod).await? {
-        Ok(Some(own)) if !pod::is_terminating(&own) => time_budget(&own),
-        // Without RBAC permissions there is no restart lock.
-        Err(error) if error.is_forbidden() => TIMEOUT,
+    let pod_request = context.kube.get::<Pod>(&context.config.pod_name);
+    let budget = match timeout_at(start_time + DEFAULT_TIME_BUDGET, pod_request).await? {
+        Ok(Some(own_pod)) if !pod::is_terminating(&own_pod) => time_budget(&own_pod),
+        // Without RBAC permissions there is no restart lock, so it is safe to continue even though
+        // the Pod may be terminating.
+        Err(error) if error.is_forbidden() => DEFAULT_TIME_BUDGET,
         // A terminating Pod stays ready while `convene leave` runs, and must keep the restart lock.
         _ => return Ok(()),
     };
@@ -196,12 +202,18 @@ async fn record_readiness(
 }
 
 /// Returns how long `check ready` may run in this Pod: 1 s less than the shortest timeout of the
-/// probes that run it, but at least [`TIMEOUT`]. With a fixed budget, a slow API server or a
+/// probes that run it, but at least [`DEFAULT_TIME_BUDGET`]. With a fixed budget, a slow API server or a
 /// throttled CPU would make every probe time out at the same step.
 fn time_budget(pod: &Pod) -> Duration {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let seconds = containers
-        .flat_map(|it| [&it.startup_probe, &it.readiness_probe, &it.liveness_probe])
+        .flat_map(|container| {
+            [
+                &container.startup_probe,
+                &container.readiness_probe,
+                &container.liveness_probe,
+            ]
+        })
         .flatten()
         .filter_map(|probe| {
             let command = probe.exec.as_ref()?.command.as_ref()?.join(" ");
@@ -213,7 +225,7 @@ fn time_budget(pod: &Pod) -> Duration {
     let seconds = seconds
         .and_then(|seconds| u64::try_from(seconds).ok())
         .unwrap_or_default();
-    Duration::from_secs(seconds.saturating_sub(1)).max(TIMEOUT)
+    Duration::from_secs(seconds.saturating_sub(1)).max(DEFAULT_TIME_BUDGET)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 pub(super) fn completions(shell: Shell) -> ExitCode {
     let mut script = Vec::new();
     generate(shell, &mut Cli::command(), "convene", &mut script);
-    // The reader may have closed the pipe.
+    // Ignore write errors, because the reader may have closed the pipe.
     let _ = stdout().write_all(&script);
     ExitCode::SUCCESS
 }

@@ -30,7 +30,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .into_iter()
         .chain(service.addresses)
         .collect();
-    let mut found = peers::discover(&config, &kube, &own_addresses).await;
+    let mut discovery = peers::discover(&config, &kube, &own_addresses).await;
     let mut problems = Vec::from_iter(config.init_mismatch.clone());
     // Diagnose the agent only if discovery used the agent's own settings from the state file, which
     // `--discover` would override.
@@ -38,15 +38,18 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         && has_agent
         && args.discovery.discover.is_empty()
     {
-        problems.extend(diagnose_agent(&config, &kube, &found, &state).await);
+        problems.extend(diagnose_agent(&config, &kube, &discovery, &state).await);
     }
-    peers::merge_by_pod(&config, &kube, &mut found).await;
-    let hints = found.hints(&config);
+    peers::merge_by_pod(&config, &kube, &mut discovery).await;
+    let hints = discovery.hints(&config);
     match args.output {
         Output::Table => {
-            print_table(&found.peers);
-            for line in found.failures.iter().chain(&hints) {
-                if !problems.iter().any(|it| it.message.contains(line)) {
+            print_table(&discovery.peers);
+            for line in discovery.failures.iter().chain(&hints) {
+                if !problems
+                    .iter()
+                    .any(|problem| problem.message.contains(line))
+                {
                     print_line!("{line}");
                 }
             }
@@ -55,21 +58,21 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
             }
         }
         Output::Json => {
-            let peers: Vec<_> = found.peers.iter().map(as_json).collect();
+            let peers: Vec<_> = discovery.peers.iter().map(as_json).collect();
             let problems: Vec<_> = problems
                 .iter()
-                .map(|it| json!({"reason": it.reason.to_string(), "message": it.message}))
+                .map(|problem| json!({"reason": problem.reason.to_string(), "message": problem.message}))
                 .collect();
             let report = json!({
                 "peers": peers,
-                "failures": found.failures,
+                "failures": discovery.failures,
                 "hints": hints,
                 "problems": problems,
             });
             print_line!("{report:#}");
         }
     }
-    let code = if found.peers.is_empty() {
+    let code = if discovery.peers.is_empty() {
         Code::Negative
     } else {
         Code::Success
@@ -81,7 +84,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
 async fn diagnose_agent(
     config: &Config,
     kube: &KubeApi,
-    found: &Discovery,
+    discovery: &Discovery,
     state: &PersistedState,
 ) -> Vec<Failure> {
     let mut problems = Vec::new();
@@ -93,7 +96,7 @@ async fn diagnose_agent(
     }
     if config.role == Role::Client
         && config.expect.is_some()
-        && !found.peers.iter().any(Peer::is_running)
+        && !discovery.peers.iter().any(Peer::is_running)
     {
         problems.push(Failure::new(
             Reason::NotAServer,
@@ -101,7 +104,7 @@ async fn diagnose_agent(
              a server, add -server to Consul's command",
         ));
     }
-    problems.extend(wiring::diagnose(config, found, state.in_cluster).await);
+    problems.extend(wiring::diagnose(config, discovery, state.in_cluster).await);
     problems
 }
 

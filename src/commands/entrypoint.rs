@@ -22,25 +22,25 @@ const ORIGINAL_ENTRYPOINT: &str = "/usr/local/libexec/docker-entrypoint.sh";
 
 /// Returns convene's command line, rewritten if the binary was invoked as `docker-entrypoint.sh`.
 /// Does not return if this process execs the agent or another command.
-pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Result<Vec<OsString>, Failure> {
-    let given: Vec<OsString> = given.into_iter().collect();
-    if let Some((program, command)) = given.split_first()
+pub fn arguments(argv: impl IntoIterator<Item = OsString>) -> Result<Vec<OsString>, Failure> {
+    let argv: Vec<OsString> = argv.into_iter().collect();
+    if let Some((program, command)) = argv.split_first()
         && program == AGENT_ARGV0
     {
         return Err(become_agent(command));
     }
-    let Some((program, command)) = given
+    let Some((program, command)) = argv
         .split_first()
         .filter(|(program, _)| Path::new(program).ends_with(ENTRYPOINT))
     else {
-        return Ok(given);
+        return Ok(argv);
     };
     let command: Vec<OsString> = [ORIGINAL_ENTRYPOINT.into()]
         .into_iter()
         .chain(command.iter().cloned())
         .collect();
-    // `convene run` has already prepared the agent, as in `convene run -- docker-entrypoint.sh
-    // agent …`. Do not prepare it twice.
+    // `PREPARED` is set if `convene run` has already prepared the agent, as in `convene run --
+    // docker-entrypoint.sh agent …`. Do not prepare the agent twice.
     let is_prepared = env_var(PREPARED).is_some();
     // Only agents that persist data need convene. That excludes `-dev`, the image's default, and
     // commands that start no agent.

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 /// How long a client waits for its Pod object, which is only needed for warnings.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
+const CLIENT_POD_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     let mut signals = SignalReceiver::install()?;
@@ -46,7 +46,8 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         ));
     }
     let config = Config::read(&args.start, &command, Container::Init);
-    // Clients may inherit CONVENE_EXPECT from an environment that they share with the servers.
+    // Only fail if `--expect` was passed as a flag, because clients may inherit CONVENE_EXPECT from
+    // an environment that they share with the servers.
     if config.role == Role::Client && args.start.expect.is_some() && args.has_expect_flag {
         return Err(Failure::new(
             Reason::NotAServer,
@@ -58,7 +59,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     }
     log_config_warnings(&config);
     let mut context = Context::new(config).await?;
-    let prepared = async {
+    let preparation = async {
         if let Some(pod) = read_this_pod(&context).await {
             add_bootstrap_flag_of_pod(&mut context, &pod);
             variables::warn_for_pod(&pod);
@@ -78,8 +79,8 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         );
         archive_log_if_at_risk(&context).await
     };
-    match until_stopped(&mut signals, prepared).await {
-        Ok(prepared) => prepared.map(|()| ExitCode::SUCCESS),
+    match until_stopped(&mut signals, preparation).await {
+        Ok(result) => result.map(|()| ExitCode::SUCCESS),
         Err(code) => Ok(code),
     }
 }
@@ -89,6 +90,6 @@ async fn read_this_pod(context: &Context) -> Option<Pod> {
     let pod = context.kube.get(&context.config.pod_name);
     match context.config.role {
         Role::Server => pod.await.ok()?,
-        Role::Client => timeout(CLIENT_TIMEOUT, pod).await.ok()?.ok()?,
+        Role::Client => timeout(CLIENT_POD_TIMEOUT, pod).await.ok()?.ok()?,
     }
 }

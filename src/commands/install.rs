@@ -17,11 +17,11 @@ pub(super) fn install(directory: &Path) -> Result<ExitCode, Failure> {
 
 /// Copies the running binary to `target` atomically.
 fn copy_current_exe(target: &Path) -> std::io::Result<()> {
-    let new = target.with_extension("new");
+    let temporary_path = target.with_extension("new");
     // `create_new` never follows a symlink, but fails on a leftover of an interrupted run.
-    let _ = fs::remove_file(&new);
-    let mut file = fs::File::create_new(&new)?;
+    let _ = fs::remove_file(&temporary_path);
+    let mut file = fs::File::create_new(&temporary_path)?;
     std::io::copy(&mut fs::File::open("/proc/self/exe")?, &mut file)?;
     file.set_permissions(fs::Permissions::from_mode(0o755))?;
-    fs::rename(&new, target)
+    fs::rename(&temporary_path, target)
 }

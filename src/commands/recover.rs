@@ -17,10 +17,10 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     let succeeded = if args.adopt {
         // Keep the ports and certificates of the volume's original server, but use this server's
         // name and namespace, and discard the original addresses.
-        let own = Config::for_started_agent(None, None, &config.data_dir);
+        let own_config = Config::for_started_agent(None, None, &config.data_dir);
         let state = state.map(|old| PersistedState {
-            node_name: Some(own.node_name),
-            namespace: own.namespace,
+            node_name: Some(own_config.node_name),
+            namespace: own_config.namespace,
             agent: None,
             ..old
         });

@@ -28,12 +28,12 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
     // Print each of these flags that an environment variable sets, since the user may have
     // forgotten about the variable.
     for (_, flag) in flags.filter(|(is_given, _)| *is_given) {
-        let name = format!(
+        let variable = format!(
             "CONVENE{}",
             flag.replace("--", "-").replace('-', "_").to_uppercase()
         );
-        if let Some(value) = env_var(&name) {
-            print_line!("{name}={value} is set, which is equivalent to {flag}.");
+        if let Some(value) = env_var(&variable) {
+            print_line!("{variable}={value} is set, which is equivalent to {flag}.");
         }
     }
     let collector = collector(&args.cluster).await?;

@@ -94,7 +94,7 @@ async fn run_unchanged(
     probe_port: Option<ProbePort>,
 ) -> Result<ExitCode, Failure> {
     let config = Config::for_started_agent(None, None, Path::new(DEFAULT_DATA_DIR));
-    let mut event = None;
+    let mut event_task = None;
     if !command.read_errors.is_empty() {
         let message = format!(
             "starting the command unchanged, without convene's preparation and shutdown: {}",
@@ -102,12 +102,13 @@ async fn run_unchanged(
         );
         warn!(reason = %Reason::ConfigurationUnclear, "{message}");
         METRICS.unprotected.set(1);
-        event = Some(tokio::spawn(publish_unmanaged_event(
+        event_task = Some(tokio::spawn(publish_unmanaged_event(
             config.clone(),
             message,
         )));
     }
-    // convene has to keep running if it is PID 1 or serves probes.
+    // convene has to keep running, instead of exec'ing the command, if it is PID 1 or serves
+    // probes.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
         let observer = AgentObserver::new(&config, DiskWatcher::default());
@@ -116,8 +117,8 @@ async fn run_unchanged(
     }
     // Exec the command, so that signals to the process group reach it as they would without
     // convene.
-    if let Some(event) = event {
-        let _ = timeout(EVENT_TIMEOUT, event).await;
+    if let Some(event_task) = event_task {
+        let _ = timeout(EVENT_TIMEOUT, event_task).await;
     }
     Err(exec(&command.words, Launch::Unchanged))
 }

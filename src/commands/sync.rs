@@ -27,7 +27,8 @@ pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
     let mut signals = SignalReceiver::install()?;
     let data_dir = args.data_dir.as_deref();
     let data_dir = data_dir.unwrap_or(Path::new(DEFAULT_DATA_DIR));
-    // Services stay registered with the agent when this process exits.
+    // No cleanup is needed on a signal: services stay registered with the agent when this process
+    // exits.
     until_stopped(&mut signals, keep_in_sync(data_dir))
         .await
         .unwrap_or(Ok(ExitCode::SUCCESS))
@@ -40,8 +41,8 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
     // Disable client-side retries, so that the watch reports errors such as 503 immediately.
     let kube = Kube::new(config.namespace.as_deref(), false).await?;
     let pod = read_this_pod(&kube, &config.pod_name).await?;
-    // Reload the agent's connection settings on every reconciliation, because its container may
-    // start after this one.
+    // Reload the agent's connection settings on every reconciliation, because the agent's container
+    // may start after the controller's.
     let sync = SyncController::new(kube, pod, || {
         read_config(data_dir).map_or_else(
             |_| config.agent_client.clone(),

@@ -18,7 +18,8 @@ pub(super) fn warn_for_own_environment(command: &AgentCommand) {
 /// Warns for `convene init`, which has the agent's command but cannot tell whether the image's
 /// entrypoint wraps it in the agent's container.
 pub(super) fn warn_for_init_container(command: &AgentCommand) {
-    // A command that starts with `agent` is passed to the entrypoint in the agent's container.
+    // A command that starts with `agent` is passed to the entrypoint in the agent's container, so
+    // the variables do take effect.
     if command.starts_with_agent {
         return;
     }

@@ -40,18 +40,18 @@ pub struct Context {
     /// Whether this process started the agent with an address that outlives the Pod.
     has_stable_address: AtomicBool,
     /// Rate-limits the log messages about retried calls.
-    log: Mutex<LogRateLimiter>,
+    log_limit: Mutex<LogRateLimiter>,
 }
 
 impl Context {
     /// Opens the agent's data directory, and creates a Kubernetes client if credentials exist.
     pub async fn new(mut config: Config) -> Result<Self, Failure> {
-        let created = if config.create_data_dir {
+        let create_result = if config.create_data_dir {
             create(&config.data_dir, config.is_started_indirectly)
         } else {
             Ok(())
         };
-        let data = created
+        let data = create_result
             .and_then(|()| DataDir::open(&config.data_dir))
             .map_err(|error| {
                 let fix = "mount a volume there, or set --create-data-dir";
@@ -60,8 +60,8 @@ impl Context {
                     format!("{}; {fix}", error_chain(&error)),
                 )
             })?;
-        // Only StatefulSet Pods keep their names. Any other server reuses the node name from its
-        // state file.
+        // Only StatefulSet Pods keep their names. An agent in any other Pod reuses the node name
+        // from its state file, so that the name survives Pod replacement.
         if config.ordinal.is_none()
             && config.namespace.is_some()
             && config.node_name == config.pod_name
@@ -88,14 +88,14 @@ impl Context {
             pvc: OnceCell::new(),
             in_service: AtomicBool::new(false),
             has_stable_address: AtomicBool::new(false),
-            log: Mutex::default(),
+            log_limit: Mutex::default(),
         };
         this.config.agent_client = this.agent_client().await;
         Ok(this)
     }
 
-    /// Returns the contents of the state file. If it was corrupted or deleted after startup, the
-    /// address is recovered from the running agent's command line.
+    /// Returns the contents of the state file. If the file was corrupted or deleted after startup,
+    /// the advertised address is recovered from the running agent's command line.
     pub fn state(&self) -> PersistedState {
         let state = self.data.state().ok().flatten().unwrap_or_default();
         if state.node_name.is_some() {
@@ -156,8 +156,10 @@ impl Context {
         if self.stateful_set_api().is_err() {
             return Ok(None);
         }
-        let found = self.stateful_set().await?;
-        let spec = found.and_then(|found| found.spec).unwrap_or_default();
+        let stateful_set = self.stateful_set().await?;
+        let spec = stateful_set
+            .and_then(|object| object.spec)
+            .unwrap_or_default();
         if let Some(name) = pod::pvc_for_directory(&spec, &self.config.pod_name, &self.data.path) {
             let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
@@ -202,7 +204,7 @@ impl Context {
 
     /// Whether a failed retry may be logged now. All callers share a limit of one message per 10 s.
     pub fn may_log(&self) -> bool {
-        self.log.lock().is_ok_and(|mut limit| limit.allows())
+        self.log_limit.lock().is_ok_and(|mut limit| limit.allows())
     }
 
     /// Returns the Kubernetes client and the StatefulSet's name, which prefixes the names of the

@@ -114,7 +114,7 @@ impl<'a> LogSnapshot<'a> {
         };
         let copy = data.copy_raft_data(LOG_COPY).map_err(snapshot_failure)?;
         if peers.is_empty() {
-            peers_json::write(&copy, node_id, config)?;
+            peers_json::write_single_peer(&copy, node_id, config)?;
         } else {
             peers_json::write_peers(&copy, peers)?;
         }
@@ -135,13 +135,13 @@ impl<'a> LogSnapshot<'a> {
         if let Some(directory) = &self.directory {
             let staged = format!("{LOG_COPY}/{directory}");
             data.write(&format!("{staged}/{RECOVERY_SNAPSHOT_FLAG_FILE}"), "")?;
-            peers_json::delete_snapshots(data)?;
+            peers_json::delete_recovery_snapshots(data)?;
             data.create_directory(SNAPSHOTS)?;
             data.rename(&staged, directory)?;
         }
         let recorded = record.await;
         if !peers_json::exists(data)? {
-            peers_json::delete_snapshots(data)?;
+            peers_json::delete_recovery_snapshots(data)?;
         }
         Ok(recorded)
     }

@@ -9,7 +9,7 @@ use convene_kubernetes::pod::{mounts_pvc, pvc_for_directory};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 /// Returns the UID of the PVC that held a server's latest data, if that PVC has been deleted. UIDs
-/// are never reused, so the result cannot become stale.
+/// are never reused, so a deleted PVC cannot reappear.
 pub async fn deleted_claim(
     context: &Context,
     marker: &Marker,
@@ -18,11 +18,11 @@ pub async fn deleted_claim(
     let Some(claim) = marker.claim_of(server) else {
         return Ok(None);
     };
-    let found = if_allowed(context.kube.get::<PersistentVolumeClaim>(&claim.name).await)?;
-    let exists = match found {
-        Some(Some(found)) => found.metadata.uid.as_ref() == Some(&claim.uid),
+    let lookup = if_allowed(context.kube.get::<PersistentVolumeClaim>(&claim.name).await)?;
+    let exists = match lookup {
+        Some(Some(pvc)) => pvc.metadata.uid.as_ref() == Some(&claim.uid),
         Some(None) => false,
-        // Without permission to read PVCs, assume that it still exists.
+        // Without permission to read PVCs, assume that the PVC still exists.
         None => true,
     };
     Ok((!exists).then(|| claim.uid.clone()))
@@ -44,10 +44,13 @@ pub async fn peer_on_old_claim(
     if state.claim_uid.as_ref().is_none_or(|uid| *uid == claim.uid) {
         return Ok(None);
     }
-    let found = if_allowed(context.stateful_set().await)?.flatten();
-    let spec = found.and_then(|found| found.spec).unwrap_or_default();
+    let stateful_set_object = if_allowed(context.stateful_set().await)?.flatten();
+    let stateful_set_spec = stateful_set_object
+        .and_then(|object| object.spec)
+        .unwrap_or_default();
     for (pvc_name, uid) in &state.claims {
-        // A PVC's name ends with its Pod's name.
+        // A PVC is named `TEMPLATE-STATEFULSET-ORDINAL`, so its Pod's name starts at the
+        // StatefulSet's name.
         let pod = pvc_name
             .rfind(stateful_set)
             .and_then(|at| pvc_name.get(at..));
@@ -58,15 +61,17 @@ pub async fn peer_on_old_claim(
         if peer_pvc.is_none_or(|peer_pvc| peer_pvc.metadata.uid.as_ref() != Some(uid)) {
             continue;
         }
-        // After the volume claim template is renamed, the old PVCs still exist but are unused.
+        // After the volume claim template is renamed, the old PVCs still exist but are unused. So
+        // check that the peer's Pod mounts this PVC or, if the Pod is unavailable, that the
+        // StatefulSet would mount it.
         let peer_pod = if_allowed(kube.get::<Pod>(pod).await)?.flatten();
         let is_used = match peer_pod
             .and_then(|pod| pod.spec)
-            .filter(|pod| pod.volumes.is_some())
+            .filter(|pod_spec| pod_spec.volumes.is_some())
         {
-            Some(spec) => mounts_pvc(&spec, pvc_name),
-            None => pvc_for_directory(&spec, pod, &context.data.path)
-                .is_none_or(|used| used == *pvc_name),
+            Some(pod_spec) => mounts_pvc(&pod_spec, pvc_name),
+            None => pvc_for_directory(&stateful_set_spec, pod, &context.data.path)
+                .is_none_or(|expected_pvc| expected_pvc == *pvc_name),
         };
         if is_used {
             return Ok(Some(pod.to_owned()));

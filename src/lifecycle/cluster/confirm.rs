@@ -1,8 +1,8 @@
 //! Records that a server has become ready. From then on the cluster marker shows that a cluster
 //! exists, and the next server may restart.
 //!
-//! `convene run` does this while it supervises the agent. For an unsupervised agent, `convene check
-//! ready` does it instead.
+//! `convene run` records readiness while it supervises the agent. For an unsupervised agent,
+//! `convene check ready` does it instead.
 
 use super::ledger::ReadyView;
 use super::marker::new_id;
@@ -54,8 +54,8 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
 /// Disables autopilot's dead server cleanup, so that servers remain voters while they are down.
 ///
 /// Cleanup stays enabled if convene cannot remove Raft peers itself, because autopilot must then
-/// remove the old peer of a server that lost its volume. For the same reason, callers may ignore
-/// errors such as a missing ACL permission.
+/// remove the old peer of a server that lost its volume. Since the cluster also works with cleanup
+/// enabled, callers may ignore errors such as a missing ACL permission.
 pub async fn disable_autopilot_cleanup(
     context: &Context,
     agent_client: &AgentClient,
@@ -74,8 +74,8 @@ pub async fn disable_autopilot_cleanup(
 
 /// Whether the agent's latest Raft configuration is committed.
 pub fn has_committed_peers(agent: &AgentSelf) -> bool {
-    let latest = agent.numeric_raft_stat("latest_configuration_index");
-    latest.is_some() && latest <= agent.numeric_raft_stat("commit_index")
+    let configuration_index = agent.numeric_raft_stat("latest_configuration_index");
+    configuration_index.is_some() && configuration_index <= agent.numeric_raft_stat("commit_index")
 }
 
 /// Warns once if this server's PVC is being deleted. Kubernetes only removes the PVC and its data
@@ -85,12 +85,12 @@ async fn warn_if_pvc_terminating(context: &Context) {
     let Some(claim) = context.pvc().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
         return;
     };
-    let found = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
-    let Ok(Some(found)) = found else { return };
-    if found.metadata.deletion_timestamp.is_none() || HAS_WARNED.swap(true, Relaxed) {
+    let pvc = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
+    let Ok(Some(pvc)) = pvc else { return };
+    if pvc.metadata.deletion_timestamp.is_none() || HAS_WARNED.swap(true, Relaxed) {
         return;
     }
-    let volume = found.spec.and_then(|spec| spec.volume_name);
+    let volume = pvc.spec.and_then(|spec| spec.volume_name);
     let message = format!(
         "PersistentVolumeClaim {} is being deleted, so this server will lose its data when its \
          Pod stops. To keep the volume, run: kubectl patch pv {} --patch='{{\"spec\": \

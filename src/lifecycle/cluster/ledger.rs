@@ -62,8 +62,8 @@ pub enum NodeIdSource {
     /// Derived from the host by Consul.
     HostBased,
     /// Chosen by convene. With a cluster marker, the server gets the `new` ID, which makes all of
-    /// its previous data stale. Without one, it takes the `inherited` ID of a voter if there is
-    /// one, and otherwise Consul generates an ID.
+    /// its previous data stale. Without a marker, the server takes over the ID of an existing voter
+    /// if `inherited` is set, and otherwise Consul generates an ID.
     Chosen {
         new: String,
         inherited: Option<String>,
@@ -91,7 +91,8 @@ pub struct ReadyView {
     pub raft_peers: Option<Vec<RaftPeer>>,
     /// Whether `raft_peers` is committed. If not, a removal may still be rolled back.
     pub is_committed: bool,
-    /// Whether this server is the leader.
+    /// Whether this server is the leader. Only needed, and only determined, while the marker has
+    /// not yet recorded a recovery.
     pub is_leader: bool,
     /// The cluster ID to use if neither the marker nor the volume has one.
     pub cluster_id: String,
@@ -121,24 +122,25 @@ impl Ledger<'_> {
     }
 
     /// Records that this server is about to start its agent.
-    pub fn start(&mut self, starting: &AgentStart) -> WriteFirst {
+    pub fn start(&mut self, agent_start: &AgentStart) -> WriteFirst {
         let write_first = if self.volume.has_data {
             WriteFirst::Marker
         } else {
             WriteFirst::Volume
         };
-        if starting.archive || !self.volume.has_data {
-            self.reset_volume(starting);
-        } else if let NodeIdSource::Configured(id) = &starting.node_id {
+        if agent_start.archive || !self.volume.has_data {
+            self.reset_volume(agent_start);
+        } else if let NodeIdSource::Configured(id) = &agent_start.node_id {
             self.volume.node_id = Some(id.clone());
         }
         let old = self.volume.state.take().unwrap_or_default();
-        let state = old.with_settings_of(&starting.settings);
+        let state = old.with_settings_of(&agent_start.settings);
         let state = self.volume.state.insert(state);
-        // Without `peers.json`, this start does not complete the recovery, so discard it.
+        // Without `peers.json`, this start does not complete the recovery, so discard the recovery.
         if !self.volume.has_peers_json {
             state.recovery = None;
         }
+        // The flag only persists if there is no marker in which to record the recovery below.
         if let Some(recovery) = &mut state.recovery {
             recovery.unrecorded = true;
         }
@@ -148,7 +150,7 @@ impl Ledger<'_> {
             // Recording the recovery's cluster ID makes the data of all other servers stale.
             marker.record_recovery(&recovery.id, self.claim);
         }
-        self.record_data(&starting.cluster_id);
+        self.record_data(&agent_start.cluster_id);
         write_first
     }
 
@@ -157,9 +159,9 @@ impl Ledger<'_> {
     /// A server that starts in order to vote keeps its node ID, because that is the ID in the Raft
     /// configuration. This is safe: the PVC with its data was deleted, so an earlier volume can
     /// only reappear on a new PVC, where it is detected as a copy.
-    fn reset_volume(&mut self, starting: &AgentStart) {
-        let votes = starting.votes;
-        let node_id = match (&starting.node_id, &self.marker) {
+    fn reset_volume(&mut self, agent_start: &AgentStart) {
+        let votes = agent_start.votes;
+        let node_id = match (&agent_start.node_id, &self.marker) {
             (NodeIdSource::Configured(id), _) => Some(id.clone()),
             (NodeIdSource::Chosen { new, .. }, MarkerStatus::Present(marker)) => {
                 let reused_id = marker.reusable_node_id(self.server).filter(|_| votes);
@@ -210,14 +212,15 @@ impl Ledger<'_> {
         if let Some(peers) = &ready.raft_peers {
             state.raft_peers = Some(peers.clone());
         }
-        // The caller retries later.
+        // Without the marker, readiness cannot be recorded. The caller retries later.
         if let MarkerStatus::Unreadable(_) = self.marker {
             return WriteFirst::Marker;
         }
         (state.in_cluster, state.restarting) = (true, false);
         let recovery = state.recovery.take();
         if let MarkerStatus::Present(marker) = &mut self.marker {
-            // If another server is the leader, the cluster continued without the recovery.
+            // Only record the recovery if this server is the leader. If another server is, the
+            // cluster continued without the recovery.
             if let Some(recovery) =
                 recovery.filter(|recovery| recovery.unrecorded && ready.is_leader)
             {
@@ -252,8 +255,8 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// Records that this server has left the cluster, and that its own log reflects this. Unless
-    /// `will_return` is set, its PVC stops owning the marker.
+    /// Records that this server has left the cluster, and that its own Raft log contains the
+    /// removal. Unless `will_return` is set, its PVC stops owning the marker.
     ///
     /// Not called if the leave failed: the server may then hold the latest data, so its PVC must
     /// remain an owner.
@@ -271,7 +274,7 @@ impl Ledger<'_> {
     }
 
     /// Confirms the removal of each leaving server that is no longer in `raft_peers`. Does nothing
-    /// if the list lacks this server too, because it is then not trustworthy.
+    /// if the list lacks this server too, because such a list cannot be trusted.
     fn confirm_removals(&mut self, raft_peers: &[RaftPeer]) {
         let is_peer = |id: &String| raft_peers.iter().any(|peer| peer.id == *id);
         let MarkerStatus::Present(marker) = &mut self.marker else {
@@ -319,7 +322,8 @@ impl Ledger<'_> {
             id: id.to_owned(),
             unrecorded: false,
         });
-        // The peers have not been saved yet if the server never became ready under convene.
+        // Save the peers now, because the state file lacks them if the server never became ready
+        // under convene.
         state.raft_peers = Some(raft_peers.to_vec());
         if let MarkerStatus::Present(marker) = &mut self.marker
             && !is_agent_running

@@ -91,8 +91,9 @@ pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
 }
 
 impl Marker {
-    /// Records that this volume holds a server's latest data, which makes all of its other volumes
-    /// stale. Preserves the [`LatestData::Votes`] state.
+    /// Records that the volume with `node_id`, on the PVC `claim`, holds a server's latest data.
+    /// This makes all of the server's other volumes stale. Preserves the [`LatestData::Votes`]
+    /// state.
     pub(in crate::lifecycle) fn record_data(
         &mut self,
         server: &str,
@@ -137,8 +138,8 @@ impl Marker {
     }
 
     /// Restores the other servers' PVCs from `claims`, the copy kept in this server's state file.
-    /// Without them, a recreated marker would make empty servers wait for data that is lost, and
-    /// would be garbage-collected with this server's PVC.
+    /// Without those PVCs, a recreated marker would make empty servers wait for data that is lost,
+    /// and would be garbage-collected with this server's PVC.
     pub(super) fn restore_peer_claims(
         &mut self,
         server: &str,
@@ -150,10 +151,13 @@ impl Marker {
             return;
         };
         for (name, uid) in claims {
-            let Some(other) = name.strip_prefix(template).filter(|other| *other != server) else {
+            let Some(peer_pod) = name
+                .strip_prefix(template)
+                .filter(|peer_pod| *peer_pod != server)
+            else {
                 continue;
             };
-            if self.latest_data.contains_key(other) {
+            if self.latest_data.contains_key(peer_pod) {
                 continue;
             }
             let claim = OwnerReference {
@@ -162,7 +166,7 @@ impl Marker {
                 ..claim.clone()
             };
             let latest = LatestData::On(ClaimId::from(&claim));
-            self.latest_data.insert(other.to_owned(), latest);
+            self.latest_data.insert(peer_pod.to_owned(), latest);
             self.add_owner(Some(&claim));
         }
     }
@@ -182,8 +186,8 @@ impl Marker {
         self.release_claim(server);
     }
 
-    /// Whether a server's data is recorded as permanently lost. If not, it may still reappear: an
-    /// empty directory could be a volume that has not been mounted yet.
+    /// Whether a server's data is recorded as permanently lost. If not, the data may still
+    /// reappear: an empty directory could be a volume that has not been mounted yet.
     pub fn has_lost(&self, server: &str) -> bool {
         self.latest_data.get(server) == Some(&LatestData::Lost)
     }
@@ -251,11 +255,11 @@ impl Marker {
             return false;
         };
         let recorded_node_id = self.node_ids.get(server).map(String::as_str);
-        let has_new_node_id =
+        let has_different_node_id =
             node_id.is_some() && recorded_node_id.is_some() && node_id != recorded_node_id;
         let is_outdated =
             state.is_outdated || node_id.is_some_and(|id| self.outdated_ids.contains(id));
-        self.is_of_another_cluster(state) || has_new_node_id || is_outdated
+        self.is_of_another_cluster(state) || has_different_node_id || is_outdated
     }
 
     /// Whether the volume's cluster ID differs from the marker's. Between `convene recover` and the

@@ -15,7 +15,7 @@ pub const SNAPSHOTS: &str = "raft/snapshots";
 
 /// Writes a `peers.json` that lists only this server. A wrong address is harmless: the server
 /// elects itself, and a leader immediately corrects its own address (Consul 1.22.6).
-pub fn write(data: &DataDir, node_id: &str, config: &Config) -> Result<(), Error> {
+pub fn write_single_peer(data: &DataDir, node_id: &str, config: &Config) -> Result<(), Error> {
     let ip = config
         .pod_ips
         .first()
@@ -61,12 +61,12 @@ pub fn last_snapshot(data: &DataDir) -> Result<Option<String>, Error> {
 
 /// Whether the latest snapshot was built by `convene recover` from the entire log, so that Consul
 /// has no entries to replay.
-pub fn has_snapshot(data: &DataDir) -> Result<bool, Error> {
+pub fn has_recovery_snapshot(data: &DataDir) -> Result<bool, Error> {
     Ok(last_snapshot(data)?.is_some_and(|snapshot| is_recovery_snapshot(data, &snapshot)))
 }
 
 /// Deletes the snapshots that were built for a recovery. Their data is still in Consul's own files.
-pub fn delete_snapshots(data: &DataDir) -> Result<(), Error> {
+pub fn delete_recovery_snapshots(data: &DataDir) -> Result<(), Error> {
     for name in data.entries(SNAPSHOTS)? {
         let snapshot = format!("{SNAPSHOTS}/{name}");
         if is_recovery_snapshot(data, &snapshot) {

@@ -2,8 +2,8 @@
 //!
 //! `convene recover` writes `peers.json`. The recovery takes effect when the cluster marker gets a
 //! new cluster ID, which makes all other data stale. The command writes that ID itself if the agent
-//! is stopped. Otherwise it is written on the next start or, if the Kubernetes API is unavailable
-//! then, once the server is ready.
+//! is stopped. Otherwise the ID is written on the next start or, if the Kubernetes API is
+//! unavailable then, once the server is ready.
 //!
 //! A recovery is cancelled if the cluster has a leader, both at startup and while the agent runs.
 //! As long as there is no leader, a `peers.json` written by the operator is applied too.
@@ -30,7 +30,8 @@ pub fn cancellation_reason(
     if let Some((peer, leader)) = views.find_map(|(peer, view)| Some((&peer.name, view.leader?))) {
         return Some(format!("{peer} reports leader {leader}"));
     }
-    // Only a leader cancels a `peers.json` that the operator wrote.
+    // If the state file has no recovery, the operator wrote `peers.json` by hand. Such a file is
+    // only cancelled if a leader exists, which was checked above.
     let state = volume
         .state
         .as_ref()
@@ -38,7 +39,7 @@ pub fn cancellation_reason(
     if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
         return Some("a later recovery was run on another server".to_owned());
     }
-    // Quorum cannot be evaluated if the voters are unknown.
+    // If the voters are unknown, quorum cannot be evaluated, so let the recovery proceed.
     let can_elect = !is_recorded(state, marker)
         && discovery.can_elect(state.raft_peers.as_ref()?, volume.node_id.as_deref());
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
@@ -47,12 +48,13 @@ pub fn cancellation_reason(
 /// Cancels a prepared recovery if the running agent reports a leader. Otherwise the recovery would
 /// be applied on some much later start, and discard everything the cluster has written since.
 pub async fn cancel_if_leader_exists(context: &Context) -> Result<(), Error> {
-    // An adopted volume must never start without its `peers.json`.
+    // A volume that `convene recover --adopt` took over from another cluster must never start
+    // without its `peers.json`.
     if !peers_json::exists(&context.data)? || context.state().adopted {
         return Ok(());
     }
     // Query the leader after checking for the file: `convene recover` only runs without a leader,
-    // so this one was elected afterwards.
+    // so a leader found now was elected after the file was written.
     if let Ok(Some(leader)) = context.config.agent_client.leader().await {
         cancel(context, &format!("this server reports leader {leader}"))?;
     }
@@ -89,7 +91,7 @@ pub fn predicted_crash(context: &Context) -> Option<Failure> {
 pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let data = &context.data;
     if !peers_json::exists(data)?
-        || peers_json::has_snapshot(data)?
+        || peers_json::has_recovery_snapshot(data)?
         || Replay::read(&data.path).is_ok_and(|log| log.has_droppable() == Some(false))
     {
         return Ok(());

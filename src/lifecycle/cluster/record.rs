@@ -90,9 +90,9 @@ pub async fn try_record(
             write_volume(context, &volume, &ledger.volume)?;
         }
         if ledger.marker != marker
-            && let MarkerStatus::Present(new) = &ledger.marker
+            && let MarkerStatus::Present(new_marker) = &ledger.marker
         {
-            match new.write(context).await {
+            match new_marker.write(context).await {
                 Ok(true) => {}
                 Ok(false) => return Ok(RecordOutcome::Retry(read_marker(context).await)),
                 Err(error) => return Ok(handle_write_error(context, &volume, &error)),
@@ -101,6 +101,7 @@ pub async fn try_record(
         marker = ledger.marker;
         if write_first == WriteFirst::Marker {
             // Another process, such as `convene recover`, may have modified the volume meanwhile.
+            // If so, apply `change` again to the new contents.
             if read_volume(&context.data)? != volume {
                 continue;
             }
@@ -123,7 +124,8 @@ fn handle_write_error(
         return RecordOutcome::Retry(MarkerStatus::Unreadable(error.to_string()));
     }
     let refusal = format!("could not write the cluster marker: {error}");
-    // An empty server logs this itself, as the reason that it is waiting.
+    // Only warn on a server with data. An empty server logs the refusal elsewhere, as the reason
+    // that it is waiting.
     if volume.has_data && context.may_log() {
         warn!(reason = %Reason::ClusterMarkerRefused, "{refusal}");
     }
@@ -146,9 +148,9 @@ pub async fn read_marker(context: &Context) -> MarkerStatus {
     match Marker::read(context).await {
         Ok(marker) => marker.map_or(MarkerStatus::Unused, MarkerStatus::Present),
         // Without convene's Role, the service account can read neither the marker nor the
-        // StatefulSet. That is a supported setup, in which convene falls back to DNS. Permission to
-        // read Pods would not prove that the Role exists, because Consul's go-discover needs it
-        // too.
+        // StatefulSet. That is a supported setup, in which convene falls back to DNS. Test for the
+        // Role by reading the StatefulSet, not a Pod, because the service account may be allowed to
+        // read Pods only for Consul's go-discover.
         Err(error)
             if error.is_forbidden()
                 && context
@@ -194,10 +196,10 @@ fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Re
     match (old.has_peers_json, new.has_peers_json) {
         (false, true) => {
             let node_id = new.node_id.as_deref().unwrap_or_default();
-            peers_json::write(data, node_id, &context.config)?;
+            peers_json::write_single_peer(data, node_id, &context.config)?;
         }
         (true, false) => {
-            peers_json::delete_snapshots(data)?;
+            peers_json::delete_recovery_snapshots(data)?;
             data.rename(PEERS_JSON, CANCELLED_PEERS_JSON)?;
         }
         _ => {}

@@ -34,9 +34,9 @@ pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -
     sends_token || agent.is_some_and(|agent| agent.debug_config.acls_enabled == Some(false))
 }
 
-/// Has the leader remove this server's *predecessor*: the Raft peer that it was before it lost its
-/// data. The server can then join with an empty volume. The peer is removed by node ID, because its
-/// address may have been reassigned.
+/// Has the leader remove this server's *predecessor*: the Raft peer under which this server was a
+/// member before it lost its data. The server can then join with an empty volume. The peer is
+/// removed by node ID, because its address may have been reassigned.
 pub async fn remove_predecessor(context: &Context, own_ips: &BTreeSet<IpAddr>, leader: IpAddr) {
     match try_remove_predecessor(context, own_ips, leader).await {
         Ok(true) => {
@@ -63,14 +63,14 @@ async fn try_remove_predecessor(
     let agent = &context.config.agent_client;
     let leader = SocketAddr::new(leader, context.config.server_port);
     // Wait until gossip has detected that the old server is gone. If this server joined before
-    // that, the leader could take up to 60 s to notice it, and the catalog would keep the name
-    // bound to the old node ID (Consul 1.22.6).
+    // that, the leader could take up to 60 s to notice the new server, and the catalog would keep
+    // the name bound to the old node ID (Consul 1.22.6).
     let Some(servers) = port::raft_peers_unless_alive(agent, leader, name).await? else {
         return Ok(false);
     };
     let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own_ips.contains(&ip));
-    // If all peers have restarted since, they cannot resolve the old peer's name, so match it by
-    // address instead.
+    // If all peers have restarted since the old server stopped, they cannot resolve its name, so
+    // fall back to matching by address.
     let by_name = servers.iter().find(|server| server.node == *name);
     let predecessor = by_name.or_else(|| {
         servers
@@ -80,12 +80,13 @@ async fn try_remove_predecessor(
     let Some(predecessor) = predecessor else {
         return Ok(false);
     };
-    // Consul may report this name for another server that now has the old peer's address.
+    // Consul may report this server's name for another server that now has the old peer's address.
+    // Do not remove a peer that responds at that address and reports a leader.
     if !has_own_address(predecessor) && reports_leader(agent, predecessor).await {
         return Ok(false);
     }
-    let (name, id) = (&context.config.pod_name, &predecessor.id);
-    record(context, |ledger| ledger.remove(name, id)).await?;
+    let (pod_name, id) = (&context.config.pod_name, &predecessor.id);
+    record(context, |ledger| ledger.remove(pod_name, id)).await?;
     port::remove_peer(agent, leader, id).await?;
     Ok(true)
 }
@@ -138,13 +139,14 @@ impl PartitionedPeers {
         leave_lowers_quorum(own_voters.count(), self.external_voters.len())
     }
 
-    /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas, all
-    /// servers remain voters so that they can return, unless external voters need them to leave.
+    /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas,
+    /// returns none: all servers remain voters so that they can come back, unless external voters
+    /// need them to leave.
     fn scaled_down(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
-        let all_return = replicas == 0 && !self.leaving_lowers_quorum();
-        let remaining = start..start + replicas;
+        let all_will_return = replicas == 0 && !self.leaving_lowers_quorum();
+        let remaining_ordinals = start..start + replicas;
         self.siblings
-            .retain(|server| !all_return && !remaining.contains(&server.pod.number));
+            .retain(|server| !all_will_return && !remaining_ordinals.contains(&server.pod.number));
         self.siblings
     }
 }
@@ -175,7 +177,7 @@ pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<Raft
         return Vec::new();
     };
     let (marker, servers) = tokio::join!(Marker::read(context), agent.stale_raft_configuration());
-    // The marker may already be unreadable during an uninstall.
+    // The marker may already be unreadable during an uninstall. Fall back to node names then.
     let marker = marker.ok().flatten();
     let peers = PartitionedPeers::new(
         &ordinal.stateful_set,
@@ -183,7 +185,8 @@ pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<Raft
         servers.unwrap_or_default(),
     );
     let mut siblings = peers.siblings.iter();
-    // If this server was not recognized, its siblings were misclassified as external too.
+    // If this server was not recognized as a sibling, the real siblings were misclassified as
+    // external too, so the list cannot be trusted.
     if !siblings.any(|server| server.pod.number == ordinal.number) || !peers.leaving_lowers_quorum()
     {
         return Vec::new();
@@ -201,7 +204,7 @@ pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
         if pod == context.config.pod_name || reports_leader(agent, &peer).await {
             continue;
         }
-        let removed = async {
+        let removal = async {
             record(context, |ledger| ledger.remove(&pod, &peer.id)).await?;
             if peer.is_nameless() {
                 agent.remove_raft_peer(&peer.id).await?;
@@ -212,7 +215,7 @@ pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
             let _ = timeout(REMOVAL_TIMEOUT, wait_until_removed(agent, &peer.id)).await;
             Ok::<(), Failure>(())
         };
-        match removed.await {
+        match removal.await {
             Ok(()) => info!(
                 server = pod,
                 "removed an unresponsive server that was scaled down"
@@ -260,8 +263,8 @@ mod tests {
 
     fn scaled_down(marker: Option<&Marker>, peers: &[RaftServer], replicas: u32) -> Vec<String> {
         let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
-        let gone = peers.scaled_down((0, replicas)).into_iter();
-        gone.map(|server| server.peer.node).collect()
+        let siblings = peers.scaled_down((0, replicas)).into_iter();
+        siblings.map(|server| server.peer.node).collect()
     }
 
     #[test]
@@ -271,28 +274,34 @@ mod tests {
             let server = format!("consul-server-{number}");
             marker.record_data(&server, Some(&number.to_string()), None);
         }
-        let own = [0, 1, 2, 3]
+        let own_peers = [0, 1, 2, 3]
             .map(|number| peer(&format!("consul-server-{number}"), &number.to_string()));
-        assert_eq!(scaled_down(Some(&marker), &own, 3), ["consul-server-3"]);
-        assert_eq!(scaled_down(None, &own, 3), ["consul-server-3"]);
+        assert_eq!(
+            scaled_down(Some(&marker), &own_peers, 3),
+            ["consul-server-3"]
+        );
+        assert_eq!(scaled_down(None, &own_peers, 3), ["consul-server-3"]);
         // At 0 replicas, all servers are expected to return.
-        assert!(scaled_down(Some(&marker), &own, 0).is_empty());
+        assert!(scaled_down(Some(&marker), &own_peers, 0).is_empty());
 
         // A VM, or a server in another namespace.
-        let other = peer("consul-server-3", "other");
-        let peers = [&own[..3], &[other]].concat();
+        let external_peer = peer("consul-server-3", "other");
+        let peers = [&own_peers[..3], &[external_peer]].concat();
         assert!(scaled_down(Some(&marker), &peers, 3).is_empty());
         assert_eq!(scaled_down(Some(&marker), &peers, 0).len(), 3);
         // Quorum is two for both three and two voters, so this server remains a voter.
-        let zones = [&own[..1], &[peer("a", "a"), peer("b", "b")]].concat();
-        assert!(scaled_down(Some(&marker), &zones, 0).is_empty());
+        let three_voters = [&own_peers[..1], &[peer("a", "a"), peer("b", "b")]].concat();
+        assert!(scaled_down(Some(&marker), &three_voters, 0).is_empty());
         // Quorum drops from three to two when one of four voters leaves, so this server leaves.
-        let moved = [&zones[..], &[peer("c", "c")]].concat();
-        assert_eq!(scaled_down(Some(&marker), &moved, 0).len(), 1);
+        let four_voters = [&three_voters[..], &[peer("c", "c")]].concat();
+        assert_eq!(scaled_down(Some(&marker), &four_voters, 0).len(), 1);
 
         // A removal that was recorded but did not take place is retried.
         marker.record_removal("consul-server-3");
-        assert_eq!(scaled_down(Some(&marker), &own, 3), ["consul-server-3"]);
+        assert_eq!(
+            scaled_down(Some(&marker), &own_peers, 3),
+            ["consul-server-3"]
+        );
 
         // Gossip has no name for a server that has been down since the others restarted.
         let nameless = [peer("(unknown)", "2"), peer("(unknown)", "other")];

@@ -34,8 +34,8 @@ impl Marker {
             return Ok(None);
         }
         let (kube, stateful_set) = context.stateful_set_api()?;
-        let found = kube.get::<ConfigMap>(&marker_name(stateful_set)).await?;
-        Ok(Some(found.map(Self::from).unwrap_or_default()))
+        let config_map = kube.get::<ConfigMap>(&marker_name(stateful_set)).await?;
+        Ok(Some(config_map.map(Self::from).unwrap_or_default()))
     }
 
     /// Writes the marker. Returns false on a conflict with another server's write.
@@ -81,16 +81,16 @@ impl FromStr for LatestData {
         if text == LOST {
             return Ok(Self::Lost);
         }
-        let (path, votes) = match text.strip_suffix(VOTES_SUFFIX) {
-            Some(path) => (path, true),
+        let (claim_text, started_to_vote) = match text.strip_suffix(VOTES_SUFFIX) {
+            Some(claim_text) => (claim_text, true),
             None => (text, false),
         };
-        let (name, uid) = path.split_once('/').ok_or(())?;
+        let (name, uid) = claim_text.split_once('/').ok_or(())?;
         let claim = ClaimId {
             name: name.to_owned(),
             uid: uid.to_owned(),
         };
-        Ok(if votes {
+        Ok(if started_to_vote {
             Self::Votes(claim)
         } else {
             Self::On(claim)
