@@ -70,8 +70,8 @@ pub struct AgentClient {
     /// process by this directory, and looks up the address among that process's sockets.
     #[serde(default)]
     pub listener_of: Option<PathBuf>,
-    /// Whether the agent runs on another host, which `convene sync` supports. If so, its
-    /// certificate is verified, provided that the user configured a CA.
+    /// Whether the agent runs on another host, as it may for `convene sync`. A remote agent's
+    /// certificate is verified if the user configured a CA.
     #[serde(skip)]
     pub is_remote: bool,
     /// The TLS files for requests to the local agent.
@@ -122,23 +122,25 @@ impl Endpoint {
     /// Parses an address. If `ssl` is set (`CONSUL_HTTP_SSL=true`), `http://` also means HTTPS.
     /// Errors never quote the input, which may contain a password.
     pub fn parse(text: &str, ssl: bool) -> Result<Self, String> {
-        let expected = "expected HOST:PORT, http://HOST:PORT, https://HOST:PORT or unix:///PATH";
+        let syntax_error =
+            "expected HOST:PORT, http://HOST:PORT, https://HOST:PORT or unix:///PATH";
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         let tls = match scheme {
             "http" => ssl,
             "https" => true,
             "unix" if rest.starts_with('/') => return Ok(Self::Unix(rest.into())),
-            _ => return Err(expected.to_owned()),
+            _ => return Err(syntax_error.to_owned()),
         };
         let (host, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        // Consul's CLI treats everything after the last colon as the port, even in an IPv6 address
-        // without brackets, which is what `$(HOST_IP):8500` in a manifest expands to.
-        let bracketed = host.rsplit_once(':').and_then(|(ip, port)| {
+        // `$(HOST_IP):8500` in a manifest expands to an IPv6 address without brackets. Consul's CLI
+        // treats everything after the last colon as the port, so add the brackets to parse it the
+        // same way.
+        let bracketed_host = host.rsplit_once(':').and_then(|(ip, port)| {
             let ip: Ipv6Addr = ip.parse().ok()?;
             Some(format!("[{ip}]:{port}"))
         });
-        let host = bracketed.as_deref().unwrap_or(host);
-        let mut host: Host = host.parse().map_err(|_| expected)?;
+        let host = bracketed_host.as_deref().unwrap_or(host);
+        let mut host: Host = host.parse().map_err(|_| syntax_error)?;
         host.port
             .get_or_insert(if tls { HTTPS_PORT } else { HTTP_PORT });
         Ok(Self::tcp(tls, host, prefix.trim_end_matches('/')))

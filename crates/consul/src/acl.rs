@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The ID of the built-in `global-management` policy, which grants all permissions.
 const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
 
-/// An ACL API client that only accepts a Consul server certificate.
+/// An ACL API client that only connects to a host that presents a Consul server's certificate.
 pub struct Acl(Api);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,11 +52,11 @@ struct AclToken {
 
 impl Acl {
     /// Creates a client that connects to `service`, and verifies that its certificate is valid for
-    /// `name` and signed by a CA in `ca_bundle`. `identity` is a PEM certificate and key, used if
-    /// the API requires a client certificate.
+    /// `server_name` and signed by a CA in `ca_bundle`. `identity` is a PEM certificate and key,
+    /// used if the API requires a client certificate.
     pub async fn new(
         service: &Host,
-        name: &str,
+        server_name: &str,
         ca_bundle: &str,
         identity: &Secret,
     ) -> Result<Self, Error> {
@@ -64,32 +64,32 @@ impl Acl {
         let addresses: Vec<SocketAddr> = match service.name.parse() {
             Ok(ip) => vec![SocketAddr::new(ip, 0)],
             Err(_) => {
-                let found = Dns::new(&[]).addresses(&service.name).await;
-                let found = found.map_err(|error| Error::Unreachable {
+                let ips = Dns::new(&[]).addresses(&service.name).await;
+                let ips = ips.map_err(|error| Error::Unreachable {
                     url: service.name.clone(),
                     reason: error.to_string(),
                 })?;
-                found.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect()
+                ips.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect()
             }
         };
         let mut builder = client::builder(None)?
             .tls_certs_only(roots.map_err(|error| Error::Tls {
                 reason: error.to_string(),
             })?)
-            .resolve_to_addrs(name, &addresses);
+            .resolve_to_addrs(server_name, &addresses);
         if let Ok(identity) = Identity::from_pem(identity.0.as_bytes()) {
             builder = builder.identity(identity);
         }
         let port = service.port.unwrap_or(super::access::HTTPS_PORT);
         Ok(Self(Api::new(
             client::build(builder)?,
-            format!("https://{name}:{port}"),
+            format!("https://{server_name}:{port}"),
         )))
     }
 
-    /// Verifies that the cluster has a leader and accepts `management` for listing ACL policies.
-    pub async fn verify_management_token(&self, management: &Secret) -> Result<(), Error> {
-        self.call::<Value>(Method::GET, "/v1/acl/policies", management, None)
+    /// Verifies that the cluster has a leader and that `management_token` may list ACL policies.
+    pub async fn verify_management_token(&self, management_token: &Secret) -> Result<(), Error> {
+        self.call::<Value>(Method::GET, "/v1/acl/policies", management_token, None)
             .await
             .map(drop)
     }
@@ -100,7 +100,7 @@ impl Acl {
             .call(Method::GET, "/v1/acl/token/self", token, None)
             .await;
         match result {
-            Ok(found) => Ok(Some(found.accessor_id)),
+            Ok(details) => Ok(Some(details.accessor_id)),
             Err(error) if error.is_unknown_token() => Ok(None),
             Err(error) => Err(error),
         }
@@ -109,7 +109,7 @@ impl Acl {
     /// Creates a token whose secret ID is `token`.
     pub async fn create_token(
         &self,
-        management: &Secret,
+        management_token: &Secret,
         token: &Secret,
         grant: Grant<'_>,
         description: &str,
@@ -119,18 +119,18 @@ impl Acl {
             Grant::Policy(name) => json!({"Name": name}),
         };
         let body = json!({"SecretID": token.0, "Policies": [policy], "Description": description});
-        self.call::<AclToken>(Method::PUT, "/v1/acl/token", management, Some(body))
+        self.call::<AclToken>(Method::PUT, "/v1/acl/token", management_token, Some(body))
             .await
             .map(drop)
     }
 
     pub async fn policy(
         &self,
-        management: &Secret,
+        management_token: &Secret,
         name: &str,
     ) -> Result<Option<AclPolicy>, Error> {
         let path = format!("/v1/acl/policy/name/{}", percent_encoded(name));
-        match self.call(Method::GET, &path, management, None).await {
+        match self.call(Method::GET, &path, management_token, None).await {
             Ok(policy) => Ok(Some(policy)),
             Err(Error::Status { status: 404, .. }) => Ok(None),
             Err(error) => Err(error),
@@ -138,13 +138,17 @@ impl Acl {
     }
 
     /// Creates `policy` if its ID is empty, and updates it otherwise.
-    pub async fn write_policy(&self, management: &Secret, policy: &AclPolicy) -> Result<(), Error> {
+    pub async fn write_policy(
+        &self,
+        management_token: &Secret,
+        policy: &AclPolicy,
+    ) -> Result<(), Error> {
         let path = match policy.id.as_str() {
             "" => "/v1/acl/policy".to_owned(),
             id => format!("/v1/acl/policy/{}", percent_encoded(id)),
         };
         let body = json!(policy);
-        self.call::<AclPolicy>(Method::PUT, &path, management, Some(body))
+        self.call::<AclPolicy>(Method::PUT, &path, management_token, Some(body))
             .await
             .map(drop)
     }

@@ -6,7 +6,7 @@ mod running;
 pub use init_container::check_pod;
 pub use running::{RunningAgent, running_agent};
 
-use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute, parse_bool};
+use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute_path, parse_bool};
 use crate::entrypoint::{self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint};
 use crate::env_var;
 use clap::ValueEnum;
@@ -16,7 +16,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// The config file that convene renders, relative to the data directory.
+/// The file with the settings that convene generates for the agent, relative to the data directory.
 pub const RENDERED_CONFIG: &str = "convene/agent.json";
 
 /// The agent's command line, and the config that Consul will derive from it.
@@ -33,17 +33,17 @@ pub struct AgentCommand {
     /// The files and directories from which `config` was read.
     pub files: Vec<PathBuf>,
     /// The file [`RENDERED_CONFIG`] that the command loads, if any.
-    pub rendered: Option<PathBuf>,
+    pub rendered_config: Option<PathBuf>,
     /// Whether the config files are unchanged since the agent started. Always false for a command
     /// that was not read from a running agent.
     pub is_config_current: bool,
     /// Whether the command starts an agent that persists data. convene runs any other command
     /// unchanged.
     pub persists_data: bool,
-    /// Whether `consul agent` is preceded by another program, such as `su-exec`, which may run
-    /// Consul as another user. Also true for `docker-entrypoint.sh consul agent`, but not for
-    /// `docker-entrypoint.sh agent`. Unlike [`Self::wrapper_word_count`], this counts the
-    /// entrypoint script as such a program.
+    /// Whether the command contains a program before the one that receives `agent`. That program
+    /// may run Consul as another user. True for `su-exec consul consul agent` and
+    /// `docker-entrypoint.sh consul agent`. False for `consul agent` and `docker-entrypoint.sh
+    /// agent`.
     pub is_started_indirectly: bool,
     /// The agent's working directory, against which it resolves relative paths, if known.
     pub directory: Option<PathBuf>,
@@ -78,7 +78,7 @@ impl AgentCommand {
     fn read_in(
         mut words: Vec<OsString>,
         directory: Option<PathBuf>,
-        rendered: RenderedFile,
+        rendered_file: RenderedFile,
     ) -> Result<Self, Failure> {
         let starts_with_agent = words.first().is_some_and(|word| word == "agent");
         if starts_with_agent {
@@ -92,43 +92,44 @@ impl AgentCommand {
                 .into(),
             );
         }
-        let mut this = Self {
+        let mut command = Self {
             words,
             starts_with_agent,
             directory,
             ..Self::default()
         };
-        let Some(program_at) = this.words.windows(2).position(starts_agent) else {
-            this.read_errors.push(
+        let Some(program_at) = command.words.windows(2).position(starts_agent) else {
+            command.read_errors.push(
                 "the command does not contain `consul agent`. If a script starts the agent, call \
                  convene in that script: `exec convene run -- consul agent …`"
                     .to_owned(),
             );
-            return Ok(this);
+            return Ok(command);
         };
-        this.is_started_indirectly = program_at > 0;
-        let (programs, given) = this.words.split_at(program_at + 1);
-        let is_for_entrypoint = programs.last().is_some_and(is_entrypoint);
-        let mut flags = if is_for_entrypoint {
-            added_by_entrypoint()
+        command.is_started_indirectly = program_at > 0;
+        let (programs, agent_words) = command.words.split_at(program_at + 1);
+        let entrypoint_adds_flags = programs.last().is_some_and(is_entrypoint);
+        let mut flags = if entrypoint_adds_flags {
+            entrypoint_flags()
         } else {
             Vec::new()
         };
         flags.extend(
-            given
+            agent_words
                 .iter()
                 .skip(1)
                 .map(|word| word.to_string_lossy().into_owned()),
         );
         let flags = parse_flags(flags)?;
-        this.persists_data = !flags.iter().any(|flag| {
+        command.persists_data = !flags.iter().any(|flag| {
             ["dev", "h", "help"].contains(&flag.name.as_str())
                 && parse_bool(&flag.value) != Some(false)
         });
-        // The entrypoint writes this variable into a configuration file before the agent starts.
+        // The entrypoint script writes `CONSUL_LOCAL_CONFIG` to `local.json` before the agent
+        // starts. That file may not exist yet, so read the environment variable in its place.
         let local_config = env_var(LOCAL_CONFIG).filter(|_| programs.iter().any(is_entrypoint));
-        this.read_config(&flags, &local_config.unwrap_or_default(), rendered);
-        Ok(this)
+        command.read_config(&flags, &local_config.unwrap_or_default(), rendered_file);
+        Ok(command)
     }
 
     /// Returns this process's environment variables that have no effect on this command, because
@@ -136,10 +137,11 @@ impl AgentCommand {
     pub fn ignored_variables(&self) -> Vec<&'static str> {
         let command = self.words.join(OsStr::new(" "));
 
-        let mut ignored = entrypoint::ignored(&command.to_string_lossy(), |name| {
+        let mut ignored = entrypoint::ignored_variables(&command.to_string_lossy(), |name| {
             env_var(name).map(entrypoint::EnvValue::Literal)
         });
-        // A script that ran before convene may have written these into the agent's files.
+        // A script that ran before convene may have written these variables to the agent's config
+        // files, in which case they do have an effect.
         ignored.retain(|name| match *name {
             LOCAL_CONFIG => !self.has_local_config,
             "CONSUL_DATA_DIR" => env_var(name).as_deref() != self.config.text("data_dir"),
@@ -148,8 +150,9 @@ impl AgentCommand {
         ignored
     }
 
-    /// Whether user programs may inherit the command's environment: a wrapper, a watch, a script
-    /// check, or `consul exec`. The entrypoint of Consul's image does not count as a wrapper.
+    /// Whether the user's programs may inherit the command's environment: a wrapper, a watch, a
+    /// script check, or `consul exec`. The entrypoint of Consul's image does not count as a
+    /// wrapper. Assumed to be true if part of the config could not be read.
     pub fn runs_other_programs(&self) -> bool {
         let is_on = |key| self.config.boolean(key) == Some(true);
         !self.read_errors.is_empty()
@@ -178,7 +181,7 @@ impl AgentCommand {
 
     /// Reads the files, then the flags, then the values of `-hcl`, as Consul does. Later settings
     /// override earlier ones.
-    fn read_config(&mut self, flags: &[Flag], local_config: &str, rendered: RenderedFile) {
+    fn read_config(&mut self, flags: &[Flag], local_config: &str, rendered_file: RenderedFile) {
         let format = flags
             .iter()
             .rfind(|flag| flag.name == "config-format")
@@ -191,25 +194,25 @@ impl AgentCommand {
         };
         let directory = env_var("CONSUL_CONFIG_DIR");
         let local_file = Path::new(directory.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
-        let local = (!local_config.is_empty()).then_some((&*local_file, local_config));
+        let pending_file = (!local_config.is_empty()).then_some((&*local_file, local_config));
         for flag in flags
             .iter()
             .filter(|flag| matches!(flag.name.as_str(), "config-file" | "config-dir"))
         {
-            let path = absolute(Path::new(&flag.value), self.directory.as_deref());
+            let path = absolute_path(Path::new(&flag.value), self.directory.as_deref());
             let is_rendered = path
                 .as_ref()
                 .is_some_and(|path| path.ends_with(RENDERED_CONFIG));
             if is_rendered {
-                self.rendered.clone_from(&path);
-                if rendered == RenderedFile::Skip {
+                self.rendered_config.clone_from(&path);
+                if rendered_file == RenderedFile::Skip {
                     continue;
                 }
             }
-            let read = path
+            let result = path
                 .ok_or_else(|| io::Error::other("the agent's working directory is unknown"))
-                .and_then(|path| self.read_files(&path, format, local));
-            if let Err(error) = read {
+                .and_then(|path| self.read_files(&path, format, pending_file));
+            if let Err(error) = result {
                 self.read_errors
                     .push(format!("could not read {}: {error}", flag.value));
             }
@@ -223,7 +226,7 @@ impl AgentCommand {
             read_errors,
             ..
         } = self;
-        let is_text = |key: &str| config.get(key).is_none_or(Value::is_string);
+        let is_string_or_unset = |key: &str| config.get(key).is_none_or(Value::is_string);
         let has_data_dir =
             config.text("data_dir").is_some() || Path::new(DEFAULT_DATA_DIR).is_dir();
         let validity = [
@@ -231,8 +234,8 @@ impl AgentCommand {
                 "server",
                 config.get("server").is_none() || config.boolean("server").is_some(),
             ),
-            ("node_name", is_text("node_name")),
-            ("data_dir", is_text("data_dir") && has_data_dir),
+            ("node_name", is_string_or_unset("node_name")),
+            ("data_dir", is_string_or_unset("data_dir") && has_data_dir),
         ];
         for (key, _) in validity.into_iter().filter(|(_, is_valid)| !is_valid) {
             read_errors.push(format!(
@@ -258,14 +261,14 @@ impl AgentCommand {
         }
     }
 
-    /// Reads the files of a `-config-file` or `-config-dir` as Consul does. Without `format`, the
-    /// extension determines it. `local` is the path and content of a file that the image's
-    /// entrypoint has yet to write.
+    /// Reads the files of a `-config-file` or `-config-dir` as Consul does. If `format` is `None`,
+    /// each file's extension determines its format. `pending_file` is the path and content of a
+    /// file that the image's entrypoint has yet to write.
     fn read_files(
         &mut self,
         path: &Path,
         format: Option<Format>,
-        local: Option<(&Path, &str)>,
+        pending_file: Option<(&Path, &str)>,
     ) -> io::Result<()> {
         let mut files: Vec<PathBuf> = if path.is_dir() {
             fs::read_dir(path)?
@@ -275,7 +278,7 @@ impl AgentCommand {
             vec![path.to_owned()]
         };
         files.extend(
-            local
+            pending_file
                 .map(|(file, _)| file.to_owned())
                 .filter(|file| file.parent() == Some(path)),
         );
@@ -284,7 +287,7 @@ impl AgentCommand {
         self.files.push(path.to_owned());
         self.files.extend_from_slice(&files);
         for mut file in files {
-            if let Some((_, content)) = local.filter(|(local, _)| *local == file) {
+            if let Some((_, content)) = pending_file.filter(|(pending, _)| *pending == file) {
                 self.merge(LOCAL_CONFIG, content.as_bytes(), Format::Json);
                 continue;
             }
@@ -316,12 +319,13 @@ impl AgentCommand {
         Ok(())
     }
 
-    fn merge(&mut self, name: &str, content: &[u8], format: Format) {
+    /// Merges `content` into the config. Records a failure as a read error about `source_name`.
+    fn merge(&mut self, source_name: &str, content: &[u8], format: Format) {
         self.has_local_config |= env_var(LOCAL_CONFIG)
             .is_some_and(|local| local.trim().as_bytes() == content.trim_ascii());
         if let Err(error) = self.config.merge(content, format) {
             self.read_errors
-                .push(format!("could not read {name}: {error}"));
+                .push(format!("could not read {source_name}: {error}"));
         }
     }
 }
@@ -369,7 +373,7 @@ fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
             return Err(Failure::new(Reason::InvalidConfiguration, message));
         }
         // Consul rejects positional arguments, so the next argument is the value unless it is a
-        // flag. `-1` is a value.
+        // flag. A negative number such as `-1` counts as a value.
         let value = value
             .or_else(|| words.next_if(|next| !next.starts_with('-') || next.parse::<i64>().is_ok()))
             .unwrap_or_else(|| "true".to_owned());
@@ -389,25 +393,25 @@ fn has_entrypoint() -> bool {
 }
 
 /// Returns the flags that the entrypoint script of Consul's image puts before the user's flags.
-fn added_by_entrypoint() -> Vec<String> {
+fn entrypoint_flags() -> Vec<String> {
     let directory = |name: &str, default: &str| env_var(name).unwrap_or_else(|| default.to_owned());
-    let mut added = vec![
+    let mut words = vec![
         format!("-data-dir={}", directory("CONSUL_DATA_DIR", "/consul/data")),
         format!("-config-dir={}", directory("CONSUL_CONFIG_DIR", CONFIG_DIR)),
     ];
-    for (flag, given, interface) in [
+    for (flag, flags_var, interface_var) in [
         ("bind", "CONSUL_BIND", "CONSUL_BIND_INTERFACE"),
         ("client", "CONSUL_CLIENT", "CONSUL_CLIENT_INTERFACE"),
     ] {
-        match (env_var(given), env_var(interface)) {
-            (Some(flags), _) => added.extend(flags.split_whitespace().map(str::to_owned)),
+        match (env_var(flags_var), env_var(interface_var)) {
+            (Some(flags), _) => words.extend(flags.split_whitespace().map(str::to_owned)),
             (None, Some(interface)) => {
-                added.push(format!("-{flag}={{{{ GetInterfaceIP \"{interface}\" }}}}"));
+                words.push(format!("-{flag}={{{{ GetInterfaceIP \"{interface}\" }}}}"));
             }
             (None, None) => {}
         }
     }
-    added
+    words
 }
 
 /// Whether two words of a command are `consul agent`.
@@ -495,7 +499,7 @@ mod tests {
             let path = directory.path().join(path);
             assert_eq!(agent.config.text(key), path.to_str());
         }
-        // The working directory of another user's process is unreadable.
+        // Simulate another user's process, whose working directory is unreadable.
         let agent = read(None);
         assert!(agent.config.text("data_dir").is_none() && !agent.read_errors.is_empty());
     }
@@ -521,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_and_its_value_in_one_word_are_refused_without_the_value() {
+    fn flag_and_value_in_one_argument_fail_without_leaking_the_value() {
         let words = ["consul", "agent", "-encrypt s3cret"]
             .map(OsString::from)
             .to_vec();
@@ -599,16 +603,17 @@ mod tests {
             (config.number("ports.http"), config.number("ports.https")),
             (Some(3), Some(2))
         );
-        let any_name = read_words(&["consul", "agent", "-config-format=hcl", &config_dir]);
+        let with_forced_format =
+            read_words(&["consul", "agent", "-config-format=hcl", &config_dir]);
         assert_eq!(
-            any_name
+            with_forced_format
                 .read_errors
                 .iter()
                 .filter(|line| line.contains("a.json"))
                 .count(),
             0
         );
-        assert_eq!(any_name.config.text("datacenter"), Some("three"));
+        assert_eq!(with_forced_format.config.text("datacenter"), Some("three"));
         write("f.hcl", "node_name = s3cret");
         let errors = read_words(&["agent", "-data-dir=/tmp", &config_dir]).read_errors;
         assert!(

@@ -118,7 +118,10 @@ impl AgentConfig {
     pub fn get(&self, path: &str) -> Option<&Value> {
         let mut keys = path.split('.');
         let first = keys.next()?;
-        debug_assert!(is_needed(first), "{first} is missing from USED_SETTINGS");
+        debug_assert!(
+            is_used_setting(first),
+            "{first} is missing from USED_SETTINGS"
+        );
         keys.try_fold(self.0.get(first)?, |value, key| value.get(key))
     }
 
@@ -169,15 +172,15 @@ impl AgentConfig {
 
     /// Returns the TLS settings for server RPC, if the agent uses TLS for outgoing RPC.
     pub fn servers_tls(&self) -> Option<Tls> {
-        let is_set = |key: &str| {
+        let is_enabled = |key: &str| {
             tls_keys("internal_rpc", key)
                 .iter()
                 .find_map(|key| self.boolean(key))
                 == Some(true)
         };
-        let verify_name = is_set("verify_server_hostname");
-        (verify_name || is_set("verify_outgoing")).then(|| Tls {
-            unverified: !verify_name,
+        let verifies_hostname = is_enabled("verify_server_hostname");
+        (verifies_hostname || is_enabled("verify_outgoing")).then(|| Tls {
+            unverified: !verifies_hostname,
             ..self.tls("internal_rpc")
         })
     }
@@ -195,7 +198,8 @@ impl AgentConfig {
             .collect()
     }
 
-    /// Whether an empty server bootstraps a single-server cluster without contacting any peer.
+    /// Whether a server without data bootstraps a single-server cluster without contacting any
+    /// peer.
     pub fn bootstraps_alone(&self) -> bool {
         self.boolean("bootstrap") == Some(true) || self.number("bootstrap_expect") == Some(1)
     }
@@ -231,20 +235,20 @@ impl AgentConfig {
         saved.0
     }
 
-    /// Sets the value at a path such as `ports.http`, as `hcl::put` does. Ignores settings that
-    /// convene does not need.
+    /// Merges `value` into the setting at a path such as `ports.http`, using `hcl::merge_value`.
+    /// Ignores settings that convene does not use.
     pub fn put(&mut self, path: &str, value: Value) {
         let (key, value) = match path.split_once('.') {
             Some((outer, inner)) => (outer, json!({ inner: value })),
             None => (path, value),
         };
-        if is_needed(key) {
-            hcl::put(&mut self.0, key, value);
+        if is_used_setting(key) {
+            hcl::merge_value(&mut self.0, key, value);
         }
     }
 
-    /// Resolves relative paths against the agent's working directory. If `directory` is `None`,
-    /// they become unknown.
+    /// Resolves relative paths against `directory`, the agent's working directory. If that is
+    /// unknown, settings with a relative path are treated as unset.
     pub fn resolve_paths(&mut self, directory: Option<&Path>) {
         resolve_paths(&mut self.0, directory);
     }
@@ -254,16 +258,16 @@ impl AgentConfig {
         let values = match format {
             _ if content.is_empty() => return Ok(()),
             Format::Json => {
-                serde_json::from_str::<Option<NeededSettings>>(&String::from_utf8_lossy(content))
+                serde_json::from_str::<Option<UsedSettings>>(&String::from_utf8_lossy(content))
                     // serde_json's own message may quote a value.
                     .map_err(|error| format!("line {}: not a valid JSON object", error.line()))?
-                    .map_or_else(Map::new, |NeededSettings(values)| values)
+                    .map_or_else(Map::new, |UsedSettings(values)| values)
             }
-            Format::Hcl => hcl::read(content, is_needed)?,
+            Format::Hcl => hcl::read(content, is_used_setting)?,
         };
         for (key, value) in values {
             let is_list = LIST_SETTINGS.contains(&key.to_lowercase().as_str());
-            hcl::put(
+            hcl::merge_value(
                 &mut self.0,
                 &key,
                 if is_list { value } else { unwrap_lists(value) },
@@ -283,7 +287,7 @@ fn tls_keys(protocol: &str, key: &str) -> [String; 3] {
     ]
 }
 
-fn is_needed(key: &str) -> bool {
+fn is_used_setting(key: &str) -> bool {
     USED_SETTINGS.contains(&key.to_lowercase().as_str())
 }
 
@@ -294,7 +298,7 @@ fn resolve_paths(values: &mut Map<String, Value>, directory: Option<&Path>) {
             Value::String(path)
                 if PATH_SETTINGS.contains(&key.as_str()) && !path.trim().is_empty() =>
             {
-                let path = absolute(Path::new(path.trim()), directory);
+                let path = absolute_path(Path::new(path.trim()), directory);
                 *value = path.map_or(Value::Null, |path| path.display().to_string().into());
             }
             _ => {}
@@ -304,7 +308,7 @@ fn resolve_paths(values: &mut Map<String, Value>, directory: Option<&Path>) {
 
 /// Resolves `path` against another process's working directory. `None` if the path is relative and
 /// the directory is unknown.
-pub fn absolute(path: &Path, directory: Option<&Path>) -> Option<PathBuf> {
+pub fn absolute_path(path: &Path, directory: Option<&Path>) -> Option<PathBuf> {
     if path.is_absolute() {
         Some(path.to_owned())
     } else {
@@ -328,15 +332,15 @@ fn unwrap_lists(value: Value) -> Value {
 }
 
 /// A JSON object filtered to the keys in `USED_SETTINGS` during deserialization.
-struct NeededSettings(Map<String, Value>);
+struct UsedSettings(Map<String, Value>);
 
-impl<'de> Deserialize<'de> for NeededSettings {
+impl<'de> Deserialize<'de> for UsedSettings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(Self(Map::new()))
     }
 }
 
-impl<'de> Visitor<'de> for NeededSettings {
+impl<'de> Visitor<'de> for UsedSettings {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
@@ -345,7 +349,7 @@ impl<'de> Visitor<'de> for NeededSettings {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some(key) = map.next_key::<String>()? {
-            if is_needed(&key) {
+            if is_used_setting(&key) {
                 self.0.insert(key, map.next_value()?);
             } else {
                 map.next_value::<IgnoredAny>()?;
@@ -463,10 +467,10 @@ mod tests {
                 .unwrap()
                 .node_id()
         };
-        let known = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
-        assert_eq!(id(&known.to_uppercase()).as_deref(), Some(known));
+        let uuid = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
+        assert_eq!(id(&uuid.to_uppercase()).as_deref(), Some(uuid));
         assert!(
-            ["", "x", &known.replace('-', ""), &known.replace('-', "a")]
+            ["", "x", &uuid.replace('-', ""), &uuid.replace('-', "a")]
                 .into_iter()
                 .all(|text| id(text).is_none())
         );

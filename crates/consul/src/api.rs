@@ -13,8 +13,9 @@ pub struct Api {
     pub(crate) client: Client,
     /// The base URL of every request.
     pub(crate) url: String,
-    /// The base URL as shown in errors.
-    pub(crate) name: String,
+    /// The base URL as shown in errors. Empty for a tunnel, whose local port means nothing to the
+    /// user.
+    pub(crate) display_url: String,
     pub(crate) token: Option<TokenSource>,
     pub(crate) basic_auth: Option<Secret>,
 }
@@ -23,7 +24,7 @@ impl Api {
     pub(crate) fn new(client: Client, url: String) -> Self {
         Self {
             client,
-            name: url.clone(),
+            display_url: url.clone(),
             url,
             token: None,
             basic_auth: None,
@@ -54,7 +55,7 @@ impl Api {
         }
         let scheme = if is_tls { "https" } else { "http" };
         Ok(Self {
-            name: String::new(),
+            display_url: String::new(),
             token: token.cloned().map(TokenSource::Inline),
             ..Self::new(client::build(builder)?, format!("{scheme}://{address}"))
         })
@@ -69,7 +70,7 @@ impl Api {
         timeout: Duration,
     ) -> Result<Vec<u8>, Error> {
         let to_error =
-            |error| client::request_error(format!("{}{path}", self.name), timeout, &error);
+            |error| client::request_error(format!("{}{path}", self.display_url), timeout, &error);
         let response = self.open(method, path, body, timeout).await?;
         Ok(response.bytes().await.map_err(to_error)?.to_vec())
     }
@@ -84,18 +85,18 @@ impl Api {
         timeout: Duration,
     ) -> Result<Response, Error> {
         let mut request = self.client.request(method, format!("{}{path}", self.url));
-        // The status endpoints need no token, but reject an invalid one.
+        // Omit the token for the status endpoints, which need none but reject an invalid one.
         if !path.starts_with("/v1/status/")
             && let Some(token) = &self.token
             && let Some(value) = client::token_header(token)?
         {
             request = request.header("X-Consul-Token", value);
         }
-        if let Some(Secret(basic)) = &self.basic_auth {
-            let (user, password) = basic.split_once(':').unwrap_or((basic, ""));
+        if let Some(Secret(credentials)) = &self.basic_auth {
+            let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
             request = request.basic_auth(user, Some(password));
         }
-        let url = format!("{}{path}", self.name);
+        let url = format!("{}{path}", self.display_url);
         let to_error = |error| client::request_error(url.clone(), timeout, &error);
         let response = request
             .body(body)

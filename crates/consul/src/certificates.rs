@@ -28,12 +28,12 @@ struct CacheState {
 
 impl Certificates {
     pub fn read(tls: &Tls) -> Result<Self, Error> {
-        let mut this = Self::read_identity(tls)?;
+        let mut certificates = Self::read_identity(tls)?;
         for file in client::ca_files(tls)? {
-            this.ca_bundle.extend(client::read(&file)?);
-            this.ca_bundle.push(b'\n');
+            certificates.ca_bundle.extend(client::read(&file)?);
+            certificates.ca_bundle.push(b'\n');
         }
-        Ok(this)
+        Ok(certificates)
     }
 
     /// Reads only the client certificate and key. Returns no certificates unless both are
@@ -50,7 +50,8 @@ impl Certificates {
 }
 
 impl CertificateCache {
-    /// Creates a cache that falls back to `initial` until a request with the files has succeeded.
+    /// Creates a cache that falls back to `initial` until certificates from the TLS files have
+    /// worked.
     pub const fn new(initial: Option<Certificates>) -> Self {
         Self(Mutex::new(CacheState {
             certificates: initial,
@@ -58,27 +59,28 @@ impl CertificateCache {
         }))
     }
 
-    /// Returns the cached certificates if they differ from `files`.
-    pub fn fallback(&self, files: Option<&Certificates>) -> Option<Certificates> {
+    /// Returns the cached certificates if they differ from `from_files`.
+    pub fn fallback(&self, from_files: Option<&Certificates>) -> Option<Certificates> {
         let cached = self.lock().certificates.clone();
-        cached.filter(|cached| Some(cached) != files)
+        cached.filter(|cached| Some(cached) != from_files)
     }
 
-    /// Runs `call` with `files`, the certificates loaded from the paths in `tls`. If loading
+    /// Runs `call` with `from_files`, the certificates loaded from the paths in `tls`. If loading
     /// failed, or the call fails in a way that the certificates could explain, retries with the
     /// cached ones.
     pub async fn call<T, Call: Future<Output = Result<T, Error>>>(
         &self,
         tls: &Tls,
-        files: Result<Certificates, Error>,
+        from_files: Result<Certificates, Error>,
         call: impl Fn(Certificates) -> Call,
     ) -> Result<T, Error> {
-        let cached = self.fallback(files.as_ref().ok());
-        let error = match files {
-            Ok(files) => match call(files.clone()).await {
+        let cached = self.fallback(from_files.as_ref().ok());
+        let error = match from_files {
+            Ok(from_files) => match call(from_files.clone()).await {
+                // Any HTTP response, even an error, proves that the certificates work.
                 result @ (Ok(_) | Err(Error::Status { .. })) => {
                     *self.lock() = CacheState {
-                        certificates: Some(files),
+                        certificates: Some(from_files),
                         has_warned: false,
                     };
                     return result;
@@ -92,6 +94,7 @@ impl CertificateCache {
             return Err(error);
         };
         let result = call(cached).await;
+        // If the cached certificates fail too, report the error about the current files.
         if let Err(Error::Closed { .. } | Error::Unreachable { .. }) = result {
             return Err(error);
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The maximum number of idle connections in the pool of [`cached_local_client`], and how long they
 /// are kept.
-const IDLE_CONNECTIONS: usize = 3;
+const MAX_IDLE_CONNECTIONS: usize = 3;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A DNS resolver that does not depend on libc, whose resolver is unreliable in a static binary.
@@ -24,9 +24,9 @@ struct Resolver;
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
-            let found = Dns::new(&[]).addresses(name.as_str()).await?;
+            let ips = Dns::new(&[]).addresses(name.as_str()).await?;
             // reqwest replaces port 0 with the port of the URL.
-            let addresses: Addrs = Box::new(found.into_iter().map(|ip| SocketAddr::new(ip, 0)));
+            let addresses: Addrs = Box::new(ips.into_iter().map(|ip| SocketAddr::new(ip, 0)));
             Ok(addresses)
         })
     }
@@ -53,7 +53,8 @@ pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
 
 /// Returns a builder for a client of the local agent, whose certificate is not verified.
 pub(super) fn local_builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
-    // The agent runs in the same Pod, and with auto-encrypt only Consul has the CA certificate.
+    // Verification is unnecessary, because the agent runs in the same Pod. It may also be
+    // impossible: with auto-encrypt, only Consul has the CA certificate.
     Ok(builder(identity)?.tls_danger_accept_invalid_certs(true))
 }
 
@@ -68,7 +69,7 @@ pub(super) fn cached_local_client(identity: Option<&[u8]>) -> Result<Client, Err
         return Ok(client.clone());
     }
     let builder = local_builder(identity)?
-        .pool_max_idle_per_host(IDLE_CONNECTIONS)
+        .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
         .pool_idle_timeout(IDLE_TIMEOUT);
     let client = build(builder)?;
     if let Ok(mut cache) = CACHE.lock() {
@@ -81,8 +82,8 @@ pub(super) fn cached_local_client(identity: Option<&[u8]>) -> Result<Client, Err
 pub(super) fn remote_client(tls: &Tls, identity: Option<&[u8]>) -> Result<Client, Error> {
     let mut roots = Vec::new();
     for file in ca_files(tls)? {
-        let found = Certificate::from_pem_bundle(&read(&file)?);
-        roots.extend(found.map_err(|error| file_error(&file, root_cause(&error)))?);
+        let certificates = Certificate::from_pem_bundle(&read(&file)?);
+        roots.extend(certificates.map_err(|error| file_error(&file, root_cause(&error)))?);
     }
     let builder = builder(identity)?;
     if roots.is_empty() || tls.unverified {
@@ -176,16 +177,21 @@ pub(super) fn request_error(url: String, waited: Duration, error: &reqwest::Erro
     }
     let mut source = error.source();
     while let Some(cause) = source {
-        let io = cause
+        let io_kind = cause
             .downcast_ref::<std::io::Error>()
             .map(std::io::Error::kind);
-        if io == Some(ErrorKind::ConnectionRefused) {
+        if io_kind == Some(ErrorKind::ConnectionRefused) {
             return Error::Refused { url };
         }
-        let closed = cause
+        let is_incomplete = cause
             .downcast_ref::<hyper::Error>()
             .is_some_and(hyper::Error::is_incomplete_message);
-        if closed || matches!(io, Some(ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)) {
+        if is_incomplete
+            || matches!(
+                io_kind,
+                Some(ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+            )
+        {
             return Error::Closed { url };
         }
         source = cause.source();
@@ -246,9 +252,9 @@ mod tests {
             ca_path: Some(directory.path().to_owned()),
             ..Tls::default()
         };
-        let mut found = ca_files(&tls).unwrap();
-        found.sort();
-        assert_eq!(found, files);
+        let mut listed_files = ca_files(&tls).unwrap();
+        listed_files.sort();
+        assert_eq!(listed_files, files);
         tls.ca_file = Some("other.pem".into());
         assert_eq!(ca_files(&tls).unwrap(), [Path::new("other.pem")]);
     }

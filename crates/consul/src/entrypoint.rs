@@ -12,6 +12,7 @@ use std::path::Path;
 pub const ENTRYPOINT: &str = "docker-entrypoint.sh";
 /// Where the script writes `local.json`, unless `CONSUL_CONFIG_DIR` is set.
 pub const CONFIG_DIR: &str = "/consul/config";
+/// The environment variable whose value the script writes to `local.json`.
 pub const LOCAL_CONFIG: &str = "CONSUL_LOCAL_CONFIG";
 
 /// What the script uses an environment variable for.
@@ -50,12 +51,16 @@ pub enum EnvValue {
 /// Returns the script's environment variables that are set but have no effect on the agent started
 /// by `command`, which may be a shell script. Returns nothing if `command` does not visibly start
 /// an agent.
-pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<EnvValue>) -> Vec<&'static str> {
+pub fn ignored_variables(
+    command: &str,
+    value_of: impl Fn(&str) -> Option<EnvValue>,
+) -> Vec<&'static str> {
     let words: Vec<_> = tokenize(command).collect();
     let Some(agent_at) = words.windows(2).position(starts_agent) else {
         return Vec::new();
     };
-    let first_argument = words
+    // The script's first argument, or `None` if the command bypasses the script.
+    let script_argument = words
         .iter()
         .take(agent_at + 1)
         .rposition(is_entrypoint)
@@ -67,14 +72,14 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<EnvValue>) -> Ve
         Some(EnvValue::Unknown) => "-config-".to_owned(),
         _ => CONFIG_DIR.to_owned(),
     };
-    let reads_file =
+    let reads_local_json =
         command.contains(directory.trim_end_matches('/')) || words.contains(&"CONSUL_CONFIG_DIR");
 
     VARIABLES
         .into_iter()
-        .filter(|(_, purpose)| match (first_argument, purpose) {
+        .filter(|(_, purpose)| match (script_argument, purpose) {
             (Some("agent"), _) | (Some("consul"), Purpose::User) => false,
-            (Some(_), Purpose::File) => !reads_file,
+            (Some(_), Purpose::File) => !reads_local_json,
             _ => true,
         })
         .filter(|(name, _)| value_of(name).is_some_and(|value| !is_forwarded(&words, name, value)))
@@ -88,19 +93,19 @@ fn is_forwarded(words: &[&str], name: &str, value: EnvValue) -> bool {
         || matches!(value, EnvValue::Literal(text) if tokenize(&text).all(|part| words.contains(&part)))
 }
 
-/// Like [`ignored`], for a container in a manifest. `inherited` lists the environment variables set
-/// by its `envFrom`.
-pub fn ignored_in(container: &Container, inherited: &[String]) -> Vec<&'static str> {
+/// Like [`ignored_variables`], for a container in a manifest. `env_from_names` lists the
+/// environment variables set by its `envFrom`.
+pub fn ignored_in(container: &Container, env_from_names: &[String]) -> Vec<&'static str> {
     // Without a command, Kubernetes runs the image's entrypoint.
     let program = container.command.clone();
     let mut words = program.unwrap_or_else(|| vec![ENTRYPOINT.to_owned()]);
     words.extend(container.args.iter().flatten().cloned());
-    ignored(&words.join(" "), |name| {
+    ignored_variables(&words.join(" "), |name| {
         let mut variables = container.env.iter().flatten();
         match variables.rfind(|variable| variable.name == name) {
             Some(variable) if variable.value_from.is_some() => Some(EnvValue::Unknown),
             Some(variable) => variable.value.clone().map(EnvValue::Literal),
-            None => inherited
+            None => env_from_names
                 .iter()
                 .any(|other| other == name)
                 .then_some(EnvValue::Unknown),

@@ -105,8 +105,8 @@ struct Tags {
 }
 
 /// Pushes `updates` to an agent, which gossips them to the pool, and returns the agent's member
-/// list from before the updates. The agent closes the connection once it has applied them. The
-/// caller must set a timeout.
+/// list from before the updates. Reads until the agent closes the connection, which it does once it
+/// has applied the updates. The caller must set a timeout.
 pub async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     encryption: &Encryption,
@@ -180,11 +180,13 @@ fn decompress(message: Vec<u8>) -> Result<Vec<u8>, Error> {
 }
 
 impl Encryption {
+    /// Encrypts an outgoing message, unless this config sends plaintext.
     fn seal(&self, mut message: Vec<u8>) -> Result<Vec<u8>, Error> {
         let Some(key) = self.keys.first().filter(|_| !self.sends_plain) else {
             return Ok(message);
         };
         let key = cipher(key).ok_or(Error::UnusableKey)?;
+        // The version byte, the nonce, the ciphertext and the authentication tag.
         let length = 1 + NONCE_LEN + message.len() + key.algorithm().tag_len();
         let length = u32::try_from(length).map_err(io::Error::other)?;
         let header = [&[ENCRYPTED][..], &length.to_be_bytes()].concat();
@@ -199,6 +201,7 @@ impl Encryption {
         Ok([&header[..], &[ENCRYPTION_VERSION], &nonce, &message].concat())
     }
 
+    /// Decrypts an incoming message. Plaintext is returned unchanged if this config accepts it.
     fn open(&self, message: Vec<u8>) -> Result<Vec<u8>, Error> {
         if message.first().ok_or(Error::Malformed)? != &ENCRYPTED {
             if self.keys.is_empty() || self.accepts_plain {
@@ -280,8 +283,8 @@ impl GossipMember {
             MemberState::Alive | MemberState::Suspect => {
                 vec![update(MemberState::Left, self.incarnation)]
             }
-            // memberlist has no transition from dead to left, so revive the member first. Consul
-            // handles that as a join from the member's address.
+            // memberlist has no transition from dead to left, so mark the member as alive first.
+            // Consul treats the alive update as a join from the member's address.
             MemberState::Dead => [MemberState::Alive, MemberState::Left]
                 .map(|state| update(state, self.incarnation.saturating_add(1)))
                 .into(),

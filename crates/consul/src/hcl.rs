@@ -12,16 +12,16 @@ use std::str::Chars;
 /// Consul's config needs five levels.
 const MAX_DEPTH: usize = 64;
 
-/// Parses HCL or JSON, skipping the top-level keys for which `needed` returns false. Errors include
-/// the line number but never quote the input, which may contain secrets.
-pub fn read(content: &[u8], needed: fn(&str) -> bool) -> Result<Map<String, Value>, String> {
+/// Parses HCL or JSON, skipping the top-level keys for which `is_wanted_key` returns false. Errors
+/// include the line number but never quote the input, which may contain secrets.
+pub fn read(content: &[u8], is_wanted_key: fn(&str) -> bool) -> Result<Map<String, Value>, String> {
     let text = std::str::from_utf8(content).map_err(|_| "invalid UTF-8")?;
     let text = &text.replace("\r\n", "\n");
     let mut parser = Parser {
         rest: text.trim_start(),
         is_json: false,
         depth: 0,
-        needed,
+        is_wanted_key,
     };
     parser.is_json = parser.eat("{");
     parser.object().map_err(|message| {
@@ -32,7 +32,7 @@ pub fn read(content: &[u8], needed: fn(&str) -> bool) -> Result<Map<String, Valu
 
 /// Merges a value into `map` as Consul does: `null` is ignored, keys are case-insensitive, objects
 /// are merged, lists are appended, and anything else is replaced.
-pub fn put(map: &mut Map<String, Value>, key: &str, value: Value) {
+pub fn merge_value(map: &mut Map<String, Value>, key: &str, value: Value) {
     if value.is_null() {
         return;
     }
@@ -44,7 +44,7 @@ pub fn put(map: &mut Map<String, Value>, key: &str, value: Value) {
             }
             let Value::Object(old) = old else { return };
             new.into_iter()
-                .for_each(|(key, value)| put(old, &key, value));
+                .for_each(|(key, value)| merge_value(old, &key, value));
         }
         (old, new) => *old = new,
     }
@@ -55,7 +55,7 @@ struct Parser<'a> {
     rest: &'a str,
     is_json: bool,
     depth: usize,
-    needed: fn(&str) -> bool,
+    is_wanted_key: fn(&str) -> bool,
 }
 
 type ParseResult<T> = Result<T, &'static str>;
@@ -99,8 +99,8 @@ impl<'a> Parser<'a> {
                 return Ok(map);
             }
             let key = self.key()?;
-            if self.depth > 0 || (self.needed)(&key) {
-                put(&mut map, &key, self.after_key()?);
+            if self.depth > 0 || (self.is_wanted_key)(&key) {
+                merge_value(&mut map, &key, self.after_key()?);
             } else {
                 self.skip_after_key()?;
             }
@@ -173,6 +173,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Runs `read` one nesting level deeper. Fails beyond [`MAX_DEPTH`].
     fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         if self.depth >= MAX_DEPTH {
             return Err("nesting is too deep");
@@ -205,18 +206,18 @@ impl<'a> Parser<'a> {
     /// Consumes a quoted string, and returns its raw contents. In HCL, but not in JSON, a `${…}`
     /// interpolation may contain quotes and newlines.
     fn string(&mut self) -> ParseResult<&'a str> {
-        let mut braces = 0;
+        let mut open_braces = 0;
         let mut chars = self.rest.char_indices().skip(1);
         while let Some((at, next)) = chars.next() {
             match next {
-                '"' if braces == 0 => {
+                '"' if open_braces == 0 => {
                     return Ok(self.advance(at + 1).get(1..at).unwrap_or_default());
                 }
-                '\n' if braces == 0 => break,
+                '\n' if open_braces == 0 => break,
                 '\\' => _ = chars.next(),
-                '{' if braces > 0 => braces += 1,
-                '{' if !self.is_json && self.rest.split_at(at).0.ends_with('$') => braces += 1,
-                '}' if braces > 0 => braces -= 1,
+                '{' if open_braces > 0 => open_braces += 1,
+                '{' if !self.is_json && self.rest.split_at(at).0.ends_with('$') => open_braces += 1,
+                '}' if open_braces > 0 => open_braces -= 1,
                 _ => {}
             }
         }
@@ -255,9 +256,10 @@ fn number(word: &str) -> Option<Value> {
         Some(digits) => i64::from_str_radix(digits, 16),
         None => i64::from_str_radix(digits, if is_octal { 8 } else { 10 }),
     };
-    let is_number = digits.starts_with(|first: char| first.is_ascii_digit() || first == '.');
+    let starts_like_number =
+        digits.starts_with(|first: char| first.is_ascii_digit() || first == '.');
     match integer {
-        _ if !is_number => None,
+        _ if !starts_like_number => None,
         Ok(integer) => Some((sign * integer).into()),
         Err(_) => word.parse::<f64>().ok().map(Value::from),
     }
@@ -268,33 +270,33 @@ fn unescape(text: &str) -> ParseResult<String> {
     if !text.contains('\\') {
         return Ok(text.to_owned());
     }
-    let (mut bytes, mut braces, mut last) = (Vec::new(), 0, ' ');
+    let (mut bytes, mut open_braces, mut previous) = (Vec::new(), 0, ' ');
     let mut chars = text.chars();
     while let Some(next) = chars.next() {
-        if next == '\\' && braces == 0 {
-            bytes.extend(escape(&mut chars).ok_or("invalid escape sequence in string")?);
+        if next == '\\' && open_braces == 0 {
+            bytes.extend(parse_escape(&mut chars).ok_or("invalid escape sequence in string")?);
         } else {
             match next {
-                '{' if braces > 0 || last == '$' => braces += 1,
-                '}' if braces > 0 => braces -= 1,
+                '{' if open_braces > 0 || previous == '$' => open_braces += 1,
+                '}' if open_braces > 0 => open_braces -= 1,
                 _ => {}
             }
             bytes.extend(next.to_string().bytes());
         }
-        last = next;
+        previous = next;
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Parses an escape sequence after its backslash. `\x` and three octal digits encode a byte, `\u`
-/// and `\U` a Unicode character.
-fn escape(chars: &mut Chars) -> Option<Vec<u8>> {
-    const NAMES: &str = "abfnrtv\\\"";
-    const BYTES: &[u8] = b"\x07\x08\x0c\n\r\t\x0b\\\"";
+/// Parses an escape sequence after its backslash. `\xNN` and `\NNN` (octal) each encode a byte.
+/// `\uNNNN` and `\UNNNNNNNN` each encode a Unicode character.
+fn parse_escape(chars: &mut Chars) -> Option<Vec<u8>> {
+    const ESCAPE_LETTERS: &str = "abfnrtv\\\"";
+    const ESCAPED_BYTES: &[u8] = b"\x07\x08\x0c\n\r\t\x0b\\\"";
     let rest = chars.as_str();
     let kind = chars.next()?;
-    if let Some(at) = NAMES.find(kind) {
-        return BYTES.get(at..=at).map(Vec::from);
+    if let Some(at) = ESCAPE_LETTERS.find(kind) {
+        return ESCAPED_BYTES.get(at..=at).map(Vec::from);
     }
     let (start, end, radix) = match kind {
         'x' => (1, 3, 16),
@@ -319,14 +321,14 @@ mod tests {
 
     const NO_VALUE: &str = "expected a value (strings must be quoted)";
 
-    fn all(_: &str) -> bool {
+    fn all_keys(_: &str) -> bool {
         true
     }
 
     #[track_caller]
     fn assert_parses(text: &str, expected: Value) {
         assert_eq!(
-            read(text.as_bytes(), all).map(Value::Object),
+            read(text.as_bytes(), all_keys).map(Value::Object),
             Ok(expected),
             "{text}"
         );
@@ -335,7 +337,7 @@ mod tests {
     #[track_caller]
     fn assert_error(text: &str, line: usize, message: &str) {
         assert_eq!(
-            read(text.as_bytes(), all),
+            read(text.as_bytes(), all_keys),
             Err(format!("line {line}: {message}")),
             "{text}"
         );
@@ -479,7 +481,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_utf8_and_bom() {
-        assert!(read(b"a = 1\nb = \"\xfc\"", all).is_err());
+        assert!(read(b"a = 1\nb = \"\xfc\"", all_keys).is_err());
         assert_error("\u{feff}a = 1", 1, "expected a key");
     }
 
@@ -508,7 +510,7 @@ mod tests {
             "nesting is too deep",
         );
         let labels = |count: usize| format!("a{} {{}}", " b".repeat(count));
-        assert!(read(labels(10).as_bytes(), all).is_ok());
+        assert!(read(labels(10).as_bytes(), all_keys).is_ok());
     }
 
     fn trees() -> impl Strategy<Value = Value> {
@@ -532,7 +534,7 @@ mod tests {
     }
 
     /// Serializes a value as HCL, with objects as blocks.
-    fn to_hcl(value: &Value, top: bool) -> String {
+    fn to_hcl(value: &Value, is_top_level: bool) -> String {
         match value {
             Value::Object(map) => {
                 let items: String = map
@@ -542,7 +544,11 @@ mod tests {
                         format!("{} {sign} {}\n", quoted(key), to_hcl(value, false))
                     })
                     .collect();
-                if top { items } else { format!("{{\n{items}}}") }
+                if is_top_level {
+                    items
+                } else {
+                    format!("{{\n{items}}}")
+                }
             }
             Value::Array(list) => {
                 format!(
@@ -573,12 +579,12 @@ mod tests {
     proptest! {
         #[test]
         fn invariant_values_round_trip(tree in trees()) {
-            prop_assert_eq!(read(to_hcl(&tree, true).as_bytes(), all).map(Value::Object), Ok(tree));
+            prop_assert_eq!(read(to_hcl(&tree, true).as_bytes(), all_keys).map(Value::Object), Ok(tree));
         }
 
         #[test]
         fn invariant_arbitrary_input_never_panics(text in any::<Vec<u8>>()) {
-            let _ = read(&text, all);
+            let _ = read(&text, all_keys);
         }
 
         #[test]
@@ -589,7 +595,7 @@ mod tests {
             ]), 0..60),
         ) {
             let text = tokens.concat();
-            if let Err(failure) = read(text.as_bytes(), all) {
+            if let Err(failure) = read(text.as_bytes(), all_keys) {
                 let line: usize = failure.split([' ', ':']).nth(1).unwrap().parse().unwrap();
                 prop_assert!(line >= 1 && line <= 1 + text.matches('\n').count(), "{failure} in {text:?}");
             }

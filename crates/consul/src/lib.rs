@@ -130,9 +130,9 @@ impl Error {
     /// have lost their data, including the CA that signed the client's certificate. A network
     /// outage causes a timeout or a refused connection instead.
     pub fn is_closed_by_servers(&self) -> bool {
-        const CLOSED: [&str; 3] = ["EOF", "broken pipe", "connection reset by peer"];
+        const CLOSED_SUFFIXES: [&str; 3] = ["EOF", "broken pipe", "connection reset by peer"];
         matches!(self, Self::Status { message, .. }
-            if message.starts_with("rpc error") && CLOSED.iter().any(|end| message.ends_with(end)))
+            if message.starts_with("rpc error") && CLOSED_SUFFIXES.iter().any(|suffix| message.ends_with(suffix)))
     }
 
     /// Whether nothing is listening on the target port.
@@ -170,9 +170,9 @@ impl AgentClient {
         }
     }
 
-    /// Sends a request that the local server must forward to the leader. Requires no token.
+    /// Checks that the local server can forward a request to the leader. Requires no token.
     pub async fn reach_leader(&self) -> Result<(), Error> {
-        // The node need not exist. The long timeout outlasts Consul's own 7 s of retries.
+        // The node `convene` need not exist. The long timeout outlasts Consul's own 7 s of retries.
         let response = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
         response.await.map(drop)
     }
@@ -197,13 +197,10 @@ impl AgentClient {
     }
 
     fn parse_address(&self, text: &str) -> Result<SocketAddr, Error> {
-        let reason = |_| "invalid server address".to_owned();
-        text.parse()
-            .map_err(reason)
-            .map_err(|reason| Error::Unexpected {
-                url: self.local.to_string(),
-                reason,
-            })
+        text.parse().map_err(|_| Error::Unexpected {
+            url: self.local.to_string(),
+            reason: "invalid server address".to_owned(),
+        })
     }
 
     /// Succeeds if the HTTP API responds with any status, which it does even without a leader.
@@ -238,8 +235,9 @@ impl AgentClient {
         if let Some(health) = self.serf_health(node).await? {
             return Ok(Some(health == Health::Passing));
         }
-        // An empty response means either a missing node or a missing permission. Every agent lists
-        // itself as a member, so the member list distinguishes the two.
+        // The catalog returns nothing both for a missing node and for a missing permission. An
+        // agent always lists itself as a member, so if `node` is missing there too, the token lacks
+        // the permission.
         let members: Vec<Member> = self.get("/v1/agent/members", TIMEOUT).await?;
         let may_read = members.iter().any(|member| member.name == node);
         Ok(may_read.then_some(false))
@@ -328,6 +326,7 @@ impl AgentClient {
         {
             return Ok(false);
         }
+        // Check-and-set on this index, so that a concurrent update is not overwritten.
         let modify_index = configuration
             .get("ModifyIndex")
             .and_then(Value::as_u64)
@@ -378,8 +377,8 @@ pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Percent-encodes `text` for use as a URL path segment or query value.
 pub fn percent_encoded(text: &str) -> PercentEncode<'_> {
-    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-    utf8_percent_encode(text, ENCODED)
+    const ESCAPED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    utf8_percent_encode(text, ESCAPED_CHARACTERS)
 }
 
 /// Whether `text` is a UUID in the hyphenated format that Consul requires.

@@ -4,7 +4,7 @@
 /// A kind of message in an agent's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogPattern {
-    /// The agent synced its node info, so earlier errors have been resolved.
+    /// The agent synced its node info to the catalog, so earlier errors have been resolved.
     Synced,
     /// An agent is starting. Earlier lines in the same container belong to a previous process.
     Started,
@@ -67,21 +67,22 @@ impl LogPattern {
             Self::NodeIdConflict => &[&["has conflicting node id"]],
             Self::Denied => &[&["403 (", "permission denied"], &["403 (", "acl not found"]],
             Self::TokenUnknown => &[&["failed to sync remote state", "acl not found"]],
-            // A bare `x509` would also match errors from applications and Consul's update check.
+            // Require more than `x509`, which also appears in errors from applications and from
+            // Consul's update check.
             Self::CertificateRejected => &[
                 &["x509: ", "error getting server health"],
                 &["x509: ", "agent.server.raft"],
                 &["remote error: tls: ", "agent.server.raft"],
             ],
-            // A timed-out request may only mean that the peer is overloaded. A failed dial shows
-            // that its port is unreachable, because the kernel accepts connections even for a busy
-            // process.
+            // Match only failed dials. A timed-out request may only mean that the peer is
+            // overloaded, whereas a failed dial shows that its port is unreachable, because the
+            // kernel accepts connections even for a busy process.
             Self::VoteNotDelivered => &[&["failed to make requestvote rpc", "dial tcp"]],
             Self::LeaderNotTracked => &[&["raft leader not found in server lookup mapping"]],
             Self::NoSpace => &[&["no space left on device"], &["disk quota exceeded"]],
             Self::WalSealed => &[&["segment is sealed"], &["wal", "rotate error"]],
-            // This is Go's format for OS errors. An ACL denial has no path, and continues with a
-            // colon and the token.
+            // Go formats OS errors as `open /PATH: permission denied`. An ACL denial does not
+            // match: it has no path, and continues with a colon and the token.
             Self::FileForbidden => &[&[" /", ": permission denied"]],
             Self::ServerMetadataRejected => &[
                 &["refusing to rejoin cluster"],
@@ -115,7 +116,7 @@ impl LogPattern {
         let line = line.to_lowercase();
         self.phrases()
             .iter()
-            .any(|all| all.iter().all(|phrase| line.contains(phrase)))
+            .any(|phrases| phrases.iter().all(|phrase| line.contains(phrase)))
     }
 }
 
@@ -146,13 +147,13 @@ pub fn redact_secrets(line: &str) -> String {
     let mut follows_keyword = false;
     let mut redacted = Vec::new();
     for word in line.split(' ') {
-        let lower = word.to_ascii_lowercase();
+        let lowercase = word.to_ascii_lowercase();
         // Find the first keyword in this word, and the start of the value after the next `=`.
         let keyword_at = KEYWORDS
             .iter()
-            .filter_map(|keyword| lower.find(keyword))
+            .filter_map(|keyword| lowercase.find(keyword))
             .min();
-        let value_at = keyword_at.and_then(|at| Some(at + lower.get(at..)?.find('=')? + 1));
+        let value_at = keyword_at.and_then(|at| Some(at + lowercase.get(at..)?.find('=')? + 1));
         redacted.push(match value_at.and_then(|at| word.get(..at)) {
             // Gossip keys and tokens have at least 24 characters, and ordinary words have fewer.
             _ if follows_keyword && word.len() >= 24 => "(secret)".to_owned(),

@@ -20,11 +20,14 @@ pub fn check_pod(pod: &PodSpec) -> Option<Failure> {
     let (init_flags, agent_flags) = (flags(init), flags(agent));
     let agent_dir = data_dir(&agent_flags);
 
-    let is_literal = !args(agent).any(|arg| arg.contains("$("));
-    // Another container may copy the file into the agent's config directory.
-    if is_literal && !json!(pod).to_string().contains(RENDERED_CONFIG) {
+    let has_only_literal_args = !args(agent).any(|arg| arg.contains("$("));
+    // Search the whole Pod for the rendered config's path, not just the agent's flags, because
+    // another container may copy that file into the agent's config directory.
+    if has_only_literal_args && !json!(pod).to_string().contains(RENDERED_CONFIG) {
         let directory = agent_dir.or(data_dir(&init_flags));
-        return Some(not_loaded(directory.unwrap_or(Path::new(DEFAULT_DATA_DIR))));
+        return Some(config_not_loaded(
+            directory.unwrap_or(Path::new(DEFAULT_DATA_DIR)),
+        ));
     }
 
     // A config file or an environment variable may set `server` for the init container.
@@ -50,25 +53,27 @@ pub fn check_pod(pod: &PodSpec) -> Option<Failure> {
 
 impl AgentCommand {
     /// Checks that a running agent loads the config file that convene rendered in `data_dir`.
-    /// `by_init` is whether `convene init` has prepared that directory.
-    pub fn check_prepared(&self, data_dir: &Path, by_init: bool) -> Option<Failure> {
-        let own = data_dir.join(RENDERED_CONFIG);
-        if let Some(loaded) = &self.rendered {
+    /// If the agent loads no rendered config at all, that is only a failure if
+    /// `is_prepared_by_init`, meaning that `convene init` has prepared `data_dir`.
+    pub fn check_prepared(&self, data_dir: &Path, is_prepared_by_init: bool) -> Option<Failure> {
+        let expected_file = data_dir.join(RENDERED_CONFIG);
+        if let Some(loaded_file) = &self.rendered_config {
             // The same volume can be mounted at two paths, so compare the content.
-            let is_foreign = loaded.exists() && fs::read(loaded).ok() != fs::read(own).ok();
-            let init_dir = loaded.parent()?.parent()?;
-            return is_foreign.then(|| different_data_dirs(init_dir, data_dir));
+            let is_from_other_dir =
+                loaded_file.exists() && fs::read(loaded_file).ok() != fs::read(expected_file).ok();
+            let init_dir = loaded_file.parent()?.parent()?;
+            return is_from_other_dir.then(|| different_data_dirs(init_dir, data_dir));
         }
-        if !by_init || !self.read_errors.is_empty() {
+        if !is_prepared_by_init || !self.read_errors.is_empty() {
             return None;
         }
-        let content = fs::read(own).ok()?;
+        let content = fs::read(expected_file).ok()?;
         let is_copy = |file: &PathBuf| fs::read(file).is_ok_and(|other| other == content);
-        (!self.files.iter().any(is_copy)).then(|| not_loaded(data_dir))
+        (!self.files.iter().any(is_copy)).then(|| config_not_loaded(data_dir))
     }
 }
 
-fn not_loaded(data_dir: &Path) -> Failure {
+fn config_not_loaded(data_dir: &Path) -> Failure {
     let message = format!(
         "the agent does not load the config file that `convene init` wrote: add -config-file={} \
          as the last flag of the agent's command",
@@ -129,8 +134,8 @@ fn volume_path<'a>(container: &'a Container, path: &Path) -> Option<(&'a str, Pa
         .max_by_key(|mount| mount.mount_path.len())
         .filter(|mount| mount.sub_path_expr.is_none())?;
     let root = Path::new(mount.sub_path.as_deref().unwrap_or_default());
-    let below = path.strip_prefix(&mount.mount_path).ok()?;
-    Some((&mount.name, root.join(below)))
+    let relative_path = path.strip_prefix(&mount.mount_path).ok()?;
+    Some((&mount.name, root.join(relative_path)))
 }
 
 #[cfg(test)]
@@ -138,7 +143,7 @@ mod tests {
     use super::*;
     use std::ffi::OsString;
 
-    const LOAD: &str = "-config-file=/data/convene/agent.json";
+    const LOAD_FLAG: &str = "-config-file=/data/convene/agent.json";
 
     fn container(command: &str, mount_path: &str) -> serde_json::Value {
         json!({
@@ -153,9 +158,9 @@ mod tests {
     fn pod_with_diverging_containers_is_reported() {
         use Reason::{ConfigNotLoaded, InitMismatch};
         const SERVER: &str = "-server -data-dir=/data";
-        let loads = format!("consul agent {SERVER} {LOAD}");
+        let correct_agent = format!("consul agent {SERVER} {LOAD_FLAG}");
         for (init_flags, init_mount, agent, expected) in [
-            (SERVER, "/data", &*loads, None),
+            (SERVER, "/data", &*correct_agent, None),
             (SERVER, "/data", "consul agent", Some(ConfigNotLoaded)),
             (
                 SERVER,
@@ -163,17 +168,27 @@ mod tests {
                 "agent -config-dir=/data/convene",
                 Some(ConfigNotLoaded),
             ),
-            ("-data-dir=/data", "/data", &loads, Some(InitMismatch)),
+            (
+                "-data-dir=/data",
+                "/data",
+                &correct_agent,
+                Some(InitMismatch),
+            ),
             (
                 "-server -data-dir=/data/consul",
                 "/data",
-                &loads,
+                &correct_agent,
                 Some(InitMismatch),
             ),
             // The same directory at another mount path.
-            ("-server -data-dir=/mnt", "/mnt", &loads, None),
+            ("-server -data-dir=/mnt", "/mnt", &correct_agent, None),
             // The manifest alone does not reveal whether the commands match.
-            ("-data-dir=/data -config-dir=/etc", "/data", &loads, None),
+            (
+                "-data-dir=/data -config-dir=/etc",
+                "/data",
+                &correct_agent,
+                None,
+            ),
             (SERVER, "/data", "consul agent $(FLAGS)", None),
             (SERVER, "/data", "/start.sh", None),
         ] {
@@ -202,18 +217,19 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, content).unwrap();
         }
-        let load = |path: &Path| format!("-config-file={}", path.join(RENDERED_CONFIG).display());
-        for (flag, by_init, expected) in [
-            (load(&data), true, None),
+        let load_flag =
+            |path: &Path| format!("-config-file={}", path.join(RENDERED_CONFIG).display());
+        for (flag, is_prepared_by_init, expected) in [
+            (load_flag(&data), true, None),
             (format!("-config-dir={}", copies.display()), true, None),
             ("-config-dir=/missing".to_owned(), true, None),
             ("-server".to_owned(), false, None),
             ("-server".to_owned(), true, Some(Reason::ConfigNotLoaded)),
-            (load(&other), false, Some(Reason::InitMismatch)),
+            (load_flag(&other), false, Some(Reason::InitMismatch)),
         ] {
             let words = ["consul", "agent", "-data-dir=/tmp", &flag].map(OsString::from);
             let command = AgentCommand::read(words.to_vec()).unwrap();
-            let failure = command.check_prepared(&data, by_init);
+            let failure = command.check_prepared(&data, is_prepared_by_init);
             assert_eq!(failure.map(|it| it.reason), expected, "{flag}");
         }
     }

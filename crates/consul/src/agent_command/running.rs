@@ -29,8 +29,8 @@ pub struct RunningAgent {
 impl RunningAgent {
     /// Returns the agent that uses a data directory.
     pub fn find(data_dir: &Path) -> Option<Self> {
-        let wanted = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        running_agents().find(|agent| agent.data_dir == wanted)
+        let wanted_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+        running_agents().find(|agent| agent.data_dir == wanted_dir)
     }
 
     /// Returns the effective config, including the settings that convene added.
@@ -87,20 +87,21 @@ impl AgentCommand {
         let read = |words: &[OsString]| {
             let agent =
                 Self::read_in(words.to_vec(), directory.clone(), RenderedFile::Skip).ok()?;
-            let directory = agent.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
-            let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
-            Some((directory, agent))
+            let data_dir = agent.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
+            let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.into());
+            Some((data_dir, agent))
         };
-        // Try the command without its last argument first. If convene added that argument, the
-        // config files are then read only once, which matters because every exec probe runs this.
+        // Parse the command without its last argument first. In the usual case that convene added
+        // the argument, this reads the config files only once, which matters because every exec
+        // probe calls this function.
         if let Some((last, others)) = words.split_last()
             && let Some(last) = last.as_bytes().strip_prefix(b"-hcl=").and_then(as_json)
-            && let Some((directory, mut agent)) = read(others)
-            && let Ok(added) = fs::read(directory.join(RENDERED_CONFIG))
-            && as_json(&added) == Some(last)
+            && let Some((data_dir, mut agent)) = read(others)
+            && let Ok(rendered_json) = fs::read(data_dir.join(RENDERED_CONFIG))
+            && as_json(&rendered_json) == Some(last)
         {
-            agent.rendered = Some(directory.join(RENDERED_CONFIG));
-            return Some((directory, agent));
+            agent.rendered_config = Some(data_dir.join(RENDERED_CONFIG));
+            return Some((data_dir, agent));
         }
         read(&words)
     }
@@ -115,19 +116,25 @@ fn running_agents() -> impl Iterator<Item = RunningAgent> {
 /// Returns the running agent's data directory and command. `data_dir` selects among several agents
 /// on one host. Returns `None` if there is no match, or more than one.
 pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)> {
-    let wanted = data_dir.and_then(|wanted| fs::canonicalize(wanted).ok());
-    let mut found: Option<(PathBuf, AgentCommand)> = None;
+    let wanted_dir = data_dir.and_then(|wanted_dir| fs::canonicalize(wanted_dir).ok());
+    let mut matching_agent: Option<(PathBuf, AgentCommand)> = None;
     for agent in running_agents() {
         let directory = agent.data_dir;
-        if wanted.as_ref().is_some_and(|wanted| *wanted != directory) {
+        if wanted_dir
+            .as_ref()
+            .is_some_and(|wanted_dir| *wanted_dir != directory)
+        {
             continue;
         }
-        if found.as_ref().is_some_and(|(other, _)| *other != directory) {
+        if matching_agent
+            .as_ref()
+            .is_some_and(|(other, _)| *other != directory)
+        {
             return None;
         }
-        found = Some((directory, agent.command));
+        matching_agent = Some((directory, agent.command));
     }
-    found
+    matching_agent
 }
 
 /// Returns a process's start time, which the kernel reports relative to boot.
@@ -137,8 +144,8 @@ fn started_at(process: &Path) -> Option<SystemTime> {
     let ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
     let uptime = fs::read_to_string("/proc/uptime").ok()?;
     let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
-    let started = Duration::from_millis(ticks.parse::<u64>().ok()? * TICK_MS);
-    SystemTime::now().checked_sub(uptime.saturating_sub(started))
+    let since_boot = Duration::from_millis(ticks.parse::<u64>().ok()? * TICK_MS);
+    SystemTime::now().checked_sub(uptime.saturating_sub(since_boot))
 }
 
 /// Whether none of these files has changed since `time`.
@@ -158,11 +165,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         let data_dir = format!("-data-dir={}", path.display());
-        let added = r#"{"advertise_addr":"10.0.0.1","retry_join":[]}"#;
+        let rendered_json = r#"{"advertise_addr":"10.0.0.1","retry_join":[]}"#;
         fs::create_dir(path.join("convene")).unwrap();
-        for (written, expected) in [(added, None), ("{}", Some("10.0.0.1"))] {
-            fs::write(path.join(RENDERED_CONFIG), written).unwrap();
-            let last = format!("-hcl={added}");
+        for (file_content, expected) in [(rendered_json, None), ("{}", Some("10.0.0.1"))] {
+            fs::write(path.join(RENDERED_CONFIG), file_content).unwrap();
+            let last = format!("-hcl={rendered_json}");
             let words = ["consul", "agent", &data_dir, &last].map(OsString::from);
             let config = AgentCommand::parse_running_command(words.to_vec(), None)
                 .unwrap()

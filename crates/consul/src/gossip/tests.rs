@@ -44,8 +44,9 @@ fn member(name: String, bytes: Vec<u8>, incarnation: u32, state: u8) -> GossipMe
 
 fn members() -> impl Strategy<Value = Vec<GossipMember>> {
     let parts = ("[a-c]{1,2}", vec(any::<u8>(), 0..80), any::<u32>(), 0..4u8);
-    let one = parts.prop_map(|(name, bytes, number, state)| member(name, bytes, number, state));
-    vec(one, 0..12)
+    let any_member =
+        parts.prop_map(|(name, bytes, incarnation, state)| member(name, bytes, incarnation, state));
+    vec(any_member, 0..12)
 }
 
 /// Returns a response that lists `members`, and the encryption config that decrypts it.
@@ -97,9 +98,9 @@ proptest! {
         for (at, byte) in damage {
             *at.get_mut(&mut response) = byte;
         }
-        let found = find_member(&response[..], &encryption, "a");
-        prop_assert!(!has_key || response == intact || found.is_err());
-        if let Ok(Some(member)) = found {
+        let result = find_member(&response[..], &encryption, "a");
+        prop_assert!(!has_key || response == intact || result.is_err());
+        if let Ok(Some(member)) = result {
             let _ = (member.address(), member.node_id(), member.leave_updates());
         }
     }
@@ -122,11 +123,11 @@ fn finds_last_of_5000_members() {
 #[test]
 fn rejects_oversized_response() {
     let plain = Encryption::default();
-    let endless = find_member(tokio::io::repeat(PUSH_PULL), &plain, "a");
-    assert!(matches!(endless, Err(Error::TooLarge)), "{endless:?}");
-    let small = compress(&vec![0; MAX_RESPONSE_SIZE + 1]);
-    let inflated = find_member(&small[..], &plain, "a");
-    assert!(matches!(inflated, Err(Error::TooLarge)), "{inflated:?}");
+    let result = find_member(tokio::io::repeat(PUSH_PULL), &plain, "a");
+    assert!(matches!(result, Err(Error::TooLarge)), "{result:?}");
+    let compression_bomb = compress(&vec![0; MAX_RESPONSE_SIZE + 1]);
+    let result = find_member(&compression_bomb[..], &plain, "a");
+    assert!(matches!(result, Err(Error::TooLarge)), "{result:?}");
 }
 
 #[test]
@@ -140,7 +141,7 @@ fn huge_lengths_and_deep_nesting_are_malformed() {
         rmp_serde::to_vec_named(&header).unwrap()
     };
     for (case, values) in [
-        ("members", header(usize::MAX)),
+        ("a huge member count", header(usize::MAX)),
         (
             "a name of 4 GB",
             [&header(1)[..], b"\x81\xa4Name\xdb\xff\xff\xff\xff"].concat(),
@@ -155,8 +156,11 @@ fn huge_lengths_and_deep_nesting_are_malformed() {
         ),
     ] {
         let response = [vec![PUSH_PULL], values].concat();
-        let found = find_member(&response[..], &Encryption::default(), "a");
-        assert!(matches!(found, Err(Error::Malformed)), "{case}: {found:?}");
+        let result = find_member(&response[..], &Encryption::default(), "a");
+        assert!(
+            matches!(result, Err(Error::Malformed)),
+            "{case}: {result:?}"
+        );
     }
 }
 
