@@ -202,8 +202,8 @@ async fn record_readiness(
 }
 
 /// Returns how long `check ready` may run in this Pod: 1 s less than the shortest timeout of the
-/// probes that run it, but at least [`DEFAULT_TIME_BUDGET`]. With a fixed budget, a slow API server or a
-/// throttled CPU would make every probe time out at the same step.
+/// probes that run it, but at least [`DEFAULT_TIME_BUDGET`]. With a fixed budget, a slow API server
+/// or a throttled CPU would make every probe time out at the same step.
 fn time_budget(pod: &Pod) -> Duration {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let seconds = containers
