@@ -8,7 +8,7 @@
 pub mod annotations;
 pub mod changes;
 
-use annotations::{PodServices, closed_gates, is_synced, read};
+use annotations::{PodServices, closed_gates, is_managed_by_sync, parse_services};
 use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes};
 use convene_consul::access::Secret;
 use convene_consul::{AgentClient, Error, Health, RegisteredService, Service};
@@ -46,13 +46,14 @@ pub struct SyncController<A> {
     own_pod: Pod,
     /// Returns a client for the node's agent. Called on every reconciliation, because the agent's
     /// connection settings may be written after this process starts.
-    agent: A,
+    new_agent_client: A,
     /// The services that the agent has accepted, so that unchanged ones are not sent again.
     sent: AcceptedServices,
     rejections: Rejections,
     /// The ACL token used for the requests recorded in `sent` and `rejections`.
     token: Option<Secret>,
-    /// The time of the last Pod change or complete reconciliation, from which backoff is computed.
+    /// When a Pod last changed or a reconciliation last left no Pod waiting. The backoff grows with
+    /// the time since then.
     last_progress: Instant,
     /// The messages already published as Events, by Pod UID.
     published: BTreeMap<String, BTreeSet<String>>,
@@ -60,11 +61,11 @@ pub struct SyncController<A> {
 }
 
 impl<A: Fn() -> AgentClient> SyncController<A> {
-    pub fn new(kube: Kube, own_pod: Pod, agent: A) -> Self {
+    pub fn new(kube: Kube, own_pod: Pod, new_agent_client: A) -> Self {
         Self {
             kube,
             own_pod,
-            agent,
+            new_agent_client,
             sent: AcceptedServices::new(),
             rejections: Rejections::new(),
             token: None,
@@ -84,12 +85,12 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             .and_then(|spec| spec.node_name.clone())
             .unwrap_or_default();
         let mut events = pin!(self.kube.watch_pods(&node).reflect(writer));
-        let mut next = Instant::now();
+        let mut next_reconcile = Instant::now();
         loop {
             // Batch all pending watch events into one reconciliation.
             let mut event = tokio::select! {
                 event = events.next() => event,
-                () = sleep_until(next) => None,
+                () = sleep_until(next_reconcile) => None,
             };
             while let Some(result) = event {
                 match result {
@@ -102,15 +103,15 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             }
             // Reconciling before the initial list is complete would deregister the services of Pods
             // that have not been listed yet.
-            let is_complete = pods.wait_until_ready().now_or_never().is_some();
-            let wait = if is_complete && !self.reconcile(&pods.state()).await {
+            let has_initial_list = pods.wait_until_ready().now_or_never().is_some();
+            let wait = if has_initial_list && !self.reconcile(&pods.state()).await {
                 // Back off in proportion to the time since the last success or change.
                 (self.last_progress.elapsed() / 4).clamp(MIN_BACKOFF, RESYNC_INTERVAL)
             } else {
                 self.last_progress = Instant::now();
                 RESYNC_INTERVAL
             };
-            next = Instant::now() + wait;
+            next_reconcile = Instant::now() + wait;
         }
     }
 
@@ -123,36 +124,37 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
                 ..PodServices::default()
             };
         }
-        read(pod)
+        parse_services(pod)
     }
 
-    /// Updates the agent's services, and then opens readiness gates. Returns false if that failed
-    /// or any Pod is still waiting.
+    /// Updates the agent's services, and then opens readiness gates. Returns false if either step
+    /// failed or any Pod is still waiting for its gate.
     async fn reconcile(&mut self, pods: &[Arc<Pod>]) -> bool {
-        let agent = (self.agent)();
+        let agent = (self.new_agent_client)();
         let pods: Vec<(&Pod, PodServices)> = pods
             .iter()
             .map(|pod| (&**pod, self.parse_pod(pod)))
             .collect();
-        let applied = self.apply(&agent, &pods).await;
-        let done = if applied.is_ok() {
+        let apply_result = self.apply(&agent, &pods).await;
+        let all_gates_open = if apply_result.is_ok() {
             self.open_gates(&agent, &pods).await
         } else {
-            applied.map(|()| false)
+            apply_result.map(|()| false)
         };
         self.published.retain(|uid, _| {
             pods.iter()
                 .any(|(pod, _)| pod.metadata.uid.as_ref() == Some(uid))
         });
-        done.unwrap_or_else(|error| {
+        all_gates_open.unwrap_or_else(|error| {
             let (reason, message) = (agent_error_reason(&error), error_chain(&error));
             // Only publish Events on waiting Pods, because the others are unaffected.
-            for (pod, _) in pods.iter().filter(is_waiting) {
+            for (pod, _) in pods.iter().filter(is_waiting_for_gate) {
                 self.publish(pod, reason, &message);
             }
             self.log_failure(reason, &message);
             // Earlier rejections may have had the same cause, so retry them without backoff.
-            // Otherwise this Pod could become ready while those services are missing.
+            // Otherwise the controller's own Pod could become ready while those services are
+            // missing.
             self.rejections.clear();
             false
         })
@@ -165,7 +167,9 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         agent: &AgentClient,
         pods: &[(&Pod, PodServices)],
     ) -> Result<(), Error> {
-        let services = pods.iter().flat_map(|(_, annotated)| &annotated.services);
+        let services = pods
+            .iter()
+            .flat_map(|(_, pod_services)| &pod_services.services);
         let desired: BTreeMap<String, Service> = services
             .map(|service| (service.id.clone(), service.clone()))
             .collect();
@@ -173,7 +177,7 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             .services()
             .await?
             .into_iter()
-            .filter(|(_, service)| is_synced(&service.meta));
+            .filter(|(_, service)| is_managed_by_sync(&service.meta));
         let registered: BTreeMap<String, RegisteredService> = registered.collect();
         // The agent stores the token of each registration, and cannot sync the service to the
         // catalog once that token is deleted. Re-register everything when the token changes.
@@ -190,14 +194,14 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             .into_iter()
             .map(|change| async move { (change, send_change(agent, change).await) });
         let mut responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
-        let mut failed = BTreeMap::new();
+        let mut failures = BTreeMap::new();
         while let Some((change, response)) = responses.next().await {
             let (id, service) = change.id_and_service();
             self.sent.remove(id);
-            let first = self
+            let first_rejected_at = self
                 .rejections
                 .remove(id)
-                .map_or(now, |rejection| rejection.first);
+                .map_or(now, |rejection| rejection.first_rejected_at);
             match response {
                 Ok(()) => self
                     .sent
@@ -205,30 +209,30 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
                 Err(error @ Error::Status { .. }) => {
                     let rejection = Rejection {
                         service: service.cloned(),
-                        first,
-                        last: now,
+                        first_rejected_at,
+                        last_rejected_at: now,
                     };
                     self.rejections.insert(id.to_owned(), rejection);
-                    failed.insert(id, (agent_error_reason(&error), error_chain(&error)));
+                    failures.insert(id, (agent_error_reason(&error), error_chain(&error)));
                 }
                 Err(error) => return Err(error),
             }
         }
         drop(responses);
-        for (pod, annotated) in pods {
-            for problem in &annotated.errors {
+        for (pod, pod_services) in pods {
+            for problem in &pod_services.errors {
                 self.publish(pod, Reason::AnnotationInvalid, problem);
             }
-            for (reason, message) in annotated
+            for (reason, message) in pod_services
                 .services
                 .iter()
-                .filter_map(|service| failed.remove(service.id.as_str()))
+                .filter_map(|service| failures.remove(service.id.as_str()))
             {
                 self.publish(pod, reason, &message);
             }
         }
         // The remaining failures are deregistrations, which have no Pod to publish an Event on.
-        for (reason, message) in failed.into_values() {
+        for (reason, message) in failures.into_values() {
             self.log_failure(reason, &message);
         }
         Ok(())
@@ -241,28 +245,27 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         agent: &AgentClient,
         pods: &[(&Pod, PodServices)],
     ) -> Result<bool, Error> {
-        let waiting: Vec<_> = pods.iter().filter(is_waiting).collect();
+        let waiting: Vec<_> = pods.iter().filter(is_waiting_for_gate).collect();
         if waiting.is_empty() {
             return Ok(true);
         }
         let catalog = agent.node_health().await?;
         let is_node_critical = !catalog.failed_node_checks.is_empty();
-        let is_discoverable = |service: &Service| {
+        // A healthy service is settled once the catalog lists it as passing. An unhealthy one is
+        // not meant to be discoverable, so there is nothing to wait for.
+        let is_settled = |service: &Service| {
             service.health != Health::Passing
                 || !is_node_critical && catalog.passing.contains(&service.id)
         };
         // Only consider services that the agent accepted, so that a single rejected service cannot
-        // keep this Pod from becoming ready.
-        let all_are_discoverable = self
-            .sent
-            .values()
-            .all(|(service, _)| is_discoverable(service));
+        // keep the controller's own Pod from becoming ready.
+        let all_are_settled = self.sent.values().all(|(service, _)| is_settled(service));
         let (to_open, still_waiting): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(pod, annotated)| {
+            waiting.into_iter().partition(|(pod, pod_services)| {
                 if self.is_own_pod(pod) {
-                    all_are_discoverable
+                    all_are_settled
                 } else {
-                    annotated.services.iter().all(is_discoverable)
+                    pod_services.services.iter().all(is_settled)
                 }
             });
         let problem = if is_node_critical {
@@ -282,12 +285,12 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
                 self.publish(pod, reason, &message);
             }
         }
-        let opened = join_all(to_open.iter().flat_map(|(pod, _)| {
+        let patches = join_all(to_open.iter().flat_map(|(pod, _)| {
             closed_gates(pod)
                 .into_iter()
                 .map(|gate| self.kube.set_condition(pod, gate, "Registered"))
         }));
-        let failures: Vec<_> = opened.await.into_iter().filter_map(Result::err).collect();
+        let failures: Vec<_> = patches.await.into_iter().filter_map(Result::err).collect();
         for error in &failures {
             let message = format!("could not open a Pod's readiness gate; retrying: {error}");
             self.log_failure(error.reason(), &message);
@@ -295,8 +298,8 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         Ok(failures.is_empty() && still_waiting.is_empty())
     }
 
-    /// Diagnoses why the catalog has none of this node's services. Returns `None` if they are
-    /// probably just not synced yet.
+    /// Diagnoses why the catalog lists none of this node's services as passing. Returns `None` if
+    /// they are probably just not synced yet.
     async fn diagnose_empty_catalog(
         &self,
         agent: &AgentClient,
@@ -352,8 +355,8 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
 }
 
 /// Whether the Pod would be Ready if not for its Consul readiness gate.
-fn is_waiting((pod, annotated): &&(&Pod, PodServices)) -> bool {
-    annotated.is_ready && !closed_gates(pod).is_empty()
+fn is_waiting_for_gate((pod, pod_services): &&(&Pod, PodServices)) -> bool {
+    pod_services.is_ready && !closed_gates(pod).is_empty()
 }
 
 /// The reason to report for a failed watch.

@@ -1,4 +1,5 @@
-//! Parses the auto-repair setting, for both `convene run` and `convene doctor`.
+//! Parses the auto-repair setting, for both `convene run` and `convene doctor`. The setting
+//! controls whether convene takes disruptive actions on its own, such as restarting a stuck agent.
 
 /// The Pod annotation that overrides `--auto-repair`.
 pub const ANNOTATION: &str = "convene.dev/auto-repair";

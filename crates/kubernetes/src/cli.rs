@@ -74,11 +74,12 @@ impl Kube {
         destination: Destination,
     ) -> Self {
         // `kubectl proxy` drops the path of the server's URL, which Rancher uses to select the
-        // cluster.
+        // cluster, so prepend that path to each request.
         let url = destination.server.parse::<Uri>().unwrap_or_default();
-        let prefix = url.path().trim_end_matches('/').to_owned();
-        let service =
-            service_fn(move |request| send(proxy.as_ref().to_owned(), prefix.clone(), request));
+        let path_prefix = url.path().trim_end_matches('/').to_owned();
+        let service = service_fn(move |request| {
+            send_to_proxy(proxy.as_ref().to_owned(), path_prefix.clone(), request)
+        });
         Self::with_transport(service.boxed(), destination, Retry::Interactive)
     }
 
@@ -89,12 +90,12 @@ impl Kube {
     }
 }
 
-async fn send(
+async fn send_to_proxy(
     socket: PathBuf,
-    prefix: String,
+    path_prefix: String,
     mut request: Request<Body>,
 ) -> Result<Response<Incoming>, BoxError> {
-    *request.uri_mut() = format!("{prefix}{}", request.uri()).parse()?;
+    *request.uri_mut() = format!("{path_prefix}{}", request.uri()).parse()?;
     // `kubectl proxy` rejects other host names.
     let host = HeaderValue::from_static("localhost");
     request.headers_mut().insert(HOST, host);

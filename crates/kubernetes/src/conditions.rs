@@ -43,10 +43,10 @@ impl Kube {
     }
 
     /// Sets a Pod condition to True. Fails if the Pod was replaced by another of the same name.
-    pub async fn set_condition(&self, pod: &Pod, name: &str, reason: &str) -> Result<(), Error> {
+    pub async fn set_condition(&self, pod: &Pod, type_: &str, reason: &str) -> Result<(), Error> {
         let change = json!({
             "metadata": {"uid": pod.uid()},
-            "status": {"conditions": [condition(name, "True", reason)]},
+            "status": {"conditions": [condition(type_, "True", reason)]},
         });
         let (name, params) = (pod.name_any(), PatchParams::default());
         let patch = Patch::Strategic(&change);
@@ -72,9 +72,9 @@ impl Kube {
     }
 }
 
-fn condition(name: &str, status: &str, reason: &str) -> Value {
+fn condition(type_: &str, status: &str, reason: &str) -> Value {
     json!({
-        "type": name,
+        "type": type_,
         "status": status,
         "reason": reason,
         "lastTransitionTime": Timestamp::now(),

@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 pub async fn infer() -> Result<(Config, Option<String>), Error> {
     let (mut config, context) = match from_kubeconfig(None, None).await {
         Ok(loaded) => loaded,
-        Err(kubeconfig) => {
-            let config = Config::incluster().map_err(|in_cluster| {
+        Err(kubeconfig_error) => {
+            let config = Config::incluster().map_err(|in_cluster_error| {
                 Error::NoAccess(format!(
-                    "failed to infer config: in-cluster: ({in_cluster}), kubeconfig: ({})",
-                    error_chain(&kubeconfig)
+                    "failed to infer config: in-cluster: ({in_cluster_error}), kubeconfig: ({})",
+                    error_chain(&kubeconfig_error)
                 ))
             })?;
             (config, None)

@@ -25,7 +25,8 @@ pub enum EventType {
 pub struct Events {
     /// The API client and the Pod's name.
     target: Option<(Kube, String)>,
-    pod: OnceCell<ObjectReference>,
+    /// The Events' `involvedObject`, cached after the first successful lookup.
+    pod_reference: OnceCell<ObjectReference>,
 }
 
 impl Events {
@@ -33,7 +34,7 @@ impl Events {
     pub fn new(kube: &Kube, pod: &str) -> Self {
         Self {
             target: Some((kube.clone(), pod.to_owned())),
-            pod: OnceCell::new(),
+            pod_reference: OnceCell::new(),
         }
     }
 
@@ -41,13 +42,13 @@ impl Events {
     pub fn for_fetched_pod(kube: &Kube, pod: &Pod) -> Self {
         Self {
             target: Some((kube.clone(), pod.name_any())),
-            pod: OnceCell::new_with(Some(pod.object_ref(&()))),
+            pod_reference: OnceCell::new_with(Some(pod.object_ref(&()))),
         }
     }
 
-    async fn pod(&self) -> Option<(&Kube, &ObjectReference)> {
+    async fn pod_reference(&self) -> Option<(&Kube, &ObjectReference)> {
         let (kube, name) = self.target.as_ref()?;
-        let find = async {
+        let look_up = async {
             kube.get::<Pod>(name)
                 .await
                 .ok()
@@ -55,7 +56,10 @@ impl Events {
                 .map(|pod| pod.object_ref(&()))
                 .ok_or(())
         };
-        Some((kube, self.pod.get_or_try_init(|| find).await.ok()?))
+        Some((
+            kube,
+            self.pod_reference.get_or_try_init(|| look_up).await.ok()?,
+        ))
     }
 
     /// Logs a warning and publishes it as a Warning Event.
@@ -73,7 +77,7 @@ impl Events {
     /// Publishes an Event on a best-effort basis. Does nothing if the Pod cannot be looked up, and
     /// only logs a failed write.
     pub async fn publish(&self, type_: EventType, reason: Reason, message: &str) {
-        let Some((kube, pod)) = self.pod().await else {
+        let Some((kube, pod)) = self.pod_reference().await else {
             return;
         };
         let now = Timestamp::now();

@@ -38,7 +38,8 @@ use watched_pod::WatchedPod;
 
 pub use cli::{CredentialPlugins, Destination};
 
-/// The timeout of one API request from a Pod. Writes get longer: see `request.rs`.
+/// The timeout of one API request when convene runs in a Pod. Writes get extra time for admission
+/// webhooks: see `request.rs`.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// For this long after the client is created, a 403 on `/readyz` is treated as a sign that the API
 /// server is still starting.
@@ -219,10 +220,10 @@ impl Kube {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// Sends a namespaced request, and retries it once after a 403. An API server that is starting
-    /// denies everything until it has loaded its RBAC rules
-    /// (<https://github.com/kubernetes/kubernetes/issues/121635>), so only a 403 from a started
-    /// server is reported as [`Error::Forbidden`].
+    /// Sends a namespaced request. An API server that is starting denies everything until it has
+    /// loaded its RBAC rules (<https://github.com/kubernetes/kubernetes/issues/121635>). After a
+    /// 403, this therefore checks whether the server has started. If so, it retries once, and
+    /// reports a second 403 as [`Error::Forbidden`]. If not, it returns [`Error::Failed`].
     async fn namespaced_request<K: Object, T, F: Future<Output = kube::Result<T>>>(
         &self,
         verb: &'static str,
@@ -233,28 +234,30 @@ impl Kube {
             .request::<K, _, _>(verb, name, || call(self.api()))
             .await
         {
-            Err(Error::Forbidden(_)) if self.has_started().await => {
+            Err(Error::Forbidden(_)) if self.api_server_has_started().await => {
                 self.request::<K, _, _>(verb, name, || call(self.api()))
                     .await
             }
-            Err(Error::Forbidden(mut call)) => {
-                call.message += "; the API server is starting";
-                Err(Error::Failed(call))
+            Err(Error::Forbidden(mut request_error)) => {
+                request_error.message += "; the API server is starting";
+                Err(Error::Failed(request_error))
             }
             result => result,
         }
     }
 
     /// Whether the API server has finished starting. Until then it denies even `/readyz`, which
-    /// every ServiceAccount may read by default.
-    async fn has_started(&self) -> bool {
+    /// every ServiceAccount may read by default. A denial after [`API_STARTUP_PERIOD`] is assumed
+    /// to be the cluster's policy instead.
+    async fn api_server_has_started(&self) -> bool {
         match self.get_text(API_SERVER, "/readyz", "/readyz").await {
             Err(Error::Forbidden(_)) => self.created_at.elapsed() >= API_STARTUP_PERIOD,
             result => result.is_ok(),
         }
     }
 
-    /// Sends a GET request to `url` and returns the body. `name` identifies the request in errors.
+    /// Sends a GET request to `url` and returns the body. `target` is the component whose timeouts
+    /// are tracked (see `request_to`), and `name` identifies the request in errors.
     async fn get_text(&self, target: &str, name: &str, url: &str) -> Result<String, Error> {
         self.request_to::<Pod, _, _>(target, "get", name, || async {
             let request = Request::get(url).body(Vec::new());
@@ -293,10 +296,10 @@ impl Kube {
             .limit(PAGE_SIZE);
         let mut objects = Vec::new();
         for _ in 0..MAX_PAGES {
-            let request = &params;
+            let page_params = &params;
             let page = self
                 .namespaced_request("list", selector, |api: Api<K>| async move {
-                    api.list(request).await
+                    api.list(page_params).await
                 })
                 .await?;
             objects.extend(page.items);
@@ -331,8 +334,8 @@ impl Kube {
             .items)
     }
 
-    /// Whether the namespace has any object of a core resource, such as `limitranges`. The response
-    /// stays untyped to keep that resource's type out of the binary.
+    /// Whether the namespace has any object of a resource in the core API group, such as
+    /// `limitranges`. The response stays untyped to keep that resource's type out of the binary.
     pub async fn has_any(&self, resource: &str) -> Result<bool, Error> {
         let url = format!("/api/v1/namespaces/{}/{resource}?limit=1", self.namespace);
         let list = self.get_text(API_SERVER, resource, &url).await?;
@@ -379,7 +382,7 @@ impl Kube {
     /// with another writer.
     pub async fn write<K: Object>(&self, object: &K) -> Result<bool, Error> {
         let (name, params, api) = (object.name_any(), PostParams::default(), self.api::<K>());
-        let written = match object.meta().resource_version {
+        let result = match object.meta().resource_version {
             None => {
                 self.request::<K, _, _>("create", &name, || api.create(&params, object))
                     .await
@@ -389,9 +392,9 @@ impl Kube {
                     .await
             }
         };
-        match written {
+        match result {
             Err(Error::Conflict { .. }) => Ok(false),
-            written => written.map(|_| true),
+            result => result.map(|_| true),
         }
     }
 

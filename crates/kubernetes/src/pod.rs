@@ -83,18 +83,19 @@ pub fn is_ready(pod: &Pod) -> bool {
     has_condition(pod, "Ready")
 }
 
-pub fn has_condition(pod: &Pod, name: &str) -> bool {
+/// Whether the Pod has a condition of this type with the status True.
+pub fn has_condition(pod: &Pod, type_: &str) -> bool {
     let mut conditions = pod
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == name && condition.status == "True")
+    conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
 }
 
 /// Returns the Pod's condition of this type, if it exists and is not True.
-pub fn unmet_condition<'a>(pod: &'a Pod, condition: &str) -> Option<&'a PodCondition> {
+pub fn unmet_condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|found| found.type_ == condition && found.status != "True")
+    conditions.find(|condition| condition.type_ == type_ && condition.status != "True")
 }
 
 /// Returns the name of the PVC that holds `directory` in a StatefulSet's Pod. `None` if the
@@ -104,14 +105,14 @@ pub fn pvc_for_directory(
     pod: &str,
     directory: &Path,
 ) -> Option<String> {
-    let ancestors = mounts(stateful_set).filter(|(_, path)| directory.starts_with(path));
-    let (volume, _) = ancestors.max_by_key(|(_, path)| path.len())?;
+    let enclosing_mounts = mounts(stateful_set).filter(|(_, path)| directory.starts_with(path));
+    let (volume, _) = enclosing_mounts.max_by_key(|(_, path)| path.len())?;
     if has_claim_template(stateful_set, volume) {
         return Some(format!("{volume}-{pod}"));
     }
     let volumes = stateful_set.template.spec.iter();
     let mut volumes = volumes.flat_map(|spec| spec.volumes.iter().flatten());
-    let source = volumes.find(|found| found.name == volume)?;
+    let source = volumes.find(|candidate| candidate.name == volume)?;
     Some(source.persistent_volume_claim.as_ref()?.claim_name.clone())
 }
 

@@ -20,7 +20,8 @@ const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(300);
 /// full timeout again.
 const UNRESPONSIVE_PERIOD: Duration = Duration::from_secs(10);
 /// Extra time for writes, which pass through admission webhooks. This is a webhook's default
-/// timeout. The API server abandons a write if its client disconnects.
+/// timeout. convene has to wait that long, because the API server abandons a write if its client
+/// disconnects.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_VERBS: [&str; 3] = ["create", "update", "patch"];
 /// The first delay of the exponential backoff.
@@ -69,26 +70,26 @@ impl Kube {
         name: &str,
         call: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (mut limit, is_unresponsive) = self.timeout_for(target);
-        let retry_until = Instant::now() + limit;
+        let (mut time_limit, is_unresponsive) = self.timeout_for(target);
+        let retry_until = Instant::now() + time_limit;
         if WRITE_VERBS.contains(&verb) && !is_unresponsive {
-            limit += WEBHOOK_TIMEOUT;
+            time_limit += WEBHOOK_TIMEOUT;
         }
-        let mut budget = RETRY_AFTER_BUDGET;
+        let mut retry_budget = RETRY_AFTER_BUDGET;
         let result = loop {
-            let result = timeout(limit, self.with_backoff(retry_until, &call)).await;
+            let result = timeout(time_limit, self.with_backoff(retry_until, &call)).await;
             let delay = match &result {
                 Ok(Err(error)) if self.retry == Retry::Interactive => retry_after(error),
                 _ => None,
             };
-            let Some(delay) = delay.filter(|delay| *delay <= budget) else {
+            let Some(delay) = delay.filter(|delay| *delay <= retry_budget) else {
                 break result;
             };
-            budget -= delay;
+            retry_budget -= delay;
             sleep(delay).await;
         };
-        // Record a timeout only if the target had the full time to respond. Any response clears the
-        // record.
+        // Record a timeout only if the target had the full time to respond, so that shortened
+        // timeouts cannot extend `UNRESPONSIVE_PERIOD` forever. Any response clears the record.
         if let Ok(mut timed_out_at) = self.timed_out_at.lock() {
             match result {
                 Ok(_) => _ = timed_out_at.remove(target),
@@ -102,7 +103,7 @@ impl Kube {
             Ok(Err(kube::Error::Api(status))) => Some(status.code),
             _ => None,
         };
-        let failed = |message| RequestError {
+        let request_error = |message| RequestError {
             status: code,
             verb,
             kind: K::kind(&()).into_owned(),
@@ -127,32 +128,32 @@ impl Kube {
                     });
                 }
                 if status.code == StatusCode::UNAUTHORIZED.as_u16() {
-                    Error::Unauthorized(failed(format!(
+                    Error::Unauthorized(request_error(format!(
                         "{}: {}",
                         self.describe_server(),
                         status.message
                     )))
                 } else if status.is_forbidden() {
-                    Error::Forbidden(failed(status.message))
+                    Error::Forbidden(request_error(status.message))
                 } else if status.message.trim().is_empty() {
-                    Error::Failed(failed(format!(
+                    Error::Failed(request_error(format!(
                         "{} returned HTTP {}",
                         self.describe_server(),
                         status.code
                     )))
                 } else {
-                    Error::Failed(failed(status.message.trim().to_owned()))
+                    Error::Failed(request_error(status.message.trim().to_owned()))
                 }
             }
-            Ok(Err(error)) => Error::Failed(failed(format!(
+            Ok(Err(error)) => Error::Failed(request_error(format!(
                 "{}: {}",
                 self.describe_server(),
                 error_chain(&error)
             ))),
-            Err(_) => Error::Failed(failed(format!(
+            Err(_) => Error::Failed(request_error(format!(
                 "{} did not respond within {} ms",
                 self.describe_server(),
-                limit.as_millis()
+                time_limit.as_millis()
             ))),
         };
         METRICS.kubernetes_failures.inc();

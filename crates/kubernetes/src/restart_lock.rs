@@ -5,8 +5,8 @@
 //! holder identity is the Pod name, so it survives the Pod's replacement.
 //!
 //! The lock does not expire. Instead, a server that has waited for the same holder for half of its
-//! own grace period takes the lock over. It does so immediately if a scale-down removed the holder,
-//! and the holder is no longer a Raft peer.
+//! own grace period takes the lock over. It skips that wait if a scale-down removed the holder, and
+//! the holder is no longer a Raft peer.
 
 use crate::{Error, Kube};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -16,13 +16,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub struct RestartLock {
     kube: Kube,
     name: String,
+    /// The Pod name of the server that uses this handle.
     server: String,
 }
 
-/// Whether `server` is allowed to take the lock from `holder`. `overdue` names a holder that has
-/// had the lock for too long, and may therefore be preempted.
-pub fn may_take(holder: Option<&str>, server: &str, overdue: Option<&str>) -> bool {
-    holder.is_none_or(|holder| holder.is_empty() || holder == server || overdue == Some(holder))
+/// Whether `server` is allowed to take the lock from `holder`. `overdue_holder` names a server that
+/// has had the lock for too long, and may therefore be preempted.
+pub fn may_take(holder: Option<&str>, server: &str, overdue_holder: Option<&str>) -> bool {
+    holder.is_none_or(|holder| {
+        holder.is_empty() || holder == server || overdue_holder == Some(holder)
+    })
 }
 
 impl RestartLock {
@@ -34,9 +37,9 @@ impl RestartLock {
         }
     }
 
-    /// Takes the lock, preempting the holder `overdue` if necessary. Returns `None` on success, and
-    /// the holder's name if another server has the lock.
-    pub async fn take(&self, overdue: Option<&str>) -> Result<Option<String>, Error> {
+    /// Takes the lock, preempting `overdue_holder` if necessary. Returns `None` on success, and the
+    /// holder's name if another server has the lock.
+    pub async fn take(&self, overdue_holder: Option<&str>) -> Result<Option<String>, Error> {
         loop {
             let mut lease = self
                 .kube
@@ -44,7 +47,7 @@ impl RestartLock {
                 .await?
                 .unwrap_or_else(|| self.new_lease());
             let holder = holder(&lease);
-            if !may_take(holder, &self.server, overdue) {
+            if !may_take(holder, &self.server, overdue_holder) {
                 return Ok(holder.map(str::to_owned));
             }
             // Write the Lease even if this server already holds the lock, so that an earlier
@@ -100,8 +103,8 @@ mod tests {
     use super::may_take;
 
     #[test]
-    fn lock_is_available_if_free_own_or_overdue() {
-        for (holder, overdue, expected) in [
+    fn lock_can_be_taken_if_free_already_held_or_overdue() {
+        for (holder, overdue_holder, expected) in [
             (None, None, true),
             (Some(""), None, true),
             (Some("consul-server-1"), None, true),
@@ -111,7 +114,7 @@ mod tests {
             (Some("consul-server-0"), Some("consul-server-2"), false),
         ] {
             assert_eq!(
-                may_take(holder, "consul-server-1", overdue),
+                may_take(holder, "consul-server-1", overdue_holder),
                 expected,
                 "{holder:?} {overdue:?}"
             );

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-/// The largest name suffix that is treated as an ordinal. The random suffix of other Pods can be
-/// all digits too, but always has five characters.
+/// The largest name suffix that is treated as an ordinal. The random suffix of a Deployment's or
+/// DaemonSet's Pod can be all digits too, but it has five characters, so this limit excludes it.
 const MAX_ORDINAL: u32 = 9999;
 
 /// A Pod's StatefulSet and its ordinal in it.

@@ -1,7 +1,8 @@
 //! Detects properties of the current Pod without the Kubernetes API.
 
-/// Whether the kubelet started this container. The search domains in resolv.conf are no proof,
-/// because a Kubernetes node may have them too, and Docker containers inherit them.
+/// Whether the kubelet started this container. This deliberately ignores the search domains in
+/// resolv.conf: a Kubernetes node may have the cluster's domains too, and plain Docker containers
+/// on that node inherit them.
 pub fn is_in_pod() -> bool {
     std::env::var("KUBERNETES_SERVICE_HOST").is_ok_and(|host| !host.trim().is_empty())
         || hosts_file_starts_with("# Kubernetes-managed hosts file")

@@ -1,7 +1,8 @@
 //! Builds the HTTP stack of the Kubernetes client.
 //!
-//! This mirrors kube's default stack, which has no option for a custom resolver. Its `getaddrinfo`
-//! loads NSS plugins, and that can crash a statically linked glibc with SIGFPE.
+//! This mirrors kube's default stack, which has no option for a custom resolver. The default
+//! resolver calls `getaddrinfo`, which loads NSS plugins and can crash a statically linked glibc
+//! with SIGFPE.
 
 use crate::{Error, TIMEOUT};
 use convene_network::dns::Dns;
@@ -27,8 +28,9 @@ use std::vec;
 use tower::util::{BoxCloneSyncService, BoxService};
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 
-/// How long a list or a watch may go without receiving data. kube-runtime also drops an idle watch
-/// 5 s after its timeout, but reports no error.
+/// How long a list or a watch may go without receiving data. This is just above the 40 s after
+/// which the API server closes a watch. kube-runtime drops an idle watch after 45 s without
+/// reporting an error, so this timeout has to expire first.
 const READ_TIMEOUT: Duration = Duration::from_secs(43);
 
 pub type Transport = BoxService<Request<Body>, Response<Incoming>, BoxError>;
@@ -77,10 +79,10 @@ fn connector(config: &Config) -> kube::Result<Connector> {
 /// Converts a 429 or 5xx response with a `Retry-After` header into an API error that carries the
 /// delay. kube discards response headers, and a throttled response has no `Status` body.
 pub fn with_retry_after(transport: Transport) -> Transport {
-    transport.map_result(reject_throttled).boxed()
+    transport.map_result(retry_after_to_error).boxed()
 }
 
-fn reject_throttled(
+fn retry_after_to_error(
     result: Result<Response<Incoming>, BoxError>,
 ) -> Result<Response<Incoming>, BoxError> {
     let response = result?;
@@ -102,7 +104,7 @@ fn reject_throttled(
             kind: String::new(),
             uid: String::new(),
             causes: Vec::new(),
-            // Zero would mean that there was no header.
+            // At least 1, because zero would mean that there was no header.
             retry_after_seconds: seconds.max(1),
         }),
         ..Status::default()

@@ -1,8 +1,9 @@
 //! A wrapper that keeps a second copy of the `Pod` deserializer out of the binary.
 //!
-//! serde buffers the object of a watch event, and so generates a separate deserializer for every
-//! type that a Pod contains. Parsing the object from JSON text instead reuses the deserializer of
-//! ordinary requests.
+//! serde buffers the object of a watch event in an intermediate value, and deserializes the Pod
+//! from that buffer. The buffer is a different `Deserializer` type than the JSON parser, so the
+//! generic code for every type in a Pod would be compiled a second time. Converting the object back
+//! to JSON text and parsing that reuses the code for ordinary requests.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};

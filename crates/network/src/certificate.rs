@@ -33,19 +33,19 @@ mod tests {
 
     #[test]
     fn expiry_is_parsed_from_utc_time_and_generalized_time() {
-        let mut both = String::new();
+        let mut bundle = String::new();
         for year in [2049, 2050] {
             let mut params = CertificateParams::default();
             params.not_before = date_time_ymd(2049, 3, 3);
             params.not_after = date_time_ymd(year, 3, 4);
-            let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            both += &pem::encode(&pem::Pem::new("CERTIFICATE", signed.der().to_vec()));
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            bundle += &pem::encode(&pem::Pem::new("CERTIFICATE", certificate.der().to_vec()));
         }
-        let expiries: Vec<_> = super::expiry_times(&both)
-            .map(|end| end.to_string())
+        let expiries: Vec<_> = super::expiry_times(&bundle)
+            .map(|expiry| expiry.to_string())
             .collect();
         assert_eq!(expiries, ["2049-03-04T00:00:00Z", "2050-03-04T00:00:00Z"]);
-        assert_eq!(super::lifetime(&both).unwrap().as_hours(), 24);
+        assert_eq!(super::lifetime(&bundle).unwrap().as_hours(), 24);
         assert_eq!(super::expiry_times("no certificate").count(), 0);
     }
 }

@@ -47,24 +47,24 @@ pub struct Dns {
     /// The resolver, or why it could not be configured. That error is deferred until a DNS query,
     /// so that lookups in /etc/hosts still work.
     resolver: Result<TokioResolver, String>,
-    search: Vec<String>,
+    search_domains: Vec<String>,
 }
 
 impl Dns {
     /// Uses `nameservers`, or those in resolv.conf if the list is empty.
     pub fn new(nameservers: &[SocketAddr]) -> Self {
-        let system =
+        let system_config =
             system_conf::read_system_conf().map_err(|error| format!("{error}; set --nameserver"));
-        let search = system
+        let search = system_config
             .as_ref()
             .map(|(config, _)| config.search.clone())
             .unwrap_or_default();
-        let names = search
+        let search_domains = search
             .iter()
             .map(|name| name.to_ascii().trim_matches('.').to_owned())
             .collect();
         let settings = if nameservers.is_empty() {
-            system
+            system_config
         } else {
             let nameservers = nameservers.iter().map(nameserver).collect();
             Ok((
@@ -74,16 +74,16 @@ impl Dns {
         };
         Self {
             resolver: settings.and_then(build_resolver),
-            search: names,
+            search_domains,
         }
     }
 
     /// The addresses of a name, sorted. Empty if the name does not exist.
     pub async fn addresses(&self, name: &str) -> Result<BTreeSet<IpAddr>, Error> {
         let hosts = fs::read_to_string(HOSTS).unwrap_or_default();
-        let known = lookup_in_hosts(&hosts, name);
-        if !known.is_empty() {
-            return Ok(known);
+        let static_addresses = lookup_in_hosts(&hosts, name);
+        if !static_addresses.is_empty() {
+            return Ok(static_addresses);
         }
         let records = match (
             self.records(name, RecordType::A).await,
@@ -127,33 +127,35 @@ impl Dns {
 
     /// Looks up SRV records or addresses. Empty if the name does not exist.
     async fn records(&self, name: &str, kind: RecordType) -> Result<Vec<RData>, Error> {
-        let failed = |reason: String| Error {
+        let lookup_error = |reason: String| Error {
             name: name.to_owned(),
             reason,
         };
         let resolver = self
             .resolver
             .as_ref()
-            .map_err(|reason| failed(reason.clone()))?;
-        // Docker Compose names contain underscores, which hickory accepts in a `Name` but not in a
-        // string.
-        let absolute = Name::from_ascii(self.with_cluster_domain(name))
-            .map_err(|error| failed(error.to_string()))?;
-        let found = match kind {
-            RecordType::SRV => resolver.lookup(absolute, kind).await,
-            _ => resolver.lookup_ip(absolute).await.map(Lookup::from),
+            .map_err(|reason| lookup_error(reason.clone()))?;
+        // Parse the name here, because Docker Compose names contain underscores, which hickory
+        // accepts in a `Name` but not in a string.
+        let query_name = Name::from_ascii(self.with_cluster_domain(name))
+            .map_err(|error| lookup_error(error.to_string()))?;
+        let result = match kind {
+            RecordType::SRV => resolver.lookup(query_name, kind).await,
+            _ => resolver.lookup_ip(query_name).await.map(Lookup::from),
         };
-        match found {
-            Ok(found) => Ok(found
+        match result {
+            Ok(lookup) => Ok(lookup
                 .answers()
                 .iter()
                 .map(|record| record.data.clone())
                 .collect()),
-            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => match none.response_code {
-                ResponseCode::NXDomain | ResponseCode::NoError => Ok(Vec::new()),
-                code => Err(failed(format!("the nameserver returned {code}"))),
-            },
-            Err(error) => Err(failed(error.to_string())),
+            Err(NetError::Dns(DnsError::NoRecordsFound(response))) => {
+                match response.response_code {
+                    ResponseCode::NXDomain | ResponseCode::NoError => Ok(Vec::new()),
+                    code => Err(lookup_error(format!("the nameserver returned {code}"))),
+                }
+            }
+            Err(error) => Err(lookup_error(error.to_string())),
         }
     }
 
@@ -169,7 +171,7 @@ impl Dns {
 
     /// The cluster domain from resolv.conf's search entry `svc.DOMAIN`, or else `cluster.local`.
     pub fn cluster_domain(&self) -> &str {
-        self.search
+        self.search_domains
             .iter()
             .find_map(|entry| entry.strip_prefix("svc."))
             .unwrap_or(DEFAULT_CLUSTER_DOMAIN)
@@ -177,7 +179,7 @@ impl Dns {
 
     /// The Pod's namespace, from resolv.conf's search entry `NAMESPACE.svc.DOMAIN`.
     pub fn namespace(&self) -> Option<&str> {
-        self.search
+        self.search_domains
             .iter()
             .find_map(|entry| entry.split_once(".svc."))
             .map(|(namespace, _)| namespace)
@@ -188,7 +190,7 @@ impl Dns {
     pub async fn resolves_services(&self) -> bool {
         self.addresses("kubernetes.default.svc")
             .await
-            .is_ok_and(|found| !found.is_empty())
+            .is_ok_and(|addresses| !addresses.is_empty())
     }
 }
 
@@ -204,7 +206,7 @@ fn lookup_in_hosts(text: &str, name: &str) -> BTreeSet<IpAddr> {
         .filter(|(_, names)| {
             names
                 .split_whitespace()
-                .any(|known| known.eq_ignore_ascii_case(name))
+                .any(|alias| alias.eq_ignore_ascii_case(name))
         })
         .filter_map(|(ip, _)| ip.parse().ok())
         .collect()
@@ -312,21 +314,24 @@ mod tests {
 
     #[test]
     fn short_names_in_this_namespace_are_qualified() {
-        let search = ["demo.svc.cluster.local", "svc.cluster.local"]
+        let search_domains = ["demo.svc.cluster.local", "svc.cluster.local"]
             .map(str::to_owned)
             .to_vec();
         let dns = Dns {
             resolver: Err(String::new()),
-            search,
+            search_domains,
         };
         let hosts = "10.0.0.1 consul-0.consul.demo.svc.cluster.local consul-0";
-        for (name, full) in [
+        for (name, qualified_name) in [
             ("consul", Some("consul.demo.svc")),
             ("consul-1.consul", Some("consul-1.consul.demo.svc")),
             ("consul.example", None),
             ("consul-1.consul.demo.svc", None),
         ] {
-            assert_eq!(dns.qualify_in_namespace(hosts, name).as_deref(), full);
+            assert_eq!(
+                dns.qualify_in_namespace(hosts, name).as_deref(),
+                qualified_name
+            );
         }
     }
 }

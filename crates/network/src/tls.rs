@@ -5,7 +5,8 @@ use rustls::crypto::CryptoProvider;
 /// Returns the `ring` provider, which builds without C++ or cmake.
 #[expect(
     deprecated,
-    reason = "post-quantum key exchange is not needed within a cluster"
+    reason = "rustls deprecates this provider because it lacks post-quantum key exchange, which is \
+              not needed within a cluster"
 )]
 pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()

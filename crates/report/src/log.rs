@@ -24,8 +24,8 @@ static QUEUE: Mutex<Option<(NonBlocking, WorkerGuard)>> = Mutex::new(None);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// Match the agent's format, since both write to the same log. Without an agent, plain text.
-    /// Interactive commands omit the timestamps.
+    /// Match the agent's format, since both write to the same log. Commands that run no agent log
+    /// plain text, and interactive commands also omit the timestamps.
     Auto,
     /// One JSON object per line.
     Json,
@@ -40,10 +40,10 @@ pub fn start(format: LogFormat, level: Level) {
     let base = tracing_subscriber::fmt()
         .with_max_level(level)
         .with_writer(writer)
-        // A failed write would be reported on stderr too, and that would panic.
+        // Ignore failed writes. tracing would report them on stderr too, and panic if that fails.
         .log_internal_errors(false)
         .with_target(false);
-    // Disable kube's own logging. convene logs its errors itself, with a reason.
+    // Disable kube's own logging, because convene logs kube's errors itself, with a `reason` field.
     let targets = Targets::new()
         .with_default(level)
         .with_target("kube_client", LevelFilter::OFF)
@@ -114,21 +114,21 @@ fn queue() -> MutexGuard<'static, Option<(NonBlocking, WorkerGuard)>> {
 }
 
 /// The minimum interval between repetitions of a message about an ongoing condition.
-const INTERVAL: Duration = Duration::from_secs(10);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A rate limiter for a repeated log message.
 #[derive(Debug)]
 pub struct LogRateLimiter {
-    next: Instant,
+    next_allowed_at: Instant,
 }
 
 impl LogRateLimiter {
     /// Whether to log the message now. The first call returns true.
     pub fn allows(&mut self) -> bool {
         let now = Instant::now();
-        let allows = now >= self.next;
+        let allows = now >= self.next_allowed_at;
         if allows {
-            self.next = now + INTERVAL;
+            self.next_allowed_at = now + REPEAT_INTERVAL;
         }
         allows
     }
@@ -137,7 +137,7 @@ impl LogRateLimiter {
 impl Default for LogRateLimiter {
     fn default() -> Self {
         Self {
-            next: Instant::now(),
+            next_allowed_at: Instant::now(),
         }
     }
 }

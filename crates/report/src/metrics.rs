@@ -14,13 +14,13 @@ pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.
 
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::default);
 
-type Labels = [(&'static str, String); 1];
+type OneLabel = [(&'static str, String); 1];
 
 #[derive(Debug, Default)]
 pub struct Metrics {
-    phase: Family<Labels, Gauge>,
-    waiting: Family<Labels, Gauge>,
-    restart_step: Family<Labels, Gauge<f64, AtomicU64>>,
+    phase: Family<OneLabel, Gauge>,
+    waiting: Family<OneLabel, Gauge>,
+    restart_step: Family<OneLabel, Gauge<f64, AtomicU64>>,
     /// How many times convene made the running agent join a server.
     pub joins: Counter,
     /// The number of failed Kubernetes API requests.
@@ -77,13 +77,13 @@ impl Metrics {
         );
         registry.register(
             "waiting",
-            "1 for the reason why convene has not started the agent yet, if it is waiting",
+            "1 while convene delays the agent's start. The reason label identifies the cause",
             self.waiting.clone(),
         );
         let help = "The duration of each step of the last restart: lock (waiting for the restart \
-                    lock), voters (waiting until the other servers have quorum), leadership \
-                    (transferring leadership), service (removing the Pod from its Service) and \
-                    start (from startup until the server was ready)";
+                    lock), voters (waiting until the cluster would keep quorum without this \
+                    server), leadership (transferring leadership), service (removing the Pod from \
+                    its Service) and start (from startup until the server was ready)";
         registry.register("restart_step_seconds", help, self.restart_step.clone());
         registry.register(
             "joins",

@@ -6,16 +6,17 @@ use convene_consul::agent_config::AgentConfig;
 const PER_POD_SERVICES: u32 = 5;
 
 pub struct Hostnames {
-    /// The hostname that servers verify on each other, followed by the names of the `consul`
-    /// Service. A certificate that lacks any of them is reissued.
+    /// `server.DATACENTER.DOMAIN`, which servers verify on each other, followed by the names of the
+    /// `consul` Service. A certificate that lacks any of them is reissued.
     pub required: Vec<String>,
-    /// The required names, plus those of the other Services, of the Pods, and in Consul DNS.
+    /// The required names, plus the DNS names of the other Services and of the Pods, and the names
+    /// of the `consul` service in Consul DNS.
     pub all: Vec<String>,
 }
 
 impl Hostnames {
     pub fn new(agent: &AgentConfig, namespace: &str, cluster_domain: &str) -> Self {
-        let in_kubernetes = |host: &str| {
+        let kubernetes_dns_names = |host: &str| {
             [
                 host.to_owned(),
                 format!("{host}.{namespace}"),
@@ -24,13 +25,13 @@ impl Hostnames {
             ]
         };
         let mut required = vec![agent.servers_name()];
-        required.extend(in_kubernetes("consul"));
+        required.extend(kubernetes_dns_names("consul"));
 
         let mut all = required.clone();
-        all.extend(in_kubernetes("consul-server"));
+        all.extend(kubernetes_dns_names("consul-server"));
         for ordinal in 0..PER_POD_SERVICES {
-            all.extend(in_kubernetes(&format!("consul-server-{ordinal}")));
-            all.extend(in_kubernetes(&format!(
+            all.extend(kubernetes_dns_names(&format!("consul-server-{ordinal}")));
+            all.extend(kubernetes_dns_names(&format!(
                 "consul-server-{ordinal}.consul-server"
             )));
         }

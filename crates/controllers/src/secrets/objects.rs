@@ -48,8 +48,8 @@ impl StoredObject {
 
 impl ObjectStore {
     pub async fn secret(&self, name: &str) -> Result<Option<StoredObject>, Error> {
-        let found = self.0.get::<Secret>(name).await?;
-        Ok(found.map(|secret| {
+        let secret = self.0.get::<Secret>(name).await?;
+        Ok(secret.map(|secret| {
             let data = secret.data.unwrap_or_default().into_iter();
             let data = data.map(|(key, ByteString(value))| {
                 (key, String::from_utf8_lossy(&value).into_owned())
@@ -59,8 +59,8 @@ impl ObjectStore {
     }
 
     pub async fn config_map(&self, name: &str) -> Result<Option<StoredObject>, Error> {
-        let found = self.0.get::<ConfigMap>(name).await?;
-        Ok(found.map(|map| StoredObject::new(map.metadata, map.data.unwrap_or_default())))
+        let config_map = self.0.get::<ConfigMap>(name).await?;
+        Ok(config_map.map(|map| StoredObject::new(map.metadata, map.data.unwrap_or_default())))
     }
 
     /// Creates a Secret. Fails with [`Error::Conflict`] if it was created concurrently.
@@ -127,8 +127,9 @@ fn data_patch(old: &StoredObject, data: Value) -> Value {
     json!({"metadata": {"resourceVersion": old.resource_version}, "data": data})
 }
 
-fn check_created(kind: &str, name: &str, is_new: bool) -> Result<(), Error> {
-    if is_new {
+/// Logs a successful create. Returns a conflict if the object already existed.
+fn check_created(kind: &str, name: &str, was_created: bool) -> Result<(), Error> {
+    if was_created {
         info!("created the {kind} {name}");
         return Ok(());
     }

@@ -66,7 +66,7 @@ pub async fn ensure(
             token
         }
     };
-    let has_initial = server_secret.is_none() || initial_token.is_some();
+    let has_initial_management = server_secret.is_none() || initial_token.is_some();
     let previous_management = initial_token.filter(|token| *token != management);
     if previous_management.is_some() && !is_uuid(&management) {
         return Err(Error::Unusable(format!(
@@ -79,20 +79,20 @@ pub async fn ensure(
         let name = secret_name(policy);
         let token = match objects.secret(&name).await? {
             Some(secret) => agent_token(&secret)?,
-            None => Some(create(objects, &name, &management).await?),
+            None => Some(create_agent_token_secret(objects, &name, &management).await?),
         };
         agents.insert(policy.clone(), token.map(Secret));
     }
     Ok(Tokens {
         management: Secret(management),
-        has_initial_management: has_initial,
+        has_initial_management,
         previous_management: previous_management.map(Secret),
         agents,
     })
 }
 
-/// Replaces the management token in the Secret [`SERVER_ACL_SECRET`], even if that is
-/// user-provided, and preserves the rest of its config.
+/// Replaces the management token in the Secret [`SERVER_ACL_SECRET`], even if the user provided
+/// that Secret, and preserves the rest of its config.
 pub async fn replace_management_token(
     objects: &ObjectStore,
     old: &str,
@@ -110,9 +110,9 @@ pub async fn replace_management_token(
 }
 
 fn replace_in_hcl(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
-    let changed = hcl.replace(&format!("{old:?}"), &format!("{new:?}"));
-    if hcl_value(&changed, "acl.tokens.initial_management")?.as_deref() == Some(new) {
-        return Ok(changed);
+    let new_hcl = hcl.replace(&format!("{old:?}"), &format!("{new:?}"));
+    if hcl_value(&new_hcl, "acl.tokens.initial_management")?.as_deref() == Some(new) {
+        return Ok(new_hcl);
     }
     Err(Error::Unusable(format!(
         "the Secret {SERVER_ACL_SECRET} still has the old management token as \
@@ -121,14 +121,19 @@ fn replace_in_hcl(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
 }
 
 /// Creates the Secret `name` with a new agent token, and returns the token.
-async fn create(objects: &ObjectStore, name: &str, management: &str) -> Result<String, Error> {
+async fn create_agent_token_secret(
+    objects: &ObjectStore,
+    name: &str,
+    management: &str,
+) -> Result<String, Error> {
     let token = Uuid::new_v4().to_string();
-    let management = match name {
+    let management_setting = match name {
         SERVER_ACL_SECRET => format!(", initial_management = {management:?}"),
         _ => String::new(),
     };
     // The agent also uses its token for DNS queries.
-    let hcl = format!("acl {{ tokens {{ agent = {token:?}, dns = {token:?}{management} }} }}\n");
+    let hcl =
+        format!("acl {{ tokens {{ agent = {token:?}, dns = {token:?}{management_setting} }} }}\n");
     let data = ObjectData::from([
         (TOKEN_KEY.to_owned(), token.clone()),
         (CONFIG_KEY.to_owned(), hcl),
@@ -137,7 +142,8 @@ async fn create(objects: &ObjectStore, name: &str, management: &str) -> Result<S
     Ok(token)
 }
 
-/// Returns the agent token in a Secret. A user-provided Secret may only have it in `token.hcl`.
+/// Returns the agent token in a Secret. A user-provided Secret may lack the `token` key, so this
+/// falls back to `token.hcl`.
 fn agent_token(secret: &StoredObject) -> Result<Option<String>, Error> {
     match secret.text(TOKEN_KEY) {
         Some(token) => Ok(Some(token.to_owned())),
@@ -192,9 +198,9 @@ mod tests {
             ),
             format!("{{\"acl\": {{\"tokens\": {{\"initial_management\": \"{OLD}\"}}}}}}"),
         ] {
-            let changed = replace_in_hcl(&hcl, OLD, NEW).unwrap();
+            let new_hcl = replace_in_hcl(&hcl, OLD, NEW).unwrap();
             assert_eq!(
-                changed,
+                new_hcl,
                 hcl.replace(&format!("\"{OLD}\""), &format!("\"{NEW}\""))
             );
         }

@@ -48,9 +48,9 @@ struct Annotations<'a> {
 }
 
 /// Whether this metadata belongs to a service registered by `convene sync` or katalog-sync.
-pub fn is_synced(meta: &BTreeMap<String, String>) -> bool {
+pub fn is_managed_by_sync(meta: &BTreeMap<String, String>) -> bool {
     meta.get(SOURCE_META_KEY)
-        .is_some_and(|source| PREFIXES.iter().any(|(_, name)| source == name))
+        .is_some_and(|source| PREFIXES.iter().any(|(_, id_prefix)| source == id_prefix))
 }
 
 /// Returns the Pod's Consul readiness gates that are still closed.
@@ -61,28 +61,28 @@ pub fn closed_gates(pod: &Pod) -> Vec<&'static str> {
         .flat_map(|spec| spec.readiness_gates.iter().flatten());
     let closed = gates.filter(|gate| !has_condition(pod, &gate.condition_type));
     closed
-        .filter_map(|gate| GATES.into_iter().find(|ours| *ours == gate.condition_type))
+        .filter_map(|gate| GATES.into_iter().find(|name| *name == gate.condition_type))
         .collect()
 }
 
-/// Parses a Pod's annotations. Only a running Pod with an IP address has services.
-pub fn read(pod: &Pod) -> PodServices {
-    let mut found = PodServices::default();
-    let named = PREFIXES
+/// Parses a Pod's annotations into its services. Only a running Pod with an IP address has any.
+pub fn parse_services(pod: &Pod) -> PodServices {
+    let mut parsed = PodServices::default();
+    let prefixes = PREFIXES
         .into_iter()
-        .find(|(domain, _)| !split(annotation(pod, &format!("{domain}/service-names"))).is_empty());
-    let Some((domain, origin)) = named else {
+        .find(|(prefix, _)| !split(annotation(pod, &format!("{prefix}/service-names"))).is_empty());
+    let Some((annotation_prefix, service_id_prefix)) = prefixes else {
         if let Some(gate) = closed_gates(pod).first() {
-            found.errors.insert(format!(
+            parsed.errors.insert(format!(
                 "the readiness gate {gate} needs the annotation convene.dev/service-names"
             ));
         }
-        return found;
+        return parsed;
     };
     let annotations = Annotations {
         pod,
-        annotation_prefix: domain,
-        service_id_prefix: origin,
+        annotation_prefix,
+        service_id_prefix,
     };
     let phase = pod
         .status
@@ -93,11 +93,11 @@ pub fn read(pod: &Pod) -> PodServices {
         .copied()
         .filter(|_| phase == Some("Running"))
     else {
-        return found;
+        return parsed;
     };
-    found.is_ready =
-        !is_terminating(pod) && is_ready(pod, &split(annotations.get("container-exclude")));
-    let health = if found.is_ready {
+    parsed.is_ready = !is_terminating(pod)
+        && is_ready_except_for_consul(pod, &split(annotations.get("container-exclude")));
+    let health = if parsed.is_ready {
         Health::Passing
     } else {
         Health::Critical
@@ -112,30 +112,30 @@ pub fn read(pod: &Pod) -> PodServices {
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
             let allowed = "at most 63 letters, digits and dashes";
-            found.errors.insert(format!(
+            parsed.errors.insert(format!(
                 "Consul's DNS cannot resolve the service name {name:?}: use {allowed}"
             ));
         }
-        match annotations.service(&name, address, health, &mut found.errors) {
-            Ok(service) => found.services.push(service),
+        match annotations.service(&name, address, health, &mut parsed.errors) {
+            Ok(service) => parsed.services.push(service),
             Err(error) => {
-                found.is_ready = false;
-                found
+                parsed.is_ready = false;
+                parsed
                     .errors
                     .insert(format!("{error}, so the service {name} is not registered"));
             }
         }
     }
-    found
+    parsed
 }
 
 /// Whether all containers except the `excluded` ones are ready, and all readiness gates other than
 /// Consul's are open.
-fn is_ready(pod: &Pod, excluded: &[String]) -> bool {
+fn is_ready_except_for_consul(pod: &Pod, excluded: &[String]) -> bool {
     let Some((spec, status)) = pod.spec.as_ref().zip(pod.status.as_ref()) else {
         return false;
     };
-    let ready: Vec<&String> = status
+    let ready_containers: Vec<&String> = status
         .container_statuses
         .iter()
         .chain(&status.init_container_statuses)
@@ -148,9 +148,9 @@ fn is_ready(pod: &Pod, excluded: &[String]) -> bool {
         .iter()
         .flatten()
         .map(|gate| gate.condition_type.as_str());
-    containers(spec)
-        .all(|container| excluded.contains(&container.name) || ready.contains(&&container.name))
-        && gates.all(|gate| GATES.contains(&gate) || has_condition(pod, gate))
+    containers(spec).all(|container| {
+        excluded.contains(&container.name) || ready_containers.contains(&&container.name)
+    }) && gates.all(|gate| GATES.contains(&gate) || has_condition(pod, gate))
 }
 
 /// Returns the long-running containers: regular containers and native sidecars.
@@ -175,7 +175,7 @@ impl Annotations<'_> {
 
     /// Returns the annotation for one service, such as `service-port-web`, or else the annotation
     /// for all of the Pod's services, such as `service-port`.
-    fn get_for(&self, name: &str, service: &str) -> Option<&str> {
+    fn get_for_service(&self, name: &str, service: &str) -> Option<&str> {
         self.get(&format!("{name}-{service}"))
             .or_else(|| self.get(name))
     }
@@ -189,7 +189,7 @@ impl Annotations<'_> {
         health: Health,
         errors: &mut AnnotationErrors,
     ) -> Result<Service, String> {
-        let (namespace, pod) = (
+        let (namespace, pod_name) = (
             self.pod.namespace().unwrap_or_default(),
             self.pod.name_any(),
         );
@@ -202,11 +202,15 @@ impl Annotations<'_> {
             BTreeMap::from(built_in.map(|(key, value)| (key.to_owned(), value.to_owned())));
         // Prometheus and consul-template configs may select services by these katalog-sync keys.
         if self.service_id_prefix == "katalog-sync" {
-            let link = format!("{namespace}/{pod}");
-            let keys = [("link", &link), ("namespace", &namespace), ("pod", &pod)];
+            let link = format!("{namespace}/{pod_name}");
+            let keys = [
+                ("link", &link),
+                ("namespace", &namespace),
+                ("pod", &pod_name),
+            ];
             meta.extend(keys.map(|(key, value)| (format!("external-k8s-{key}"), value.clone())));
         }
-        for pair in split(self.get_for("service-meta", name)) {
+        for pair in split(self.get_for_service("service-meta", name)) {
             match pair.split_once(':') {
                 Some((key, value)) => {
                     _ = meta
@@ -219,7 +223,7 @@ impl Annotations<'_> {
             }
         }
         let forced_health = self
-            .get_for("service-health", name)
+            .get_for_service("service-health", name)
             .filter(|_| !is_terminating(self.pod));
         let health = forced_health
             .map_or(Ok(health), |text| serde_json::from_value(json!(text)))
@@ -235,11 +239,11 @@ impl Annotations<'_> {
                 DEFAULT_TTL
             });
         Ok(Service {
-            id: format!("{}_{name}_{namespace}_{pod}", self.service_id_prefix),
+            id: format!("{}_{name}_{namespace}_{pod_name}", self.service_id_prefix),
             name: name.to_owned(),
             address,
             port: self.port(name)?,
-            tags: split(self.get_for("service-tags", name)),
+            tags: split(self.get_for_service("service-tags", name)),
             meta,
             ttl: ttl.max(MIN_TTL),
             health,
@@ -249,7 +253,7 @@ impl Annotations<'_> {
     /// Resolves the `service-port` annotation, which is a number or a container port's name.
     /// Defaults to the Pod's first port, or 0 if it has none.
     fn port(&self, service: &str) -> Result<u16, String> {
-        let name = self.get_for("service-port", service);
+        let name = self.get_for_service("service-port", service);
         if let Some(number) = name.and_then(|text| text.parse().ok()) {
             return Ok(number);
         }
@@ -297,14 +301,14 @@ mod tests {
         })
     }
 
-    fn read_json(pod: &Value) -> PodServices {
-        read(&serde_json::from_value(pod.clone()).unwrap())
+    fn parse_json(pod: &Value) -> PodServices {
+        parse_services(&serde_json::from_value(pod.clone()).unwrap())
     }
 
     /// Returns each service's name, port and tags, and the number of annotation errors.
     fn summary(annotations: Value) -> (Vec<String>, usize) {
-        let found = read_json(&pod(annotations));
-        let services = found.services.iter().map(|service| {
+        let parsed = parse_json(&pod(annotations));
+        let services = parsed.services.iter().map(|service| {
             format!(
                 "{}:{} {}",
                 service.name,
@@ -312,7 +316,7 @@ mod tests {
                 service.tags.join("|")
             )
         });
-        (services.collect(), found.errors.len())
+        (services.collect(), parsed.errors.len())
     }
 
     #[test]
@@ -359,17 +363,17 @@ mod tests {
             ),
         ] {
             for domain in ["convene.dev", "katalog-sync.wish.com"] {
-                let named = annotations.as_object().unwrap().iter();
-                let named: Value = named
+                let prefixed = annotations.as_object().unwrap().iter();
+                let prefixed: Value = prefixed
                     .map(|(name, value)| (format!("{domain}/service-{name}"), value.clone()))
                     .collect();
                 assert_eq!(
-                    summary(named.clone()),
+                    summary(prefixed.clone()),
                     (
                         services.iter().map(ToString::to_string).collect(),
                         error_count
                     ),
-                    "{named}"
+                    "{prefixed}"
                 );
             }
         }
@@ -384,7 +388,7 @@ mod tests {
         });
         let mut pod = pod(annotations);
         pod["status"]["podIPs"] = json!([{"ip": "fd00::1"}, {"ip": "10.1.2.3"}]);
-        let service = read_json(&pod).services.remove(0);
+        let service = parse_json(&pod).services.remove(0);
         assert_eq!(service.id, "katalog-sync_web_shop_web-1");
         assert_eq!(
             (service.address.to_string().as_str(), service.ttl.as_secs()),
@@ -397,19 +401,19 @@ mod tests {
             ),
             ("1.2", "http://x:1")
         );
-        let link =
+        let pod_meta =
             ["link", "namespace", "pod"].map(|key| &service.meta[&format!("external-k8s-{key}")]);
-        assert_eq!(link, ["shop/web-1", "shop", "web-1"]);
-        assert!(is_synced(&service.meta));
-        assert!(is_synced(&BTreeMap::from([(
+        assert_eq!(pod_meta, ["shop/web-1", "shop", "web-1"]);
+        assert!(is_managed_by_sync(&service.meta));
+        assert!(is_managed_by_sync(&BTreeMap::from([(
             SOURCE_META_KEY.to_owned(),
             "katalog-sync".to_owned()
         )])));
         assert!(
-            !is_synced(&BTreeMap::from([(
+            !is_managed_by_sync(&BTreeMap::from([(
                 SOURCE_META_KEY.to_owned(),
                 "nomad".to_owned()
-            )])) && !is_synced(&BTreeMap::new())
+            )])) && !is_managed_by_sync(&BTreeMap::new())
         );
     }
 
@@ -423,7 +427,7 @@ mod tests {
             pod["status"][list][index]["ready"] = json!(false);
             pod
         };
-        let with = |change: Value| {
+        let pod_with = |change: Value| {
             let mut pod = pod(
                 json!({"convene.dev/service-names": "web", "convene.dev/service-health-api": "critical"}),
             );
@@ -441,36 +445,36 @@ mod tests {
         let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         let (passing, critical) = (Some(Health::Passing), Some(Health::Critical));
         for (pod, health) in [
-            (with(json!({})), passing),
+            (pod_with(json!({})), passing),
             (not_ready("containerStatuses", 0), critical),
             (not_ready("containerStatuses", 1), passing),
             (not_ready("initContainerStatuses", 0), critical),
-            (with(json!({"metadata": deleted})), critical),
+            (pod_with(json!({"metadata": deleted})), critical),
             (
-                with(
+                pod_with(
                     json!({"metadata": {"annotations": forced_health}, "status": {"containerStatuses": []}}),
                 ),
                 passing,
             ),
             (
-                with(
+                pod_with(
                     json!({"metadata": {"annotations": forced_health, "deletionTimestamp": "2026-01-01T00:00:00Z"}}),
                 ),
                 critical,
             ),
-            (with(other_gate.clone()), critical),
+            (pod_with(other_gate.clone()), critical),
             (
-                with(
+                pod_with(
                     json!({"spec": other_gate["spec"], "status": {"conditions": [{"type": "aws", "status": "True"}]}}),
                 ),
                 passing,
             ),
-            (with(json!({"status": {"phase": "Succeeded"}})), None),
-            (with(json!({"status": {"phase": "Pending"}})), None),
-            (with(json!({"status": {"podIPs": []}})), None),
+            (pod_with(json!({"status": {"phase": "Succeeded"}})), None),
+            (pod_with(json!({"status": {"phase": "Pending"}})), None),
+            (pod_with(json!({"status": {"podIPs": []}})), None),
         ] {
             assert_eq!(
-                read_json(&pod)
+                parse_json(&pod)
                     .services
                     .first()
                     .map(|service| service.health),
@@ -495,8 +499,8 @@ mod tests {
                 closed_gates(&serde_json::from_value(pod.clone()).unwrap()),
                 [gate]
             );
-            let found = read_json(&pod);
-            assert_eq!((found.errors.len(), found.is_ready), (1, false));
+            let parsed = parse_json(&pod);
+            assert_eq!((parsed.errors.len(), parsed.is_ready), (1, false));
             pod["status"]["conditions"] = json!([{"type": gate, "status": "True"}]);
             assert!(closed_gates(&serde_json::from_value(pod.clone()).unwrap()).is_empty());
         }

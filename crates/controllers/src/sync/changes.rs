@@ -19,8 +19,8 @@ pub type Rejections = BTreeMap<String, Rejection>;
 pub struct Rejection {
     /// The rejected service definition. `None` for a rejected deregistration.
     pub service: Option<Service>,
-    pub first: Instant,
-    pub last: Instant,
+    pub first_rejected_at: Instant,
+    pub last_rejected_at: Instant,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,44 +49,51 @@ pub fn changes<'a>(
     desired: &'a BTreeMap<String, Service>,
     registered: &'a BTreeMap<String, RegisteredService>,
     sent: &AcceptedServices,
-    rejected: &Rejections,
+    rejections: &Rejections,
     now: Instant,
 ) -> Vec<ServiceChange<'a>> {
-    let change = |service: &'a Service| {
-        let found = registered.get(&service.id);
+    let change_for = |service: &'a Service| {
+        let registration = registered.get(&service.id);
         let sent = sent
             .get(&service.id)
-            .filter(|_| found.is_some_and(|found| found.matches(service)));
-        // Ignore the health here, because a change of health needs no new registration.
-        match sent.filter(|(sent, _)| {
+            .filter(|_| registration.is_some_and(|registration| registration.matches(service)));
+        // Compare the definitions without their health, because a change of health needs no new
+        // registration.
+        match sent.filter(|(last_sent, _)| {
             Service {
                 health: service.health,
-                ..sent.clone()
+                ..last_sent.clone()
             } == *service
         }) {
             None => Some(ServiceChange::Register(service)),
             // Refresh after a third of the TTL, so that a failed update can be retried before the
             // check expires.
-            Some((sent, at)) if sent.health != service.health || now - *at >= service.ttl / 3 => {
+            Some((last_sent, sent_at))
+                if last_sent.health != service.health || now - *sent_at >= service.ttl / 3 =>
+            {
                 Some(ServiceChange::Update(service))
             }
             Some(_) => None,
         }
     };
-    let stale = registered
+    let deregistrations = registered
         .keys()
         .filter(|id| !desired.contains_key(*id))
         .map(|id| ServiceChange::Deregister(id));
-    let changes = desired.values().filter_map(change).chain(stale);
-    // Exponential backoff: the delay equals the time between the first and the last rejection. A
-    // transient rejection, such as from an agent with ACLs that has not joined the cluster yet, is
-    // therefore retried soon.
+    let changes = desired
+        .values()
+        .filter_map(change_for)
+        .chain(deregistrations);
+    // Exponential backoff: the delay equals the time between the first and the last rejection, so
+    // it doubles with each attempt. A transient rejection, such as from an agent with ACLs that has
+    // not joined the cluster yet, is therefore retried soon.
     changes
         .filter(|change| {
             let (id, service) = change.id_and_service();
-            rejected.get(id).is_none_or(|rejection| {
+            rejections.get(id).is_none_or(|rejection| {
                 rejection.service.as_ref() != service
-                    || now - rejection.last >= MAX_BACKOFF.min(rejection.last - rejection.first)
+                    || now - rejection.last_rejected_at
+                        >= MAX_BACKOFF.min(rejection.last_rejected_at - rejection.first_rejected_at)
             })
         })
         .collect()
@@ -129,7 +136,7 @@ mod tests {
     fn sends_only_the_difference() {
         let now = Instant::now() + TTL;
         let desired = service(Health::Passing, 1);
-        let (fresh, old) = (Duration::from_secs(1), TTL / 3);
+        let (recent, due_for_refresh) = (Duration::from_secs(1), TTL / 3);
         let sent = |health, port, age| Some((service(health, port), age));
         let (register, update) = (
             Some(ServiceChange::Register(&desired)),
@@ -139,13 +146,13 @@ mod tests {
             (None, None, register),
             // `sync` has just started and has no record of the service, so it registers it again.
             (Some(1), None, register),
-            (None, sent(Health::Passing, 1, fresh), register),
-            (Some(1), sent(Health::Passing, 2, fresh), register),
+            (None, sent(Health::Passing, 1, recent), register),
+            (Some(1), sent(Health::Passing, 2, recent), register),
             // Another API client overwrote the registration.
-            (Some(-1), sent(Health::Passing, 1, fresh), register),
-            (Some(1), sent(Health::Passing, 1, fresh), None),
-            (Some(1), sent(Health::Passing, 1, old), update),
-            (Some(1), sent(Health::Critical, 1, fresh), update),
+            (Some(-1), sent(Health::Passing, 1, recent), register),
+            (Some(1), sent(Health::Passing, 1, recent), None),
+            (Some(1), sent(Health::Passing, 1, due_for_refresh), update),
+            (Some(1), sent(Health::Critical, 1, recent), update),
         ] {
             let registered = port.map(|port| ("web".to_owned(), registration(port)));
             let registered = registered.into_iter().collect();
@@ -173,12 +180,11 @@ mod tests {
 
     #[test]
     fn rejected_changes_back_off() {
-        let first = Instant::now();
+        let first_rejected_at = Instant::now();
         let registered = BTreeMap::from([("web".to_owned(), registration(1))]);
         let rejected_port = |port| Some(service(Health::Passing, port));
-        // `lasted` is how long the change has been failing, and `ago` is the time since the last
-        // attempt, both in seconds.
-        for (rejected, lasted, ago, is_sent) in [
+        // `failing_for` and `since_last_attempt` are in seconds.
+        for (rejected_service, failing_for, since_last_attempt, is_sent) in [
             (rejected_port(1), 0, 0, true),
             (rejected_port(1), 8, 7, false),
             (rejected_port(1), 8, 8, true),
@@ -190,25 +196,27 @@ mod tests {
             (None, 8, 7, false),
             (None, 8, 8, true),
         ] {
-            let desired = rejected.as_ref().map(|_| service(Health::Passing, 1));
+            let desired = rejected_service
+                .as_ref()
+                .map(|_| service(Health::Passing, 1));
             let desired = desired.map(|service| (service.id.clone(), service));
-            let last = first + Duration::from_secs(lasted);
+            let last_rejected_at = first_rejected_at + Duration::from_secs(failing_for);
             let rejection = Rejection {
-                service: rejected,
-                first,
-                last,
+                service: rejected_service,
+                first_rejected_at,
+                last_rejected_at,
             };
-            let rejected = BTreeMap::from([("web".to_owned(), rejection)]);
-            let now = last + Duration::from_secs(ago);
+            let rejections = BTreeMap::from([("web".to_owned(), rejection)]);
+            let now = last_rejected_at + Duration::from_secs(since_last_attempt);
             let desired = desired.into_iter().collect();
             let changes = changes(
                 &desired,
                 &registered,
                 &AcceptedServices::new(),
-                &rejected,
+                &rejections,
                 now,
             );
-            assert_eq!(!changes.is_empty(), is_sent, "{rejected:?}");
+            assert_eq!(!changes.is_empty(), is_sent, "{rejections:?}");
         }
     }
 }

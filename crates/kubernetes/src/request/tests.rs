@@ -71,8 +71,9 @@ fn response(status: u16, headers: &str, body: &str) -> String {
 }
 
 /// Responds after `UNRESPONSIVE_TIMEOUT` but within `TIMEOUT`. A request that contains `webhook`
-/// takes longer than `TIMEOUT`, and one that contains `unresponsive` gets no response.
-fn slow(_: usize, request: &str) -> String {
+/// takes longer than `TIMEOUT`, one with `busy` gets a 429, and one with `unresponsive` gets no
+/// response.
+fn respond_slowly(_: usize, request: &str) -> String {
     while request.contains("unresponsive") {
         thread::park();
     }
@@ -89,7 +90,7 @@ fn slow(_: usize, request: &str) -> String {
 
 #[tokio::test]
 async fn unresponsive_pod_does_not_shorten_the_timeout_of_others() {
-    let kube = Mock::start(slow).client(Retry::Never);
+    let kube = Mock::start(respond_slowly).client(Retry::Never);
     for _ in 0..2 {
         let error = kube.get_from_pod("unresponsive:1", "/").await.unwrap_err();
         assert!(!error.is_throttled());
@@ -99,7 +100,7 @@ async fn unresponsive_pod_does_not_shorten_the_timeout_of_others() {
 
 #[tokio::test]
 async fn only_writes_wait_for_admission_webhooks() {
-    let mock = Mock::start(slow);
+    let mock = Mock::start(respond_slowly);
     let (reader, writer) = (mock.client(Retry::Never), mock.client(Retry::Never));
     let patch = json!({});
     let (read, written) = tokio::join!(
@@ -111,7 +112,7 @@ async fn only_writes_wait_for_admission_webhooks() {
 
 #[tokio::test]
 async fn throttling_is_not_reported_as_a_timeout() {
-    let kube = Mock::start(slow).client(Retry::Backoff);
+    let kube = Mock::start(respond_slowly).client(Retry::Backoff);
     let error = kube.get::<Pod>("busy").await.unwrap_err();
     assert!(error.is_throttled());
     assert!(error.to_string().contains("too many requests"), "{error}");
@@ -190,15 +191,15 @@ async fn list_is_complete_or_fails() {
     }
 }
 
-/// The built-in resolver maps every name below `localhost` to loopback without a DNS query
-/// (RFC 6761). glibc's resolver does not.
-const BUILT_IN_NAME: &str = "api.localhost.";
+/// A name that shows which resolver is in use. convene's resolver maps every name below `localhost`
+/// to loopback without a DNS query (RFC 6761), whereas glibc's does not.
+const LOOPBACK_NAME: &str = "api.localhost.";
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn api_server_is_resolved_without_libc() {
     let mock = Mock::start(|_, _| response(200, "", "{}"));
-    let config = config(&format!("{BUILT_IN_NAME}:{}", mock.address.port()));
+    let config = config(&format!("{LOOPBACK_NAME}:{}", mock.address.port()));
     let pod = client(&config, Retry::Never).get::<Pod>("a").await;
     assert!(pod.unwrap().is_some());
 }
@@ -208,7 +209,7 @@ async fn api_server_is_resolved_without_libc() {
 async fn proxy_is_resolved_without_libc_and_gets_its_credentials() {
     let proxy = Mock::start(|_, _| response(502, "", ""));
     let url = format!(
-        "http://user:p%40ss@{BUILT_IN_NAME}:{}",
+        "http://user:p%40ss@{LOOPBACK_NAME}:{}",
         proxy.address.port()
     );
     let mut config = config("cluster.test:6443");
