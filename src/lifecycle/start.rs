@@ -8,7 +8,8 @@
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it.
 //! 5. `old_address` makes the peers' gossip accept a new address.
-//! 6. `delete_one_shot_files` deletes the `START_NOW` file and Consul's `server_metadata.json`.
+//! 6. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
+//!    and Consul's `server_metadata.json`.
 //! 7. `render` writes the agent's config.
 //!
 //! The steps are idempotent: a second run with the same inputs writes the same files.
@@ -107,7 +108,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     warn_if_token_missing(&context.config);
     let address = wait_for_address(context).await?;
     let mut own_ips = context.config.own_addresses();
-    own_ips.extend(address.ip.iter().chain(&address.service));
+    own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
     identity::warn_if_node_id_changed(&facts);
     if start.rule == Rule::Vote {
@@ -132,7 +133,7 @@ async fn wait_for_start<'a>(
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
     let predicted_crash = pending_recovery::predicted_crash(context);
-    let mut has_announced = false;
+    let mut has_announced_predecessor = false;
     loop {
         let mut marker = read_marker(context).await;
         if !context.data.has_raft_data()? {
@@ -147,14 +148,14 @@ async fn wait_for_start<'a>(
             progress.wait(blocker.clone()).await;
             continue;
         }
-        // The announcement can put the predecessor back into the Raft configuration, so observe
-        // again before acting on a decision.
-        if !has_announced
+        // Announcing in gossip that the predecessor (this server's previous Raft peer) has left can
+        // put it back into the Raft configuration, so observe again before acting on a decision.
+        if !has_announced_predecessor
             && replaces_predecessor(&decide(&facts))
             && let Some(advertise) = address.ip
             && old_address::announce_dead_predecessor(context, &facts, advertise, own_ips).await
         {
-            has_announced = true;
+            has_announced_predecessor = true;
             continue;
         }
         let mut decision = decide_start(context, &facts).await?;
@@ -228,19 +229,20 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     let mut progress = WaitReporter::new(context);
     loop {
         let state = data.state()?;
-        let pending = match advertise::find(config, &context.kube, state.as_ref()).await {
+        let blocker = match advertise::find(config, &context.kube, state.as_ref()).await {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
-            found => return found,
+            result => return result,
         };
-        if is_start_forced(context, &pending).await? {
-            return Ok(advertise::of_pod(config, Vec::new()));
+        if is_start_forced(context, &blocker).await? {
+            return Ok(advertise::without_service(config, Vec::new()));
         }
-        progress.wait_and_suggest_start_now(pending).await;
+        progress.wait_and_suggest_start_now(blocker).await;
     }
 }
 
-/// Records whether this empty server's data is permanently lost, and returns the updated marker. A
-/// failure is safe, because the marker then still treats the data as recoverable.
+/// Records whether this empty server's data is permanently lost, and returns the updated marker.
+/// Returns `None` if no cluster has formed or if recording fails, which is safe, because the marker
+/// then still treats the data as recoverable.
 async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
     let formed_marker = marker.marker().filter(|marker| marker.formed)?;
     let deleted_pvc_uid = deleted_claim(context, formed_marker, &context.config.pod_name)
@@ -295,7 +297,7 @@ async fn is_start_forced(context: &Context, blocker: &Failure) -> Result<bool, F
 
 /// Warns that the cluster continues with the data of a minority of its servers.
 async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
-    let (with_data, why) = match facts.marker.marker() {
+    let (peers_with_data, why) = match facts.marker.marker() {
         Some(marker) => (
             servers_with_data(marker, &facts.discovery),
             "its PersistentVolumeClaim was deleted",
@@ -305,7 +307,7 @@ async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
             "its volume is empty, and all other voters have responded",
         ),
     };
-    let names: Vec<&str> = with_data
+    let names: Vec<&str> = peers_with_data
         .iter()
         .map(|(peer, _)| peer.node_name.as_deref().unwrap_or(&peer.name))
         .collect();
@@ -325,15 +327,15 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
     let discovery = find_for_client(&context.config, &context.kube).await;
     let address = advertise::for_client(&context.config);
-    let persisted = update_volume(context, |volume| {
+    let write_result = update_volume(context, |volume| {
         // Prefer the configured node ID, then the stored one, then one derived from the node name.
         // With none of these, Consul chooses its own.
-        let old = volume.node_id.take();
-        let new = old.or_else(|| context.config.client_node_id());
-        volume.node_id = context.config.agent.node_id().or(new);
+        let stored_id = volume.node_id.take();
+        let fallback_id = stored_id.or_else(|| context.config.client_node_id());
+        volume.node_id = context.config.agent.node_id().or(fallback_id);
         volume.state = Some(state_to_persist(context, &address, None));
     });
-    persisted.or_else(|failure| handle_unwritable_volume(context, failure))?;
+    write_result.or_else(|failure| handle_unwritable_volume(context, failure))?;
     delete_one_shot_files(context)?;
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {
@@ -347,7 +349,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
 /// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
 /// cluster that was down for a week would never come back. Deleting the file disables Consul's
 /// protection against stale servers, and convene can detect them only if it has a cluster marker.
-/// If the user sets `server_rejoin_age_max`, the file is kept.
+/// So a user who wants that protection sets `server_rejoin_age_max`, and the file is then kept.
 fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
     if let Err(error) = data.delete_file(START_NOW) {

@@ -42,7 +42,8 @@ pub async fn complete_recovery(
     let argv = command.words_with_final_argument(last_flag);
     let (wrapper, agent) = argv.split_at(command.wrapper_word_count());
     let recovery = apply_peers_json(wrapper, agent, data, config).await?;
-    // Retry only if a wrapper may be at fault. Codes from 128 up mean death by a signal.
+    // Retry without `env` only if a wrapper may have rejected it. That is not the case for exit
+    // codes from 128 up, which mean death by a signal.
     if wrapper.is_empty() || !matches!(recovery, RecoveryOutcome::Failed(..128)) {
         return Ok(recovery);
     }
@@ -73,7 +74,8 @@ pub async fn apply_peers_json(
         "ports": {"serf_lan": address.port(), "serf_wan": -1},
     });
     let mut command = wrapper.to_vec();
-    // The wrapper may set these variables for its own requests, so `env` overrides them afterwards.
+    // The wrapper may set `CONSUL_HTTP_ADDR` and `CONSUL_HTTP_SSL` for its own requests. Insert
+    // `env` between the wrapper and the agent, so that the agent still uses the stand-in.
     if !wrapper.is_empty() {
         let api = format!("CONSUL_HTTP_ADDR=http://{address}");
         command.extend(["env", &api, "CONSUL_HTTP_SSL=false"].map(OsString::from));
@@ -94,11 +96,11 @@ pub async fn apply_peers_json(
 /// Waits until Consul deletes `peers.json`, which is the last step of a recovery.
 async fn until_applied(agent: &mut Process, data: &DataDir) -> Result<RecoveryOutcome, Failure> {
     loop {
-        let exited = agent.reap();
+        let exit_code = agent.reap();
         if !peers_json::exists(data)? {
             return Ok(RecoveryOutcome::Complete);
         }
-        if let Some(code) = exited {
+        if let Some(code) = exit_code {
             return Ok(RecoveryOutcome::Failed(code));
         }
         sleep(POLL_INTERVAL).await;

@@ -48,7 +48,7 @@ impl StandIn {
     ///
     /// The agent finds the stand-in through `CONSUL_HTTP_ADDR`, which a wrapper, a watch or a
     /// script check would inherit and mistake for the real API. Returns `None` if the command may
-    /// run any of those, for a client, or if no port can be bound.
+    /// run any of those, if the agent is a client, or if no port can be bound.
     pub async fn for_start(command: &AgentCommand, config: &Config) -> Option<Self> {
         if config.role == Role::Client || command.runs_other_programs() {
             log_start_without_stand_in(config);

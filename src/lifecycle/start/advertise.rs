@@ -21,13 +21,14 @@ use tracing::warn;
 /// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
 /// seconds.
 const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(15);
-/// The shorter timeout for a Service that did not work at an earlier start. It may share the Pod's
-/// name by coincidence.
+/// The shorter timeout for a Service that did not work at an earlier start. Such a Service may be
+/// unrelated, and share the Pod's name by coincidence.
 const UNLIKELY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout per connection attempt. Packets are dropped while kube-proxy programs a Service, so
 /// reconnecting is faster than waiting for a retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// The address that the agent advertises to its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Advertised {
     /// `None` if Consul chooses the address.
@@ -35,7 +36,7 @@ pub struct Advertised {
     /// Whether the address stays the same when the Pod is replaced.
     pub outlives_pod: bool,
     /// All addresses of the per-Pod Service. Peers may still list this server at any of them.
-    pub service: Vec<IpAddr>,
+    pub service_ips: Vec<IpAddr>,
 }
 
 /// Determines the address to advertise, and waits until the server can connect to itself there. A
@@ -48,20 +49,20 @@ pub async fn find(
 ) -> Result<Advertised, Failure> {
     // Outside a StatefulSet, a Service with the Pod's name is a coincidence.
     if config.ordinal.is_none() || config.advertise != Advertise::Auto {
-        return Ok(of_pod(config, Vec::new()));
+        return Ok(without_service(config, Vec::new()));
     }
     let previous_ip = state
         .filter(|state| state.outlives_pod)
         .and_then(|state| state.advertise);
-    let service = match service_addresses(config, kube, &config.pod_name).await {
+    let service_ips = match service_addresses(config, kube, &config.pod_name).await {
         // A Service without an address is fatal only at the first start. Later, the server keeps
         // its previous address.
         Ok(PerPodService {
             problem: Some(failure),
             ..
         }) if state.is_none() => return Err(failure),
-        // Also keep the previous address if only DNS responded, because DNS does not return load
-        // balancer addresses.
+        // Also keep the previous address if the API failed and only DNS responded, because DNS does
+        // not return load balancer addresses.
         Ok(PerPodService {
             problem,
             addresses,
@@ -77,8 +78,8 @@ pub async fn find(
             previous_ip.into_iter().collect()
         }
     };
-    let Some(ip) = service.first().copied() else {
-        return Ok(of_pod(config, service));
+    let Some(ip) = service_ips.first().copied() else {
+        return Ok(without_service(config, service_ips));
     };
     if ip.is_ipv6() != config.uses_ipv6() && previous_ip != Some(ip) {
         warn!(
@@ -87,7 +88,7 @@ pub async fn find(
              Pod's address instead. Set ipFamilyPolicy: PreferDualStack in that Service",
             config.pod_name
         );
-        return Ok(of_pod(config, service));
+        return Ok(without_service(config, service_ips));
     }
     if config.overrides.get("advertise_addr").is_some() {
         warn!(
@@ -96,21 +97,21 @@ pub async fn find(
              the server leaves the cluster at each restart: remove that flag from the commands of \
              both containers"
         );
-        return Ok(of_pod(config, service));
+        return Ok(without_service(config, service_ips));
     }
-    // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
-    // as soon as the Service routes to the new Pod.
     let service_worked_before = state.is_none_or(|state| state.outlives_pod);
     let limit = if service_worked_before {
         SERVICE_READY_TIMEOUT
     } else {
         UNLIKELY_SERVICE_TIMEOUT
     };
+    // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
+    // as soon as the Service routes to the new Pod.
     if previous_ip == Some(ip) || is_self_reachable(config, ip, limit).await {
         return Ok(Advertised {
             ip: Some(ip),
             outlives_pod: true,
-            service,
+            service_ips,
         });
     }
     warn!(
@@ -120,24 +121,24 @@ pub async fn find(
          matches only this Pod",
         config.pod_name, config.server_port
     );
-    Ok(of_pod(config, service))
+    Ok(without_service(config, service_ips))
 }
 
-/// Advertises the Pod IP, or the configured address. `service` holds the addresses of the per-Pod
-/// Service, if any, because peers may still list this server there.
-pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Advertised {
+/// Advertises the Pod IP or the configured address, instead of a Service's. `service_ips` holds the
+/// addresses of the per-Pod Service, if any, because peers may still list this server there.
+pub fn without_service(config: &Config, service_ips: Vec<IpAddr>) -> Advertised {
     Advertised {
         ip: match config.advertise {
             Advertise::Given(ip) => ip,
             Advertise::Auto => config.pod_ips.first().copied(),
         },
         outlives_pod: config.namespace.is_none(),
-        service,
+        service_ips,
     }
 }
 
-/// Chooses a client agent's address. Consul detects IPv4 addresses, but IPv6 addresses only if they
-/// are public.
+/// Chooses a client agent's address. Consul detects IPv4 addresses itself, but IPv6 addresses only
+/// if they are public, so convene sets the address only for IPv6.
 pub fn for_client(config: &Config) -> Advertised {
     let must_configure = config.uses_ipv6() && config.advertise == Advertise::Auto;
     Advertised {
@@ -170,7 +171,7 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
         format!("{EMPTY_GREETING}{}\n", config.node_name)
     };
     let addresses = match config.advertise.given() {
-        Some(given) => vec![given],
+        Some(configured_ip) => vec![configured_ip],
         None => config
             .pod_ips
             .iter()

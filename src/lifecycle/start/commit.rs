@@ -23,23 +23,24 @@ pub(super) async fn record_start(
     facts: &StartFacts<'_>,
     address: &Advertised,
 ) -> Result<Decision, Failure> {
-    // An earlier agent may have left snapshots without a log.
+    // An earlier agent may have left snapshots without a log. Archive them, so that the server
+    // really starts empty.
     if !facts.volume.has_data && context.data.has_raft_files()? {
         archive(&context.data)?;
     }
-    let starting = AgentStart {
+    let agent_start = AgentStart {
         archive: start.archive,
         votes: match start.rule {
             Rule::Vote | Rule::Bootstrap => true,
             Rule::StartNow => inherits_vote(facts),
             _ => false,
         },
-        node_id: node_id(context, start, &facts.discovery),
+        node_id: node_id_source(context, start, &facts.discovery),
         cluster_id: new_id(),
         settings: state_to_persist(context, address, start.bootstrap_expect),
     };
     let was_marker_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
-    match try_record_start(context, start, &starting, facts).await {
+    match try_record_start(context, start, &agent_start, facts).await {
         Ok(decision) => return Ok(decision),
         Err(record::Error::Volume(error)) if !start.archive => {
             handle_unwritable_volume(context, error)?
@@ -58,20 +59,20 @@ pub(super) async fn record_start(
     Ok(Decision::Start(start))
 }
 
-/// Retries on write conflicts, for as long as the start remains valid.
+/// Records the start, and retries on write conflicts for as long as the start remains valid.
 async fn try_record_start(
     context: &Context,
     start: StartPlan,
-    starting: &AgentStart,
+    agent_start: &AgentStart,
     facts: &StartFacts<'_>,
 ) -> Result<Decision, record::Error> {
     let mut facts = facts.clone();
     if !needs_marker(start, &facts) {
-        record_on(context, facts.marker, |ledger| ledger.start(starting)).await?;
+        record_on(context, facts.marker, |ledger| ledger.start(agent_start)).await?;
         return Ok(Decision::Start(start));
     }
     loop {
-        facts.marker = match try_record(context, facts.marker, |ledger| ledger.start(starting))
+        facts.marker = match try_record(context, facts.marker, |ledger| ledger.start(agent_start))
             .await?
         {
             RecordOutcome::Done(_) => return Ok(Decision::Start(start)),
@@ -111,7 +112,7 @@ fn recheck(start: StartPlan, facts: &StartFacts<'_>) -> Decision {
 }
 
 /// Returns the source of this server's node ID if it starts empty.
-fn node_id(context: &Context, start: StartPlan, discovery: &Discovery) -> NodeIdSource {
+fn node_id_source(context: &Context, start: StartPlan, discovery: &Discovery) -> NodeIdSource {
     let agent = &context.config.agent;
     if let Some(id) = agent.node_id() {
         NodeIdSource::Configured(id)
@@ -133,7 +134,8 @@ pub(super) fn state_to_persist(
 ) -> PersistedState {
     let config = &context.config;
     let ordinal = config.ordinal.as_ref();
-    // An unreadable config file may override any default.
+    // An unreadable config file may override any default, so don't persist settings that rely on a
+    // default in that case.
     let is_config_complete = !config.has_unread_files;
     let is_port_known = is_config_complete || config.agent.get("ports.server").is_some();
     PersistedState {

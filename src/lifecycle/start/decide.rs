@@ -4,8 +4,8 @@
 //! lost its data. The *marker* is the [cluster marker](crate::lifecycle::cluster::marker).
 //!
 //! Raft is safe for any server that still has its log and its votes. Only a server that has lost
-//! them is held back, and only while another server still has its own. [`decide`] evaluates these
-//! rules in order, and the first match wins. The [`Rule`] is logged.
+//! them is held back, and only while another server still has its own. [`decide`] evaluates the
+//! rules below in order, and the first match wins. The [`Rule`] is logged.
 //!
 //! | rule | the server's volume | decision |
 //! |---|---|---|
@@ -64,7 +64,8 @@ const MARKER_TIMEOUT_WITH_LEADER: Duration = Duration::from_secs(30);
 /// How long a server with data waits for the cluster marker if no peer reports a leader, in which
 /// case the cluster may need this server for quorum.
 const MARKER_TIMEOUT_WITHOUT_LEADER: Duration = Duration::from_secs(5);
-/// How long a new cluster waits for the cluster marker even though all its servers are empty.
+/// How long the servers of a new cluster wait for an unreadable cluster marker, even though all of
+/// them are empty.
 const MARKER_TIMEOUT_IF_ALL_EMPTY: Duration = Duration::from_secs(60);
 
 /// The inputs of the start decision.
@@ -77,6 +78,7 @@ pub struct StartFacts<'a> {
     pub identity: Identity<'a>,
     /// This server's addresses, including the one at which Consul lists it.
     pub own_addresses: BTreeSet<IpAddr>,
+    /// The effective server count, derived from `user_expect` and the StatefulSet's replicas.
     pub expect: Expect,
     /// The user-configured `bootstrap_expect`.
     pub user_expect: Option<u32>,
@@ -85,7 +87,7 @@ pub struct StartFacts<'a> {
     pub forces_bootstrap: bool,
     pub volume: VolumeRecord,
     /// The node ID stored with the data, if the user has configured a different one.
-    pub replaced_id: Option<String>,
+    pub overridden_volume_id: Option<String>,
     /// The parse error, if the state file is damaged.
     pub state_file_error: Option<String>,
     /// A peer that is still on its original PVC while this volume is on a new one, which means that
@@ -152,14 +154,15 @@ pub struct StartPlan {
 
 impl StartFacts<'_> {
     /// Whether a Raft peer has one of this server's addresses.
-    fn is_own(&self, peer: &SocketAddr) -> bool {
+    fn is_own_address(&self, peer: &SocketAddr) -> bool {
         self.own_addresses.contains(&peer.ip())
     }
 }
 
 impl Expect {
-    /// See [`bootstrap_expect`]. If the user set no count and `retry_join` points outside the
-    /// StatefulSet, the server is meant to join an existing cluster.
+    /// Derives the server count with [`bootstrap_expect`]. If the user set no count and
+    /// `retry_join` points outside the StatefulSet, the server is meant to join an existing
+    /// cluster.
     pub fn new(config: &Config, discovery: &Discovery) -> Self {
         let joins_outside = config.has_unresolved_joins || discovery.has_external_server;
         match bootstrap_expect(config.expect, discovery.replicas) {
@@ -180,6 +183,7 @@ impl Expect {
 }
 
 impl Rule {
+    /// Returns a plan under this rule that neither bootstraps nor archives data.
     pub(super) const fn start(self) -> StartPlan {
         StartPlan {
             rule: self,
@@ -207,8 +211,8 @@ pub fn decide(facts: &StartFacts<'_>) -> Decision {
 }
 
 /// Whether this server starts with its data regardless of its peers' responses, so that it need not
-/// wait for unresponsive ones. `facts` must predate any wait. A pending recovery is excluded,
-/// because a response can cancel it.
+/// wait for unresponsive ones. `facts.waited` must be zero, so that no timeout has expired. False
+/// during a pending recovery, because a peer's response can cancel the recovery.
 pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
     facts
         .volume
@@ -336,7 +340,7 @@ pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan>
 /// if it completes a majority in its predecessor's place. It cannot help a cluster that has not
 /// formed yet.
 pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bool {
-    let helps = match blocker.reason {
+    let would_help = match blocker.reason {
         Reason::ClusterMarkerExists => false,
         Reason::PeerUnknown | Reason::DiscoveryFailed => {
             facts.marker.has_cluster() || facts.discovery.in_cluster().next().is_some()
@@ -344,7 +348,7 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
         Reason::NoLeader => inherits_vote(facts) && vote::completes_majority(facts),
         _ => true,
     };
-    helps && start_now(facts, blocker).is_some()
+    would_help && start_now(facts, blocker).is_some()
 }
 
 /// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
@@ -353,12 +357,12 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
 /// else marks that data as stale.
 pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
     let discovery = &facts.discovery;
-    let is_possible = match &facts.marker {
+    let can_reuse_node_id = match &facts.marker {
         MarkerStatus::Present(marker) => marker.has_lost(facts.pod_name),
         MarkerStatus::Unused => discovery.listed_id(facts.node_name).is_some(),
         MarkerStatus::Unreadable(_) => false,
     };
-    is_possible && discovery.in_cluster().next().is_some() && discovery.leader().is_none()
+    can_reuse_node_id && discovery.in_cluster().next().is_some() && discovery.leader().is_none()
 }
 
 /// Returns the node ID that an empty server inherits from its predecessor when there is no marker
@@ -372,9 +376,9 @@ pub fn inherited_node_id(
     discovery.listed_id(node_name).filter(|_| inherits).cloned()
 }
 
-/// Whether as many servers as the user's `bootstrap_expect` respond and all are empty, so that no
-/// cluster exists. This only holds after a timeout, because that count may predate a scale-up and
-/// volumes may be mounted late.
+/// Whether at least as many servers as the user's `bootstrap_expect` respond and all are empty, so
+/// that no cluster exists. False until a timeout has passed, because `bootstrap_expect` may predate
+/// a scale-up and volumes may be mounted late.
 fn all_are_empty(facts: &StartFacts<'_>) -> bool {
     facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
         && found_expected_servers(facts)
@@ -392,7 +396,8 @@ fn found_expected_servers(facts: &StartFacts<'_>) -> bool {
 }
 
 /// Whether a state file belongs to another server, that is, to a different namespace, StatefulSet
-/// or StatefulSet Pod. Other node names, such as `-node=$(POD_IP)`, are allowed to change.
+/// or StatefulSet Pod. A node name that is not a StatefulSet Pod's name, as with `-node=$(POD_IP)`,
+/// is allowed to change.
 pub fn is_another_server(state: &PersistedState, identity: Identity<'_>) -> bool {
     let differs =
         |old: Option<&String>, new: Option<&str>| old.zip(new).is_some_and(|(old, new)| old != new);
@@ -533,8 +538,8 @@ fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> StartPlan {
     } else if let Decision::Start(start) = bootstrap(facts) {
         start.bootstrap_expect
     } else {
-        // Some peers are unresponsive, so a cluster may exist. With `bootstrap_expect = 1`, Consul
-        // would bootstrap without querying them.
+        // Some peers are unresponsive, so a cluster may exist. Reuse the stored count unless it is
+        // 1, with which Consul would bootstrap without querying those peers.
         state
             .and_then(|state| state.bootstrap_expect)
             .filter(|expect| *expect > 1)
@@ -546,14 +551,14 @@ fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> StartPlan {
 }
 
 /// Gives peers time to start when there is no marker, since only a running agent can then prove
-/// that a cluster exists. If this agent started first, they could request its vote in place of the
-/// server that previously had its address.
+/// that a cluster exists. If this empty agent started first, peers with data could mistake it for
+/// the voter that previously had its address, and request its vote.
 fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     if facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
         return None;
     }
     let peers = &facts.discovery.peers;
-    let starting = peers
+    let starting_peer = peers
         .iter()
         .find(|peer| peer.status == PeerStatus::Starting);
     let are_most_empty = facts
@@ -561,7 +566,7 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
         .completes_majority(facts.expect.servers()? as usize, |peer| {
             matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized)
         });
-    let problem = match starting {
+    let problem = match starting_peer {
         Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
             format!("{} is starting with data", peer.name)
         }
@@ -576,8 +581,8 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     ))
 }
 
-/// `Bootstrap`: bootstraps a cluster, unless another server may be in one. `Data` uses this for
-/// servers that were never in a cluster.
+/// `Bootstrap`: bootstraps a cluster, unless another server may be in one. The `Data` rule also
+/// calls this function, for servers that were never in a cluster.
 fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     let Discovery {
         peers, failures, ..
@@ -605,7 +610,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
         Expect::ToJoin => false,
         Expect::Unknown => true,
     };
-    let unresponsive = peers
+    let unresponsive_peer = peers
         .iter()
         .find(|peer| matches!(peer.status, PeerStatus::Unknown(_) | PeerStatus::Foreign(_)))
         .map(|peer| {
@@ -614,7 +619,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
         });
     let discovery_failure = failures.first().cloned();
     let uncertainty =
-        unresponsive.or(discovery_failure.map(|failure| (Reason::DiscoveryFailed, failure)));
+        unresponsive_peer.or(discovery_failure.map(|failure| (Reason::DiscoveryFailed, failure)));
     match uncertainty.filter(|_| must_wait) {
         Some((reason, problem)) => wait(
             reason,

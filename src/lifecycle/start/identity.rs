@@ -18,7 +18,7 @@ pub(super) fn explain(blocker: Failure, config: &Config, facts: &StartFacts<'_>)
 
 /// Warns if the configured node ID differs from the one stored with the data.
 pub(super) fn warn_if_node_id_changed(facts: &StartFacts<'_>) {
-    if let Some(old_id) = &facts.replaced_id {
+    if let Some(old_id) = &facts.overridden_volume_id {
         warn!(
             reason = %Reason::NodeIdChanged, old_id,
             "-node-id or node_id makes this a new server. If all servers change their IDs at \
@@ -29,12 +29,12 @@ pub(super) fn warn_if_node_id_changed(facts: &StartFacts<'_>) {
 
 /// Detects a server that would start if it used the node ID stored on its volume.
 fn diagnose_changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
-    let mut without_flag = facts.clone();
-    without_flag.volume.node_id = Some(facts.replaced_id.clone()?);
+    let mut facts_with_stored_id = facts.clone();
+    facts_with_stored_id.volume.node_id = Some(facts.overridden_volume_id.clone()?);
     let message = "waiting for a leader, because -node-id or node_id does not match the data on \
                    this volume. That data is untouched. Remove the setting and delete this Pod to \
                    start the server with its data";
-    matches!(decide(&without_flag), Decision::Start(_))
+    matches!(decide(&facts_with_stored_id), Decision::Start(_))
         .then(|| Failure::new(Reason::NodeIdChanged, message))
 }
 
@@ -42,10 +42,10 @@ fn diagnose_changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
 fn diagnose_duplicate_identity(config: &Config, facts: &StartFacts<'_>) -> Option<Failure> {
     facts.discovery.in_cluster().find_map(|(peer, view)| {
         let mut servers = view.servers().iter();
-        let listed = servers.find(|server| server.ip().is_some_and(|ip| peer.is_at(ip)))?;
-        let (reason, flag) = if config.agent.node_id().as_ref() == Some(&listed.id) {
+        let raft_peer = servers.find(|server| server.ip().is_some_and(|ip| peer.is_at(ip)))?;
+        let (reason, flag) = if config.agent.node_id().as_ref() == Some(&raft_peer.id) {
             (Reason::SameNodeId, "-node-id or node_id")
-        } else if listed.node == config.node_name && config.node_name != config.pod_name {
+        } else if raft_peer.node == config.node_name && config.node_name != config.pod_name {
             (Reason::SameNodeName, "-node or node_name")
         } else {
             return None;

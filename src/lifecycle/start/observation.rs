@@ -20,8 +20,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long a new server delays its first DNS lookup of the other Pods. Cluster DNS can cache a
-/// negative response for 30 s, which would also delay the agent's own lookups.
+/// How long a new server delays its first DNS lookup of the other Pods. If their records do not
+/// exist yet, cluster DNS can cache the negative response for 30 s, which would also delay the
+/// agent's own lookups.
 const DNS_DELAY: Duration = Duration::from_secs(1);
 /// The discovery timeout for a server with data whose decision does not depend on its peers.
 const QUICK_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,16 +31,16 @@ const QUICK_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const POD_IP_TIMEOUT: Duration = Duration::from_secs(5);
 const POD_IP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Reads the volume, queries the peers, and returns the input for [`super::decide`]. `own` holds
-/// this server's addresses, and `start_time` is when discovery started.
+/// Reads the volume, queries the peers, and returns the input for [`super::decide`]. `own_ips`
+/// holds this server's addresses, and `start_time` is when discovery started.
 pub(super) async fn observe<'a>(
     context: &'a Context,
     mut marker: MarkerStatus,
-    own: &BTreeSet<IpAddr>,
+    own_ips: &BTreeSet<IpAddr>,
     start_time: Instant,
 ) -> Result<StartFacts<'a>, Failure> {
     let mut volume = read_volume(&context.data)?;
-    let damage = match context.data.state_file()? {
+    let state_file_error = match context.data.state_file()? {
         StateFile::Damaged(error) => Some(error.to_string()),
         StateFile::Missing | StateFile::Read(_) => None,
     };
@@ -59,14 +60,14 @@ pub(super) async fn observe<'a>(
         pod_name: &config.pod_name,
         node_name: &config.node_name,
         identity: config.identity(),
-        own_addresses: own.clone(),
+        own_addresses: own_ips.clone(),
         expect: Expect::Unknown,
         user_expect: config.expect,
         adopt_volume: config.adopt_volume,
         forces_bootstrap: config.forces_bootstrap(),
-        replaced_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
+        overridden_volume_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         volume,
-        state_file_error: damage,
+        state_file_error,
         peer_on_old_claim,
         marker,
         deleted_claims: BTreeSet::new(),
@@ -129,13 +130,13 @@ async fn add_node_names(context: &Context, discovery: &mut Discovery) {
     {
         return;
     }
-    let running = discovery.peers.iter_mut().filter(|peer| peer.is_running());
-    let queries = running.map(async |peer| peer.node_name = node_name(context, peer).await);
+    let running_peers = discovery.peers.iter_mut().filter(|peer| peer.is_running());
+    let queries = running_peers.map(async |peer| peer.node_name = node_name(context, peer).await);
     join_all(queries).await;
 }
 
-/// Derives a peer's node name from its gossip member list, where it is the only live member at its
-/// address, apart from brief overlaps.
+/// Looks up a peer's node name in the peer's own gossip member list, as the live member at the
+/// peer's address. `None` if there are several, which can happen briefly.
 async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
     let address = peer.gossip_address(context.config.serf_port)?;
     let mut members = gossip::members(context, address).await?;
@@ -148,8 +149,9 @@ async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
     Some(member.name)
 }
 
-/// Whether no peer is running yet and the Kubernetes API still lacks a peer's Pod IP. Servers that
-/// start concurrently would then miss each other, whereas one that starts later finds this one.
+/// Whether to repeat discovery, because no peer is running yet and the Kubernetes API still lacks a
+/// peer's Pod IP. Servers that start concurrently could otherwise all miss each other. A peer that
+/// starts much later is no problem, since it finds this server.
 fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
     let Discovery {
         peers, replicas, ..
@@ -162,8 +164,8 @@ fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
     if !uses_api || !discovery.failures.is_empty() || peers.iter().any(Peer::is_running) {
         return false;
     }
-    let expected = replicas.or(config.expect).unwrap_or(1) as usize;
-    1 + peers.len() < expected || peers.iter().any(|peer| peer.address().is_none())
+    let expected_servers = replicas.or(config.expect).unwrap_or(1) as usize;
+    1 + peers.len() < expected_servers || peers.iter().any(|peer| peer.address().is_none())
 }
 
 /// Finds the other empty servers whose data is permanently lost, and returns the UIDs of their
@@ -192,12 +194,12 @@ async fn find_other_losses(
             continue;
         }
         let has_pod = pod.is_some();
-        let deleted = deleted_claim(context, marker, server).await.ok().flatten();
-        if deleted.is_none() && !marker.has_lost(server) {
+        let deleted_uid = deleted_claim(context, marker, server).await.ok().flatten();
+        if deleted_uid.is_none() && !marker.has_lost(server) {
             continue;
         }
         if has_pod || mark_as_empty(context, server, discovery).await {
-            deleted_pvc_uids.extend(deleted);
+            deleted_pvc_uids.extend(deleted_uid);
         }
     }
     deleted_pvc_uids

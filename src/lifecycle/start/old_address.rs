@@ -12,7 +12,8 @@
 //!   (hashicorp/consul#23533). So a member that is still listed at the new address must be evicted
 //!   before this server's agent starts.
 //! - A dead member can only leave by briefly rejoining, and the leader then removes any other
-//!   server at its address. So it is left dead if another member has that address.
+//!   server at its address. So convene does not announce a dead member if another member has that
+//!   address.
 //!
 //! All of this is best effort. The agent starts in any case.
 
@@ -41,12 +42,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The server that is starting.
 struct MovedServer<'a> {
     name: &'a str,
-    /// `None` if the server starts empty. Then any member of its name is its predecessor.
+    /// `None` if the server starts empty. Any member with its name is then its predecessor.
     node_id: Option<&'a str>,
     /// The addresses of its Pod and of its per-Pod Service.
     addresses: &'a BTreeSet<IpAddr>,
     /// The gossip address that its agent will advertise.
-    gossip: SocketAddr,
+    gossip_address: SocketAddr,
 }
 
 /// What to do next, given the peers' member lists.
@@ -93,15 +94,16 @@ struct Announcement<'a> {
 }
 
 /// Makes the peers accept the address `advertise` immediately. `node_id` belongs to the data that
-/// the server starts with. `own` has the addresses of its Pod and of its per-Pod Service.
+/// the server starts with. `own_ips` has the addresses of its Pod and of its per-Pod Service.
 pub(super) async fn announce(
     context: &Context,
     facts: &StartFacts<'_>,
     node_id: Option<&str>,
     advertise: IpAddr,
-    own: &BTreeSet<IpAddr>,
+    own_ips: &BTreeSet<IpAddr>,
 ) {
-    let Some(mut announcement) = Announcement::new(context, facts, node_id, advertise, own) else {
+    let Some(mut announcement) = Announcement::new(context, facts, node_id, advertise, own_ips)
+    else {
         return;
     };
     match announcement.run_with_timeout(context).await {
@@ -126,9 +128,9 @@ pub(super) async fn announce_dead_predecessor(
     context: &Context,
     facts: &StartFacts<'_>,
     advertise: IpAddr,
-    own: &BTreeSet<IpAddr>,
+    own_ips: &BTreeSet<IpAddr>,
 ) -> bool {
-    let Some(mut announcement) = Announcement::new(context, facts, None, advertise, own) else {
+    let Some(mut announcement) = Announcement::new(context, facts, None, advertise, own_ips) else {
         return false;
     };
     if !announcement.finds_dead_predecessor(context).await {
@@ -139,17 +141,19 @@ pub(super) async fn announce_dead_predecessor(
 }
 
 impl MovedServer<'_> {
-    /// Whether this is an earlier agent with this server's name, at another address.
+    /// Whether `member` is an earlier agent with this server's name, at another address.
     fn is_old_entry(&self, member: &GossipMember) -> bool {
-        let is_here = member
+        let is_at_own_address = member
             .address()
             .is_some_and(|address| self.addresses.contains(&address.ip()));
-        member.name == self.name && member.state != MemberState::Left && !is_here
+        member.name == self.name && member.state != MemberState::Left && !is_at_own_address
     }
 
-    /// Whether another member is still listed at this server's new address.
+    /// Whether `member` is another node that is still listed at this server's new address.
     fn is_occupant(&self, member: &GossipMember) -> bool {
-        member.name != self.name && member.is_present() && member.address() == Some(self.gossip)
+        member.name != self.name
+            && member.is_present()
+            && member.address() == Some(self.gossip_address)
     }
 
     /// Whether this member has the server's name but a different node ID.
@@ -184,7 +188,7 @@ fn decide(moved_server: &MovedServer, members: &[&GossipMember]) -> GossipStep {
         return GossipStep::Wait(GossipBlocker::NewAddressTaken);
     }
     if !occupants.is_empty() {
-        return GossipStep::Announce([moved_server.gossip].into());
+        return GossipStep::Announce([moved_server.gossip_address].into());
     }
     if old_entries.is_empty() {
         return GossipStep::Done;
@@ -192,10 +196,10 @@ fn decide(moved_server: &MovedServer, members: &[&GossipMember]) -> GossipStep {
     if old_entries.iter().any(is_alive) {
         return GossipStep::Wait(GossipBlocker::MayStillRun);
     }
-    let mut dead = old_entries
+    let mut dead_entries = old_entries
         .iter()
         .filter(|member| member.state == MemberState::Dead);
-    if dead.any(|dead| shares_address(dead, members)) {
+    if dead_entries.any(|entry| shares_address(entry, members)) {
         return GossipStep::GiveUp(GossipBlocker::OldAddressTaken);
     }
     GossipStep::Announce(
@@ -206,8 +210,8 @@ fn decide(moved_server: &MovedServer, members: &[&GossipMember]) -> GossipStep {
     )
 }
 
-/// Whether another member is listed at this one's address. Even a failed member may still be a Raft
-/// peer there.
+/// Whether another member is listed at `member`'s address. Failed members count too, since they may
+/// still be Raft peers at that address.
 fn shares_address(member: &GossipMember, members: &[&GossipMember]) -> bool {
     members
         .iter()
@@ -221,7 +225,7 @@ impl<'a> Announcement<'a> {
         facts: &StartFacts<'_>,
         node_id: Option<&'a str>,
         advertise: IpAddr,
-        own: &'a BTreeSet<IpAddr>,
+        own_ips: &'a BTreeSet<IpAddr>,
     ) -> Option<Self> {
         let StartFacts {
             volume, discovery, ..
@@ -234,10 +238,11 @@ impl<'a> Announcement<'a> {
             moved_server: MovedServer {
                 name: &context.config.node_name,
                 node_id,
-                addresses: own,
-                gossip: SocketAddr::new(advertise, serf_port),
+                addresses: own_ips,
+                gossip_address: SocketAddr::new(advertise, serf_port),
             },
-            // Gossip needs no certificate, so a peer of unknown status may still respond there.
+            // Gossip needs no TLS certificate, so a peer whose status query failed may still
+            // respond on its gossip port.
             member_lists: discovery
                 .peers
                 .iter()
@@ -277,7 +282,7 @@ impl<'a> Announcement<'a> {
         for old in self
             .announced
             .iter()
-            .filter(|old| **old != self.moved_server.gossip)
+            .filter(|old| **old != self.moved_server.gossip_address)
         {
             info!(
                 reason = %Reason::OldAddressLeft, old = %old.ip(),
@@ -314,8 +319,9 @@ impl<'a> Announcement<'a> {
         }
     }
 
-    /// Fetches each peer's member list, and announces that the members at `addresses` have left. A
-    /// peer that fails a plain poll is dropped from later rounds.
+    /// Fetches each peer's member list, and announces that the members at `addresses` have left. If
+    /// `addresses` is empty, this is only a poll, and a peer that fails it is dropped from later
+    /// rounds.
     async fn exchange(
         &mut self,
         encryption: &Encryption,

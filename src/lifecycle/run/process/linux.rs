@@ -11,20 +11,20 @@ pub fn kill_on_parent_death() {
     let _ = set_pdeathsig(Signal::SIGKILL);
 }
 
-/// Relays the agent's `sd_notify` messages to systemd, which accepts them only from the main
-/// process. Returns the name of the socket that the agent should use.
-pub fn forward_to_systemd(socket: &str) -> io::Result<String> {
-    let systemd = match socket.strip_prefix('@') {
+/// Relays the agent's `sd_notify` messages to `systemd_socket`, because systemd accepts them only
+/// from the main process. Returns the name of the socket that the agent should use.
+pub fn forward_to_systemd(systemd_socket: &str) -> io::Result<String> {
+    let systemd_address = match systemd_socket.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(socket)?,
+        None => SocketAddr::from_pathname(systemd_socket)?,
     };
-    let name = format!("convene-{}", std::process::id());
-    let agent = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+    let relay_name = format!("convene-{}", std::process::id());
+    let relay = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&relay_name)?)?;
     std::thread::spawn(move || {
-        let mut text = [0; 4096];
-        while let Ok(length) = agent.recv(&mut text) {
-            let _ = agent.send_to_addr(text.get(..length).unwrap_or_default(), &systemd);
+        let mut buffer = [0; 4096];
+        while let Ok(length) = relay.recv(&mut buffer) {
+            let _ = relay.send_to_addr(buffer.get(..length).unwrap_or_default(), &systemd_address);
         }
     });
-    Ok(format!("@{name}"))
+    Ok(format!("@{relay_name}"))
 }

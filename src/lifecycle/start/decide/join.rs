@@ -30,12 +30,15 @@ pub fn join(facts: &StartFacts<'_>) -> Decision {
 /// Whether `view` still lists this server. Raft matches a voter by node ID or else by address, so
 /// either counts. The node name covers IDs that only Consul has, such as a host-based one.
 fn lists_this_server(facts: &StartFacts<'_>, view: &PeerView) -> bool {
-    // The node ID of stale data is archived along with that data.
+    // A server with data gets here only if it will archive that data along with its node ID, so
+    // ignore that ID.
     let VolumeRecord {
         node_id, has_data, ..
     } = &facts.volume;
     let node_id = node_id.as_ref().filter(|_| !has_data);
-    view.raft_peers.iter().any(|peer| facts.is_own(peer))
+    view.raft_peers
+        .iter()
+        .any(|peer| facts.is_own_address(peer))
         || view
             .servers()
             .iter()
@@ -55,22 +58,22 @@ fn have_all_peers_removed_this_server(facts: &StartFacts<'_>) -> bool {
         })
 }
 
-/// Whether a majority of the voters has removed this server and follows the leader. `view` is the
-/// leader's view.
-fn has_majority_removed_this_server(facts: &StartFacts<'_>, view: &PeerView) -> bool {
+/// Whether a majority of the voters has removed this server and follows the leader.
+fn has_majority_removed_this_server(facts: &StartFacts<'_>, leader_view: &PeerView) -> bool {
     // Without permission to read the voter list, only unanimity is safe. A majority is still
     // accepted without a marker, where convene may be unable to remove a dead peer and would wait
     // forever.
-    if view.servers.is_none() && facts.marker != MarkerStatus::Unused {
+    if leader_view.servers.is_none() && facts.marker != MarkerStatus::Unused {
         return false;
     }
-    let voters = view.possible_voters();
+    let voters = leader_view.possible_voters();
     // A server that was running during `convene recover` keeps its previous Raft configuration
-    // until the leader adds it. It could win an election there with this empty server's vote.
+    // until the leader adds it. Under that configuration, it could win an election with this empty
+    // server's vote.
     let is_listed_by_non_voter = facts.discovery.in_cluster().any(|(peer, view)| {
         lists_this_server(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
     });
-    if is_listed_by_non_voter || lists_this_server(facts, view) {
+    if is_listed_by_non_voter || lists_this_server(facts, leader_view) {
         return false;
     }
     facts
@@ -82,14 +85,14 @@ fn has_majority_removed_this_server(facts: &StartFacts<'_>, view: &PeerView) -> 
 fn wait_for_removal(
     facts: &StartFacts<'_>,
     leader_peer: &Peer,
-    view: &PeerView,
+    leader_view: &PeerView,
     leader: SocketAddr,
 ) -> Decision {
     let views = || facts.discovery.in_cluster();
-    let voters = view.possible_voters();
+    let voters = leader_view.possible_voters();
     if let Some((listing_peer, _)) = views().find(|(_, view)| lists_this_server(facts, view)) {
-        let listed = facts.discovery.listed_id(facts.node_name);
-        let id = listed.map_or("ID, with the ID from list-peers", String::as_str);
+        let listed_id = facts.discovery.listed_id(facts.node_name);
+        let id = listed_id.map_or("ID, with the ID from list-peers", String::as_str);
         let blocker = Failure::new(
             Reason::PredecessorListed,
             format!(

@@ -12,7 +12,7 @@ use convene_consul::RaftServer;
 use convene_consul::agent_command::AgentCommand;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-const THIS: &str = "consul-server-2";
+const THIS_SERVER: &str = "consul-server-2";
 
 /// Modifies the volume state and the marker.
 type RecordChanges = (fn(&mut PersistedState), fn(&mut Marker));
@@ -64,6 +64,7 @@ fn gone(number: u8) -> Peer {
     peer(number, PeerStatus::NotRunning("has no Pod".to_owned()))
 }
 
+/// A readable cluster marker. `formed` is whether it records that a cluster has formed.
 fn marker(formed: bool) -> MarkerStatus {
     MarkerStatus::Present(Marker {
         formed,
@@ -71,9 +72,10 @@ fn marker(formed: bool) -> MarkerStatus {
     })
 }
 
+/// The state file of this server after it has been in a cluster.
 fn state() -> PersistedState {
     PersistedState {
-        node_name: Some(THIS.to_owned()),
+        node_name: Some(THIS_SERVER.to_owned()),
         in_cluster: true,
         ..PersistedState::default()
     }
@@ -147,10 +149,10 @@ impl StartScenario {
             ..Discovery::default()
         };
         function(&StartFacts {
-            pod_name: THIS,
-            node_name: THIS,
+            pod_name: THIS_SERVER,
+            node_name: THIS_SERVER,
             identity: Identity {
-                pod: Some(THIS),
+                pod: Some(THIS_SERVER),
                 namespace: self.namespace,
                 stateful_set: self.namespace.and(Some("consul-server")),
             },
@@ -160,7 +162,7 @@ impl StartScenario {
             adopt_volume: self.adopt_volume,
             forces_bootstrap: self.forces_bootstrap,
             state_file_error: self.state_file_error.map(str::to_owned),
-            replaced_id: None,
+            overridden_volume_id: None,
             deleted_claims: self.deleted_claims,
             volume: VolumeRecord {
                 has_data: self.has_data,
@@ -177,24 +179,26 @@ impl StartScenario {
 
     #[track_caller]
     fn starts(self, rule: Rule, bootstrap_expect: Option<u32>) {
-        let started = StartPlan {
+        let expected_plan = StartPlan {
             rule,
             bootstrap_expect,
             archive: false,
         };
-        assert_eq!(self.decide(), Decision::Start(started));
+        assert_eq!(self.decide(), Decision::Start(expected_plan));
     }
 
     /// Asserts that the server archives its data and starts empty.
     #[track_caller]
     fn archives_and_starts(self, rule: Rule) {
-        let started = StartPlan {
+        let expected_plan = StartPlan {
             archive: true,
             ..rule.start()
         };
-        assert_eq!(self.decide(), Decision::Start(started));
+        assert_eq!(self.decide(), Decision::Start(expected_plan));
     }
 
+    /// Asserts that the server waits for `reason`. Returns the leader's address if the server also
+    /// removes its predecessor through that leader.
     #[track_caller]
     fn waits(self, reason: Reason) -> Option<IpAddr> {
         match self.decide() {
@@ -253,15 +257,18 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
         };
         assert_eq!(forced_start_rule(scenario), Some(Rule::StartNow));
     }
-    let old = |peers| StartScenario {
+    let with_stale_data = |peers| StartScenario {
         has_data: true,
         peer_on_old_claim: Some("consul-server-0"),
         marker: marker(true),
         peers,
         ..StartScenario::default()
     };
-    assert_eq!(forced_start_rule(old(Vec::new())), None);
-    assert_eq!(forced_start_rule(old(two_peers_listing(&[0, 1, 2]))), None);
+    assert_eq!(forced_start_rule(with_stale_data(Vec::new())), None);
+    assert_eq!(
+        forced_start_rule(with_stale_data(two_peers_listing(&[0, 1, 2]))),
+        None
+    );
     let of_another_server = StartScenario {
         state: Some(PersistedState {
             node_name: Some("consul-server-1".to_owned()),
@@ -275,16 +282,16 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
 
 #[test]
 fn another_servers_volume_is_refused_or_archived() {
-    let other = || PersistedState {
+    let other_servers_state = || PersistedState {
         node_name: Some("consul-server-1".to_owned()),
         ..state()
     };
-    let of_other = || StartScenario {
-        state: Some(other()),
+    let on_other_servers_volume = || StartScenario {
+        state: Some(other_servers_state()),
         has_data: true,
         ..StartScenario::default()
     };
-    of_other().refuses(Reason::VolumeOfAnotherServer);
+    on_other_servers_volume().refuses(Reason::VolumeOfAnotherServer);
     // The node's name changes with each Pod, or this server was in a Deployment before.
     for name in ["10.0.0.7", "consul-a", "consul-7f4c9d5b8-x2x7k"] {
         let renamed = PersistedState {
@@ -298,23 +305,23 @@ fn another_servers_volume_is_refused_or_archived() {
         }
         .starts(Rule::Data, None);
     }
-    let namespace = PersistedState {
+    let other_namespace_state = PersistedState {
         namespace: Some("staging".to_owned()),
         ..state()
     };
     StartScenario {
-        state: Some(namespace),
+        state: Some(other_namespace_state),
         ..StartScenario::default()
     }
     .refuses(Reason::VolumeOfAnotherServer);
-    let fresh = || StartScenario {
+    let with_adopt_fresh = || StartScenario {
         adopt_volume: Some(AdoptVolume::Fresh),
-        ..of_other()
+        ..on_other_servers_volume()
     };
-    fresh().waits(Reason::NoLeader);
+    with_adopt_fresh().waits(Reason::NoLeader);
     StartScenario {
         peers: two_peers_listing(&[0, 1]),
-        ..fresh()
+        ..with_adopt_fresh()
     }
     .archives_and_starts(Rule::Join);
 }
@@ -336,17 +343,17 @@ fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
 
 #[test]
 fn data_is_stale_if_the_cluster_continued_without_it() {
-    let present = |change: fn(&mut Marker)| {
+    let changed_marker = |change: fn(&mut Marker)| {
         let mut marker = Marker {
             formed: true,
             ids: BTreeSet::from(["this".to_owned()]),
-            node_ids: [(THIS.to_owned(), "id".to_owned())].into(),
+            node_ids: [(THIS_SERVER.to_owned(), "id".to_owned())].into(),
             ..Marker::default()
         };
         change(&mut marker);
         MarkerStatus::Present(marker)
     };
-    let with = |change: fn(&mut PersistedState), marker| {
+    let scenario_with = |change: fn(&mut PersistedState), marker| {
         let mut state = PersistedState {
             marker_id: Some("this".to_owned()),
             ..state()
@@ -374,10 +381,12 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         (
             |_| (),
             |marker| {
-                _ = marker.node_ids.insert(THIS.to_owned(), "new".to_owned());
+                _ = marker
+                    .node_ids
+                    .insert(THIS_SERVER.to_owned(), "new".to_owned());
             },
         ),
-        (|_| (), |marker| marker.record_removal(THIS)),
+        (|_| (), |marker| marker.record_removal(THIS_SERVER)),
         (of_an_earlier_cluster, unchanged),
         // A recovery on this volume was followed by one on another server.
         (with_pending_recovery, |marker| {
@@ -391,7 +400,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         ),
     ];
     for (state, marker) in stale_cases {
-        let scenario = || with(state, present(marker));
+        let scenario = || scenario_with(state, changed_marker(marker));
         scenario().waits(Reason::VolumeOutdated);
         StartScenario {
             peers: two_peers_listing(&[0, 1, 2]),
@@ -412,7 +421,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
     }
     StartScenario {
         peer_on_old_claim: Some("consul-server-0"),
-        ..with(|_| (), present(unchanged))
+        ..scenario_with(|_| (), changed_marker(unchanged))
     }
     .waits(Reason::VolumeOutdated);
     let current_cases: [RecordChanges; 5] = [
@@ -433,7 +442,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         (of_an_earlier_cluster, |marker| marker.formed = false),
     ];
     for (state, marker) in current_cases {
-        with(state, present(marker)).starts(Rule::Data, None);
+        scenario_with(state, changed_marker(marker)).starts(Rule::Data, None);
     }
 }
 
@@ -454,14 +463,14 @@ fn a_server_with_data_starts_whatever_else_fails() {
     .starts(Rule::Data, None);
     // The marker might flag the data as stale, so the server waits, but not forever.
     for (leader, limit) in [(Some(0), 30), (None, 5)] {
-        let without_marker = |waited| StartScenario {
+        let with_unreadable_marker = |waited| StartScenario {
             marker: MarkerStatus::Unreadable(String::new()),
             peers: vec![in_cluster(0, leader, &[0, 1, 2]), gone(1)],
             waited,
             ..with_data()
         };
-        without_marker(limit - 1).waits(Reason::ClusterMarkerUnreadable);
-        without_marker(limit).starts(Rule::Data, None);
+        with_unreadable_marker(limit - 1).waits(Reason::ClusterMarkerUnreadable);
+        with_unreadable_marker(limit).starts(Rule::Data, None);
     }
     StartScenario {
         state: None,
@@ -478,23 +487,23 @@ fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
         bootstrap_expect: Some(3),
         ..state()
     };
-    let ran = |state| StartScenario {
+    let restarting_with = |state| StartScenario {
         state,
         has_data: true,
         ..StartScenario::default()
     };
-    ran(Some(never_formed())).starts(Rule::Data, Some(3));
+    restarting_with(Some(never_formed())).starts(Rule::Data, Some(3));
     // Consul ran without convene, so there is no state file.
-    ran(None).starts(Rule::Data, Some(3));
+    restarting_with(None).starts(Rule::Data, Some(3));
     StartScenario {
         marker: marker(true),
-        ..ran(Some(never_formed()))
+        ..restarting_with(Some(never_formed()))
     }
     .starts(Rule::Data, None);
     StartScenario {
         expect: Expect::Servers(5),
         marker: marker(false),
-        ..ran(Some(never_formed()))
+        ..restarting_with(Some(never_formed()))
     }
     .starts(Rule::Data, Some(5));
 }
@@ -507,18 +516,19 @@ fn empty_server_joins_once_no_majority_can_request_its_vote() {
         ..StartScenario::default()
     };
     join(two_peers_listing(&[0, 1])).starts(Rule::Join, None);
-    let listed = join(two_peers_listing(&[0, 1, 2])).waits(Reason::PredecessorListed);
-    assert_eq!(listed, Some(ip(0)));
+    let removed_via = join(two_peers_listing(&[0, 1, 2])).waits(Reason::PredecessorListed);
+    assert_eq!(removed_via, Some(ip(0)));
     // The leader's list no longer has this server, but that removal may not be committed yet.
-    let one_lists = join(vec![
+    let removed_via = join(vec![
         in_cluster(0, Some(0), &[0, 1]),
         in_cluster(1, Some(0), &[0, 1, 2]),
     ])
     .waits(Reason::PredecessorListed);
-    assert_eq!(one_lists, Some(ip(0)));
-    let no_majority =
+    assert_eq!(removed_via, Some(ip(0)));
+    // No majority follows the leader, so the predecessor is not removed.
+    let removed_via =
         join(vec![in_cluster(0, Some(0), &[0, 1, 2]), gone(1)]).waits(Reason::PredecessorListed);
-    assert_eq!(no_majority, None);
+    assert_eq!(removed_via, None);
     // No peer lists this server, so none requests its vote in the next election.
     join(vec![
         in_cluster(0, None, &[0, 1]),
@@ -546,7 +556,7 @@ fn empty_server_joins_once_no_majority_can_request_its_vote() {
 }
 
 #[test]
-fn a_majority_of_the_voters_is_enough() {
+fn removal_by_a_majority_of_the_voters_allows_the_join() {
     let join = |voters: Option<&[u8]>, others: Vec<Peer>| {
         let mut peers = two_peers_listing(&[0, 1, 3, 4, 5]);
         for peer in &mut peers {
@@ -585,14 +595,14 @@ fn peer_unaware_of_a_recovery_blocks_the_join() {
 fn leader_must_respond_at_its_own_address() {
     // The leader's address belongs to a Service with several backends, so the responding server is
     // unknown.
-    let behind_a_name = in_cluster(0, Some(100), &[100]);
+    let behind_service = in_cluster(0, Some(100), &[100]);
     StartScenario {
-        peers: vec![behind_a_name.clone()],
+        peers: vec![behind_service.clone()],
         ..StartScenario::default()
     }
     .waits(Reason::NoLeader);
     StartScenario {
-        peers: vec![behind_a_name, in_cluster(100, Some(100), &[100])],
+        peers: vec![behind_service, in_cluster(100, Some(100), &[100])],
         ..StartScenario::default()
     }
     .starts(Rule::Join, None);
@@ -695,13 +705,13 @@ fn unresponsive_peers_delay_bootstrap_until_a_timeout() {
 
 #[test]
 fn empty_servers_vote_only_if_no_data_can_return() {
-    let with = |change: fn(&mut Marker), peers: Vec<Peer>| {
+    let scenario_with = |change: fn(&mut Marker), peers: Vec<Peer>| {
         let mut marker = Marker {
             formed: true,
             node_ids: [("consul-server-0".to_owned(), "id".to_owned())].into(),
             ..Marker::default()
         };
-        marker.record_loss(THIS);
+        marker.record_loss(THIS_SERVER);
         marker.record_loss("consul-server-1");
         change(&mut marker);
         StartScenario {
@@ -715,66 +725,80 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         uid: "1".to_owned(),
         ..OwnerReference::default()
     };
-    let last = |status| vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)];
-    let view = || in_cluster(1, None, &[0, 1, 2]).status;
-    with(|_| (), last(PeerStatus::Empty)).starts(Rule::Vote, None);
+    let peers_with_status = |status| vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)];
+    let running_status = || in_cluster(1, None, &[0, 1, 2]).status;
+    scenario_with(|_| (), peers_with_status(PeerStatus::Empty)).starts(Rule::Vote, None);
     // The agent was started manually, so its data may still come back.
-    with(|_| (), last(PeerStatus::Uninitialized)).waits(Reason::NoLeader);
+    scenario_with(|_| (), peers_with_status(PeerStatus::Uninitialized)).waits(Reason::NoLeader);
     // Server 1 has already started under the `Vote` rule, and may have replicated the data since.
     let marker = MarkerStatus::Present({
-        let mut marker = with(|_| (), Vec::new()).marker.marker().unwrap().clone();
+        let mut marker = scenario_with(|_| (), Vec::new())
+            .marker
+            .marker()
+            .unwrap()
+            .clone();
         marker.record_vote("consul-server-1", Some(&claim));
         marker
     });
-    let voted = |status| StartScenario {
+    let after_server_1_voted = |status| StartScenario {
         marker: marker.clone(),
-        peers: last(status),
+        peers: peers_with_status(status),
         ..StartScenario::default()
     };
-    voted(view()).starts(Rule::Vote, None);
-    voted(PeerStatus::Uninitialized).starts(Rule::Vote, None);
-    voted(PeerStatus::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
+    after_server_1_voted(running_status()).starts(Rule::Vote, None);
+    after_server_1_voted(PeerStatus::Uninitialized).starts(Rule::Vote, None);
+    after_server_1_voted(PeerStatus::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
     // Server 0 lost its data too, before server 1 became ready.
-    let mut next = marker.marker().unwrap().clone();
-    next.record_loss("consul-server-0");
-    next.node_ids
+    let mut later_marker = marker.marker().unwrap().clone();
+    later_marker.record_loss("consul-server-0");
+    later_marker
+        .node_ids
         .insert("consul-server-1".to_owned(), "new".to_owned());
     StartScenario {
-        marker: MarkerStatus::Present(next),
-        peers: vec![peer(0, PeerStatus::Empty), peer(1, view())],
+        marker: MarkerStatus::Present(later_marker),
+        peers: vec![peer(0, PeerStatus::Empty), peer(1, running_status())],
         ..StartScenario::default()
     }
     .starts(Rule::Vote, None);
     // Server 1 was interrupted before its agent started, and reports an empty volume again.
-    voted(PeerStatus::Empty).waits(Reason::NoLeader);
+    after_server_1_voted(PeerStatus::Empty).waits(Reason::NoLeader);
     // An unrecorded loss is proven only by the deletion of the PVC with its latest data.
-    let deleted = |uid: &str| StartScenario {
+    let with_deleted_claim = |uid: &str| StartScenario {
         deleted_claims: [uid.to_owned()].into(),
-        ..voted(PeerStatus::Empty)
+        ..after_server_1_voted(PeerStatus::Empty)
     };
-    deleted(&claim.uid).starts(Rule::Vote, None);
-    deleted("an earlier claim").waits(Reason::NoLeader);
+    with_deleted_claim(&claim.uid).starts(Rule::Vote, None);
+    with_deleted_claim("an earlier claim").waits(Reason::NoLeader);
 
-    with(|_| (), last(view())).waits(Reason::NoLeader);
-    with(|_| (), last(PeerStatus::NotRunning("is away".to_owned()))).waits(Reason::NoLeader);
-    for unknown in [THIS, "consul-server-1"] {
-        let forgets: fn(&mut Marker) = match unknown {
-            THIS => |marker| _ = marker.latest_data.remove(THIS),
+    scenario_with(|_| (), peers_with_status(running_status())).waits(Reason::NoLeader);
+    scenario_with(
+        |_| (),
+        peers_with_status(PeerStatus::NotRunning("is away".to_owned())),
+    )
+    .waits(Reason::NoLeader);
+    // The marker does not record that the data of one of the empty servers is lost.
+    for unrecorded_server in [THIS_SERVER, "consul-server-1"] {
+        let forget_loss: fn(&mut Marker) = match unrecorded_server {
+            THIS_SERVER => |marker| _ = marker.latest_data.remove(THIS_SERVER),
             _ => |marker| _ = marker.latest_data.remove("consul-server-1"),
         };
-        with(forgets, last(PeerStatus::Empty)).waits(Reason::NoLeader);
+        scenario_with(forget_loss, peers_with_status(PeerStatus::Empty)).waits(Reason::NoLeader);
     }
     // The server with data belongs to another StatefulSet.
-    with(|marker| marker.node_ids.clear(), last(PeerStatus::Empty)).waits(Reason::NoLeader);
+    scenario_with(
+        |marker| marker.node_ids.clear(),
+        peers_with_status(PeerStatus::Empty),
+    )
+    .waits(Reason::NoLeader);
     // Another server was added while the one with data was down.
-    let added = |marker: &mut Marker| {
+    let add_server_3 = |marker: &mut Marker| {
         let claim = OwnerReference {
             name: "data-consul-server-3".to_owned(),
             ..OwnerReference::default()
         };
         marker.record_data("consul-server-3", Some("3"), Some(&claim));
     };
-    with(added, last(PeerStatus::Empty)).waits(Reason::NoLeader);
+    scenario_with(add_server_3, peers_with_status(PeerStatus::Empty)).waits(Reason::NoLeader);
 }
 
 #[test]
@@ -795,16 +819,16 @@ fn outside_of_kubernetes_a_server_may_get_a_new_name() {
 }
 
 #[test]
-fn the_number_of_servers_makes_two_clusters_impossible() {
-    let expect = |user, replicas, has_outsider, failures: &[&str]| {
+fn expected_server_count_makes_two_clusters_impossible() {
+    let expect = |user_expect, replicas, has_external_server, failures: &[&str]| {
         let words = ["consul", "agent", "-server"].map(Into::into).to_vec();
         let command = AgentCommand::read(words).unwrap();
         let mut config = Config::read(&StartArgs::default(), &command, Container::Agent);
-        config.expect = user;
-        config.ordinal = Ordinal::of_pod(THIS);
+        config.expect = user_expect;
+        config.ordinal = Ordinal::of_pod(THIS_SERVER);
         let discovery = Discovery {
             replicas,
-            has_external_server: has_outsider,
+            has_external_server,
             failures: failures.iter().map(ToString::to_string).collect(),
             ..Discovery::default()
         };
@@ -831,7 +855,7 @@ fn the_number_of_servers_makes_two_clusters_impossible() {
 
 #[test]
 fn bootstrap_flag_never_forms_a_second_cluster() {
-    let forced = || StartScenario {
+    let with_bootstrap_flag = || StartScenario {
         forces_bootstrap: true,
         user_expect: Some(1),
         expect: Expect::Servers(1),
@@ -840,13 +864,13 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
     let existing_cluster = || vec![in_cluster(0, Some(0), &[0])];
     let joins = StartScenario {
         peers: existing_cluster(),
-        ..forced()
+        ..with_bootstrap_flag()
     };
     let has_more_replicas = StartScenario {
         expect: Expect::Servers(2),
-        ..forced()
+        ..with_bootstrap_flag()
     };
-    let is_not_the_first = forced();
+    let is_not_first_pod = with_bootstrap_flag();
     let archives = StartScenario {
         has_data: true,
         state: Some(PersistedState {
@@ -855,18 +879,18 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         }),
         adopt_volume: Some(AdoptVolume::Fresh),
         peers: existing_cluster(),
-        ..forced()
+        ..with_bootstrap_flag()
     };
-    for scenario in [joins, has_more_replicas, is_not_the_first, archives] {
+    for scenario in [joins, has_more_replicas, is_not_first_pod, archives] {
         scenario.waits(Reason::BootstrapForced);
     }
     // Not even the operator can force the start.
-    let waits = StartScenario {
+    let waiting_scenario = StartScenario {
         marker: marker(true),
-        ..forced()
+        ..with_bootstrap_flag()
     };
     assert_eq!(
-        waits.with_facts(|facts| start_now(facts, &decide(facts).blocker())),
+        waiting_scenario.with_facts(|facts| start_now(facts, &decide(facts).blocker())),
         None
     );
     // With data, Consul ignores the flag.
@@ -874,35 +898,35 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         has_data: true,
         state: Some(state()),
         peers: existing_cluster(),
-        ..forced()
+        ..with_bootstrap_flag()
     }
     .starts(Rule::Data, None);
     StartScenario {
         namespace: None,
         peers: Vec::new(),
-        ..forced()
+        ..with_bootstrap_flag()
     }
     .starts(Rule::Bootstrap, Some(1));
 }
 
 #[test]
 fn only_the_first_pod_forms_a_cluster_of_one() {
-    let third = |peers, waited| StartScenario {
+    let third_pod = |peers, waited| StartScenario {
         expect: Expect::Servers(1),
         user_expect: Some(1),
         peers,
         waited,
         ..StartScenario::default()
     };
-    third(vec![peer(0, PeerStatus::Empty)], 0).starts(Rule::Bootstrap, None);
+    third_pod(vec![peer(0, PeerStatus::Empty)], 0).starts(Rule::Bootstrap, None);
     StartScenario {
         marker: MarkerStatus::Unreadable("timed out".to_owned()),
-        ..third(Vec::new(), 60)
+        ..third_pod(Vec::new(), 60)
     }
     .starts(Rule::Bootstrap, None);
     // The peers may not be in DNS yet, but StatefulSet ordinals can also start at 2.
-    third(Vec::new(), 0).waits(Reason::PeerUnknown);
-    third(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
+    third_pod(Vec::new(), 0).waits(Reason::PeerUnknown);
+    third_pod(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
 }
 
 #[test]
@@ -941,16 +965,16 @@ fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
             ..Marker::default()
         };
         if is_lost {
-            marker.record_loss(THIS);
+            marker.record_loss(THIS_SERVER);
         }
         let scenario = StartScenario {
             marker: MarkerStatus::Present(marker),
             peers,
             ..StartScenario::default()
         };
-        let helps =
+        let is_suggested =
             scenario.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).blocker()));
-        assert_eq!(helps, expected);
+        assert_eq!(is_suggested, expected);
     }
 }
 
@@ -961,41 +985,49 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
         ("with a marker", |_| (), true),
         (
             "without a marker",
-            |it| it.marker = MarkerStatus::Unused,
+            |scenario| scenario.marker = MarkerStatus::Unused,
             true,
         ),
         (
             "the marker cannot be read",
-            |it| it.marker = MarkerStatus::Unreadable(String::new()),
+            |scenario| scenario.marker = MarkerStatus::Unreadable(String::new()),
             false,
         ),
-        ("an empty volume", |it| it.has_data = false, false),
+        (
+            "an empty volume",
+            |scenario| scenario.has_data = false,
+            false,
+        ),
         (
             "it may still bootstrap",
-            |it| it.state = Some(PersistedState::default()),
+            |scenario| scenario.state = Some(PersistedState::default()),
             false,
         ),
         (
             "stale data",
-            |it| it.state.as_mut().unwrap().is_outdated = true,
+            |scenario| scenario.state.as_mut().unwrap().is_outdated = true,
             false,
         ),
         (
             "another server's data",
-            |it| it.state.as_mut().unwrap().adopted = true,
+            |scenario| scenario.state.as_mut().unwrap().adopted = true,
             false,
         ),
         (
             "perhaps a copy",
-            |it| it.peer_on_old_claim = Some("another server"),
+            |scenario| scenario.peer_on_old_claim = Some("another server"),
             false,
         ),
         (
             "a damaged state file",
-            |it| it.state_file_error = Some("junk"),
+            |scenario| scenario.state_file_error = Some("junk"),
             false,
         ),
-        ("a recovery", |it| it.has_peers_json = true, false),
+        (
+            "a recovery",
+            |scenario| scenario.has_peers_json = true,
+            false,
+        ),
     ];
     for (case, change, expected) in cases {
         let mut scenario = StartScenario {

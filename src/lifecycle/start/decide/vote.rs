@@ -1,6 +1,6 @@
-//! The `Vote` rule: an empty server takes a voter's place without the operator forcing it through
-//! `StartNow`. It applies when too few servers have kept their data to elect a leader and no other
-//! data can come back. Writes that existed only on the lost servers are lost.
+//! The `Vote` rule: an empty server takes a voter's place automatically, without a forced start. It
+//! applies when too few servers have kept their data to elect a leader and no other data can come
+//! back. Writes that existed only on the lost servers are lost.
 
 use super::{Decision, Rule, StartFacts, wait};
 use crate::lifecycle::cluster::marker::{Marker, MarkerStatus, is_claim_of};
@@ -10,12 +10,12 @@ use std::net::SocketAddr;
 
 /// Starts as a voter if that is safe, and otherwise waits for a leader.
 pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
-    let allowed = match &facts.marker {
+    let safety_check = match &facts.marker {
         MarkerStatus::Present(marker) => check_by_marker(facts, marker),
         MarkerStatus::Unused => check_by_responses(facts),
         MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),
     };
-    let Err(why) = allowed else {
+    let Err(why) = safety_check else {
         return Decision::Start(Rule::Vote.start());
     };
     wait(
@@ -60,39 +60,42 @@ pub fn servers_with_data<'a>(
 ///
 /// 1. Every voter responds, since an unreachable one may have data on another volume. `observation`
 ///    treats a scaled-down voter without a Pod as empty.
-/// 2. Only one server has data, or the empty servers could elect the one with the older log.
-///    Servers that already started under this rule are ignored.
+/// 2. Only one server has data. With several, the empty servers could elect the one with the older
+///    log. Servers that already started under this rule are ignored.
 /// 3. The marker records the data of every other server as permanently lost. That includes
 ///    non-voters, because the server with data may have a stale voter list.
 ///
 /// Servers of another StatefulSet are tracked in another marker, so they never meet condition 3.
 fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String> {
-    let found = servers_with_data(marker, &facts.discovery);
-    let [(with_data, view)] = found[..] else {
-        let names: Vec<&str> = found.iter().map(|(peer, _)| peer.name.as_str()).collect();
+    let peers_with_data = servers_with_data(marker, &facts.discovery);
+    let [(survivor, view)] = peers_with_data[..] else {
+        let names: Vec<&str> = peers_with_data
+            .iter()
+            .map(|(peer, _)| peer.name.as_str())
+            .collect();
         return Err(format!("{} have data", names.join(" and ")));
     };
-    if !marker.node_ids.contains_key(&with_data.name) {
-        return Err(format!("{} is not in the cluster marker", with_data.name));
+    if !marker.node_ids.contains_key(&survivor.name) {
+        return Err(format!("{} is not in the cluster marker", survivor.name));
     }
     let voters = view.possible_voters();
-    if !voters.iter().any(|voter| facts.is_own(voter)) {
+    if !voters.iter().any(|voter| facts.is_own_address(voter)) {
         return Err(format!(
             "{} does not list this server as a voter",
-            with_data.name
+            survivor.name
         ));
     }
-    for voter in voters.iter().filter(|voter| !with_data.is_at(voter.ip())) {
-        if facts.is_own(voter) {
+    for voter in voters.iter().filter(|voter| !survivor.is_at(voter.ip())) {
+        if facts.is_own_address(voter) {
             check_loss(facts, marker, facts.pod_name)?;
         } else {
             check_other_voter(facts, marker, voter)?;
         }
     }
     for server in marker.node_ids.keys() {
-        let is_known = server == facts.pod_name || *server == with_data.name;
-        let has_claim = marker.owners.iter().any(|it| is_claim_of(it, server));
-        if !is_known && has_claim && !marker.started_to_vote(server) {
+        let is_self_or_survivor = server == facts.pod_name || *server == survivor.name;
+        let has_claim = marker.owners.iter().any(|owner| is_claim_of(owner, server));
+        if !is_self_or_survivor && has_claim && !marker.started_to_vote(server) {
             check_loss(facts, marker, server)?;
         }
     }
@@ -115,8 +118,8 @@ fn check_other_voter(
     };
     // A server that already started empty under this rule has no data of its own. Its agent may be
     // running, or may be just about to listen.
-    let may_run = !matches!(peer.status, PeerStatus::Empty | PeerStatus::Unknown(_));
-    if marker.started_to_vote(&peer.name) && may_run {
+    let may_be_running = !matches!(peer.status, PeerStatus::Empty | PeerStatus::Unknown(_));
+    if marker.started_to_vote(&peer.name) && may_be_running {
         return Ok(());
     }
     match peer.status {
@@ -150,9 +153,11 @@ fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(
 ///    cannot be elected.
 /// 2. This server is a voter, and every other voter responds.
 /// 3. Some voters have data, but too few to elect a leader.
-/// 4. Their logs end at the same position, or the empty servers could elect the older one.
+/// 4. Their logs end at the same position. Otherwise the empty servers could elect the server with
+///    the older log.
 fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
     let views = || facts.discovery.in_cluster().map(|(_, view)| view);
+    // Prefer a view that includes the voter list, which ACLs may hide.
     let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
         return Err("no server has data".to_owned());
     };
@@ -166,12 +171,15 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
         .position(|voter| voter.name == Some(facts.node_name))
         .or_else(|| {
             let mut voters = voters.iter();
-            voters.position(|voter| voter.name.is_none() && facts.is_own(&voter.address))
+            voters.position(|voter| voter.name.is_none() && facts.is_own_address(&voter.address))
         })
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(own_index);
-    let responding = match_voters_to_peers(&voters, &facts.discovery)?;
-    let with_data: Vec<&PeerView> = responding.into_iter().filter_map(Peer::view).collect();
+    let responding_peers = match_voters_to_peers(&voters, &facts.discovery)?;
+    let with_data: Vec<&PeerView> = responding_peers
+        .into_iter()
+        .filter_map(Peer::view)
+        .collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
         _ if view.can_be_led_by(&with_data) && view.servers.is_none() => Err(
@@ -220,8 +228,8 @@ fn voters(view: &PeerView) -> Vec<PossibleVoter<'_>> {
 }
 
 /// Clears voter names that no current server has, so that those voters are matched by address.
-/// Outside a StatefulSet a replacement Pod gets a new name; inside one, the named server may still
-/// return with its data.
+/// Outside a StatefulSet a replacement Pod gets a new name. In a StatefulSet, the names are kept,
+/// since the named server may still return with its data.
 fn clear_obsolete_names(voters: &mut [PossibleVoter<'_>], facts: &StartFacts<'_>) {
     if facts.identity.stateful_set.is_some() {
         return;
@@ -239,27 +247,27 @@ fn match_voters_to_peers<'a>(
     voters: &[PossibleVoter<'_>],
     discovery: &'a Discovery,
 ) -> Result<Vec<&'a Peer>, String> {
-    let mut responding: Vec<&Peer> = discovery
+    let mut unmatched_peers: Vec<&Peer> = discovery
         .peers
         .iter()
         .filter(|peer| peer.is_running() || peer.status == PeerStatus::Empty)
         .collect();
-    let mut found = Vec::new();
+    let mut matched_peers = Vec::new();
     for voter in voters {
-        let Some(at) = responding.iter().position(|peer| voter.matches(peer)) else {
+        let Some(index) = unmatched_peers.iter().position(|peer| voter.matches(peer)) else {
             let address = voter.address.to_string();
             return Err(format!("{} may have data", voter.name.unwrap_or(&address)));
         };
-        found.push(responding.remove(at));
+        matched_peers.push(unmatched_peers.remove(index));
     }
-    Ok(found)
+    Ok(matched_peers)
 }
 
 impl PossibleVoter<'_> {
     /// Matches by name, and by address only if a name is unknown, because Pod IPs are reused.
     fn matches(&self, peer: &Peer) -> bool {
         match (self.name, &peer.node_name) {
-            (Some(name), Some(reported)) => name == reported,
+            (Some(name), Some(peer_name)) => name == peer_name,
             _ => peer.is_at(self.address.ip()),
         }
     }

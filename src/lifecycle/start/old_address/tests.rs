@@ -41,6 +41,7 @@ fn entry(id: &str, host: u8, state: MemberState) -> GossipMember {
     }
 }
 
+/// This server's own entry in a member list.
 fn at(host: u8, state: MemberState) -> GossipMember {
     entry("id", host, state)
 }
@@ -53,13 +54,13 @@ fn another(host: u8, state: MemberState) -> GossipMember {
 }
 
 fn step(node_id: Option<&str>, members: &[GossipMember]) -> Expected {
-    let this = MovedServer {
+    let moved_server = MovedServer {
         name: "consul-0",
         node_id,
         addresses: &[POD, SERVICE].map(|host| gossip(host).ip()).into(),
-        gossip: gossip(POD),
+        gossip_address: gossip(POD),
     };
-    match decide(&this, &members.iter().collect::<Vec<_>>()) {
+    match decide(&moved_server, &members.iter().collect::<Vec<_>>()) {
         GossipStep::Done => Done,
         GossipStep::Wait(_) => Wait,
         GossipStep::Announce(addresses) => Expected::Announce(addresses.into_iter().collect()),
@@ -125,7 +126,7 @@ fn occupant_of_the_new_address_is_evicted_first() {
         port: 9301,
         ..another(POD, Alive)
     };
-    for (case, own, other, expected) in [
+    for (case, own_state, other_member, expected) in [
         ("alive", Suspect, another(POD, Alive), Wait),
         ("alive, after a leave", Left, another(POD, Alive), Wait),
         ("suspect", Suspect, another(POD, Suspect), announces(&[POD])),
@@ -133,15 +134,16 @@ fn occupant_of_the_new_address_is_evicted_first() {
         ("has left", Left, another(POD, Left), Done),
         ("on another port", Left, on_another_port, Done),
     ] {
-        let found = step(Some("id"), &[at(OLD, own), other]);
-        assert_eq!(found, expected, "{case}");
+        let actual = step(Some("id"), &[at(OLD, own_state), other_member]);
+        assert_eq!(actual, expected, "{case}");
     }
 }
 
 #[test]
 fn dead_member_is_not_revived_at_a_reused_address() {
     for state in [Alive, Suspect, Dead, Left] {
-        let with_other = |own, host| step(Some("id"), &[at(OLD, own), another(host, state)]);
+        let with_other =
+            |own_state, host| step(Some("id"), &[at(OLD, own_state), another(host, state)]);
         assert_eq!(with_other(Dead, OLD), GiveUp, "{state:?}");
         assert_eq!(with_other(Dead, OLDER), announces(&[OLD]), "{state:?}");
         assert_eq!(with_other(Suspect, OLD), announces(&[OLD]), "{state:?}");
