@@ -12,7 +12,7 @@ use crate::cli::CheckArgs;
 use crate::lifecycle::cluster::confirm::confirm_ready;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::monitor::observer::{AgentObserver, Probe};
-use crate::lifecycle::monitor::state::{UNREADY_AFTER, not_storing};
+use crate::lifecycle::monitor::state::{UNREADY_AFTER, not_storing_failure};
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
 use crate::lifecycle::rejoin::join_running_servers;
@@ -92,7 +92,7 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     let Ok(data) = DataDir::open(&observer.config.data_dir) else {
         return observer.evaluate(probe);
     };
-    let local = observer.local();
+    let local = observer.local_agent();
     let voter_check_error = observer.state().voter.check_error().cloned();
     if let Some(failure) = voter_check_error
         && catch_up::has_passed_before(&local, &data)
@@ -105,7 +105,7 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     if let Some(leader) = leader
         && is_log_stalled(&local, leader, &data).await
     {
-        return Err(not_storing(&DiskView::default()));
+        return Err(not_storing_failure(&DiskView::default()));
     }
     Ok(line)
 }

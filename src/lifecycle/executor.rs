@@ -27,7 +27,7 @@ pub async fn restart_on_panic<Component: Future>(
 ) -> Component::Output {
     loop {
         match AssertUnwindSafe(start()).catch_unwind().await {
-            Ok(done) => return done,
+            Ok(output) => return output,
             Err(_) => {
                 error!(reason = %Reason::InternalError, part, "restarting a component after a panic")
             }
@@ -37,9 +37,8 @@ pub async fn restart_on_panic<Component: Future>(
 }
 
 impl SerialExecutor {
-    /// Waits for the previous job to finish, and then runs `work`. Like any future, `work` is
-    /// cancelled at its next `await` if the caller drops it, and its panic propagates to the
-    /// caller.
+    /// Waits for the previous job to finish, and then runs `work`. If the caller drops the returned
+    /// future, `work` is cancelled at its next `await`. A panic in `work` propagates to the caller.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl AsyncFnOnce() -> T + Send + 'static,
@@ -51,14 +50,14 @@ impl SerialExecutor {
                 tokio::select! {
                     biased;
                     () = sender.closed() => {}
-                    done = work() => drop(sender.send(done)),
+                    output = work() => drop(sender.send(output)),
                 }
             });
             drop(slot);
         });
         receiver
             .await
-            .unwrap_or_else(|panicked| resume_unwind(Box::new(panicked)))
+            .unwrap_or_else(|recv_error| resume_unwind(Box::new(recv_error)))
     }
 }
 
@@ -72,30 +71,30 @@ mod tests {
     #[tokio::test]
     async fn panic_propagates_and_frees_the_slot() {
         let (executor, starts) = (SerialExecutor::default(), Cell::new(0));
-        let part = restart_on_panic("test", || {
+        let component = restart_on_panic("test", || {
             let is_first = starts.replace(starts.get() + 1) == 0;
             executor.run(async move || assert!(!is_first))
         });
-        part.await;
+        component.await;
         assert_eq!(starts.get(), 2);
     }
 
     #[tokio::test]
     async fn cancelled_job_holds_its_slot_until_its_next_await() {
         let executor = SerialExecutor::default();
-        let (disk, blocked) = mpsc::channel::<()>();
-        let (start, started) = oneshot::channel();
+        let (unblock, blocking_call) = mpsc::channel::<()>();
+        let (started_sender, started_receiver) = oneshot::channel();
         let work = executor.run(async move || {
-            start.send(()).unwrap();
-            blocked.recv().unwrap();
+            started_sender.send(()).unwrap();
+            blocking_call.recv().unwrap();
             pending::<()>().await;
         });
         tokio::select! {
             () = work => unreachable!(),
-            _ = started => {}
+            _ = started_receiver => {}
         }
         assert!(executor.0.try_lock().is_err());
-        disk.send(()).unwrap();
+        unblock.send(()).unwrap();
         assert_eq!(executor.run(async || 1).await, 1);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The file in which Consul keeps the gossip keys.
+/// The file in which Consul keeps the gossip keys, relative to the data directory.
 pub const KEYRING: &str = "serf/local.keyring";
 
 /// Returns the member list of the agent at this gossip address, in the form of Consul's API. `None`

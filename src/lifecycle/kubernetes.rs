@@ -20,7 +20,7 @@ impl KubeApi {
 }
 
 /// Maps a "forbidden" error to `Ok(None)`. Missing RBAC permissions are not a failure: the caller
-/// continues without the object, and tries again the next time it needs it.
+/// continues without the object, and repeats the request the next time it needs the object.
 pub fn if_allowed<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(error) if error.is_forbidden() => Ok(None),

@@ -40,7 +40,7 @@ use tracing::warn;
 /// The rules are evaluated whenever a task finishes, and at least this often.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The monitor for one run of the agent.
+/// The monitor for one run of the agent, which lasts until the agent exits or is restarted.
 #[derive(Clone)]
 pub struct Monitor {
     pub context: Arc<Context>,
@@ -61,8 +61,9 @@ impl Monitor {
             let due = {
                 let mut state = self.state();
                 let due = rules::decide(&state);
-                // A restart request that is ignored while auto-repair is disabled must not take
-                // effect once it is enabled again.
+                // Drop the restart request after each evaluation. Otherwise a request that was
+                // ignored while auto-repair was disabled would take effect once it is enabled
+                // again.
                 state.restart.clear_request();
                 due
             };
@@ -85,7 +86,7 @@ impl Monitor {
             }
             // Forget the warnings that have cleared, so that a recurrence is reported again.
             reported_warnings
-                .retain(|(reason, _)| due.warnings.iter().any(|it| it.reason == *reason));
+                .retain(|(reason, _)| due.warnings.iter().any(|warning| warning.reason == *reason));
             tokio::select! {
                 Some(()) = running_tasks.next() => {}
                 () = sleep(TICK) => {}

@@ -9,7 +9,8 @@ use std::fmt;
 pub enum Repair {
     KillHungLeader,
     RestartAfterFullVolume,
-    /// Restart a server whose Consul has dropped a live leader from its server lookup.
+    /// Restart a server whose Consul no longer has the live leader in its internal table of
+    /// servers, and therefore cannot forward requests.
     RestartForUntrackedLeader,
     RestartClient,
     ReplaceSlowLeader,
@@ -21,10 +22,10 @@ pub enum Repair {
 /// The flag `--auto-repair`, and the Pod annotation that overrides it.
 #[derive(Debug, Clone)]
 pub struct AutoRepair {
-    flag: bool,
+    enabled_by_flag: bool,
     /// The annotation's value at the last successful read of the Pod.
     annotation: Option<String>,
-    is_pod_forbidden: bool,
+    is_pod_read_forbidden: bool,
 }
 
 impl Default for AutoRepair {
@@ -34,11 +35,11 @@ impl Default for AutoRepair {
 }
 
 impl AutoRepair {
-    pub fn new(flag: bool) -> Self {
+    pub fn new(enabled_by_flag: bool) -> Self {
         Self {
-            flag,
+            enabled_by_flag,
             annotation: None,
-            is_pod_forbidden: false,
+            is_pod_read_forbidden: false,
         }
     }
 
@@ -47,25 +48,26 @@ impl AutoRepair {
         self.annotation
             .as_deref()
             .and_then(|value| parse(value).ok())
-            .unwrap_or(self.flag)
+            .unwrap_or(self.enabled_by_flag)
     }
 
     /// Whether the last attempt to read the Pod was denied.
-    pub fn is_pod_forbidden(&self) -> bool {
-        self.is_pod_forbidden
+    pub fn is_pod_read_forbidden(&self) -> bool {
+        self.is_pod_read_forbidden
     }
 
     /// Records a successful read of the Pod. Returns whether the annotation has changed.
     pub fn record_annotation(&mut self, value: Option<&str>) -> bool {
         let has_changed = self.annotation.as_deref() != value;
         self.annotation = value.map(str::to_owned);
-        self.is_pod_forbidden = false;
+        self.is_pod_read_forbidden = false;
         has_changed
     }
 
-    /// Records a denied read of the Pod. As after any API error, the last value stays in effect.
+    /// Records a denied read of the Pod. As after any API error, the annotation's last known value
+    /// stays in effect.
     pub fn record_forbidden(&mut self) {
-        self.is_pod_forbidden = true;
+        self.is_pod_read_forbidden = true;
     }
 }
 
@@ -106,12 +108,12 @@ mod tests {
             (true, Some("paused"), true),
             (false, Some(""), false),
         ] {
-            let mut switch = AutoRepair::new(flag);
-            switch.record_annotation(Some(&(!expected).to_string()));
-            assert!(switch.record_annotation(annotation));
-            assert!(!switch.record_annotation(annotation));
-            switch.record_forbidden();
-            assert_eq!(switch.is_enabled(), expected, "{flag}, {annotation:?}");
+            let mut auto_repair = AutoRepair::new(flag);
+            auto_repair.record_annotation(Some(&(!expected).to_string()));
+            assert!(auto_repair.record_annotation(annotation));
+            assert!(!auto_repair.record_annotation(annotation));
+            auto_repair.record_forbidden();
+            assert_eq!(auto_repair.is_enabled(), expected, "{flag}, {annotation:?}");
         }
     }
 }

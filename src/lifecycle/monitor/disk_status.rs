@@ -13,9 +13,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Waits for this server's next fsync, and returns its status if that succeeds in time.
+/// Waits for this server's next fsync, and returns the server's `/disk` response. Fails if the
+/// fsync fails or times out, or if the Raft log is stalled. The exception is a
+/// [starved](rules::starved_at) follower, which must be able to report its stall to the leader.
 pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Failure> {
-    let local = observer.local();
+    let local = observer.local_agent();
     let fsync = timeout(FSYNC_TIMEOUT, observer.disk.next_fsync());
     let (fsync, report) = tokio::join!(fsync, local.report());
     let state = observer.state();
@@ -38,14 +40,14 @@ pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Fai
 }
 
 impl Monitor {
-    /// Queries the Raft peers and all other discovered servers, assuming that they use the same
-    /// probe port as this one.
+    /// Fetches `/disk` from the Raft peers and all other discovered servers, assuming that they use
+    /// the same probe port as this server.
     pub(super) async fn query_peer_disks(&self) {
         let Some(port) = self.probe_port else { return };
         let Context { config, kube, .. } = &*self.context;
         let own_ips = self
             .observer
-            .local()
+            .local_agent()
             .own
             .iter()
             .map(SocketAddr::ip)

@@ -21,7 +21,8 @@ use std::time::Duration;
 
 /// How often to connect to each Pod. This is also the connect timeout.
 pub const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of failed rounds after which a Pod is marked, three seconds in total.
+/// The number of failed rounds after which a Pod is marked as not ready, three seconds in total. A
+/// round is one connection attempt to every Pod.
 const FAILURE_THRESHOLD: u32 = 6;
 
 /// The StatefulSet's Pods, and which of them this server cannot reach.
@@ -36,6 +37,7 @@ pub struct Failover {
 #[derive(Clone, Default)]
 struct UnreachablePod {
     failed_rounds: u32,
+    /// Whether this server has marked the Pod as not ready since the Pod became unreachable.
     is_marked: bool,
 }
 
@@ -80,8 +82,8 @@ impl Failover {
     }
 
     /// Returns a Pod to mark as not ready, with its address, provided that a majority stays ready.
-    /// This counts ready Pods instead of voters: convene's readiness probe passes only for a voter,
-    /// unless convene's ACL token cannot read the Raft configuration.
+    /// This counts ready Pods as an approximation of voters: convene's readiness probe passes only
+    /// for a voter, unless convene's ACL token cannot read the Raft configuration.
     pub fn pod_to_mark(&self) -> Option<(Pod, IpAddr)> {
         if !self.replicas.majority(|pod| {
             serving_address(pod).is_some_and(|ip| !self.unreachable.contains_key(&ip))
@@ -115,13 +117,16 @@ impl Failover {
             .unwrap_or_default();
         let (first_ordinal, _) = start_and_replicas(&self.replicas.stateful_set);
         let first_updated_ordinal = first_ordinal.saturating_add(partition);
-        let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
+        let is_exempt_from_rollout = strategy.type_.as_deref() == Some("OnDelete")
             || Ordinal::of_pod(&pod.name_any())
                 .is_some_and(|ordinal| ordinal.number < first_updated_ordinal);
-        // A generation that the StatefulSet controller has not observed yet may be a rollout.
+        // If the StatefulSet controller has not observed the latest generation yet, a rollout may
+        // be about to start, so treat the Pod as outdated.
         let is_outdated = status.observed_generation != metadata.generation
             || pod::revision(pod) != status.update_revision.as_deref();
-        spec.pod_management_policy.as_deref() == Some("Parallel") && is_outdated && !is_held_back
+        spec.pod_management_policy.as_deref() == Some("Parallel")
+            && is_outdated
+            && !is_exempt_from_rollout
     }
 }
 

@@ -30,8 +30,8 @@ pub enum Probe {
     Live,
     /// The agent reports a leader, and at least one server is alive.
     Joined,
-    /// Like `Ready`, but tolerates an election. This needs state from earlier probes, so
-    /// `convene check` does not offer it.
+    /// Like `Ready`, but tolerates an election. This needs state from earlier probes, so the
+    /// one-shot `convene check` does not offer it.
     #[value(skip)]
     Serving,
 }
@@ -83,7 +83,7 @@ impl AgentObserver {
     }
 
     /// Returns a client for the local agent's HTTP API and server RPC port.
-    pub fn local(&self) -> LocalAgent {
+    pub fn local_agent(&self) -> LocalAgent {
         let advertise = self.state().address.current();
         LocalAgent::new(&self.config, advertise)
     }
@@ -147,7 +147,10 @@ impl AgentObserver {
             Query::Forwarding => self.query_forwarding().await,
             Query::Cluster => {
                 let peers = self.state().replication.peers().clone();
-                let view = self.local().cluster(&peers, REPLICATION_TIMEOUT).await;
+                let view = self
+                    .local_agent()
+                    .cluster(&peers, REPLICATION_TIMEOUT)
+                    .await;
                 self.state().record_cluster(view);
             }
         }
@@ -176,7 +179,7 @@ impl AgentObserver {
         // down for all clients, and a leader reported by the RPC port must not hide that.
         if leader_status.is_unknown()
             && self.config.role == Role::Server
-            && let Some(report) = self.local().report().await
+            && let Some(report) = self.local_agent().report().await
         {
             leader_status = report.leader.into();
         }
@@ -194,7 +197,7 @@ impl AgentObserver {
         let Some(leader) = self.state().agent.leader_status().leader() else {
             return;
         };
-        // The check reads and writes the volume, so it needs its own thread.
+        // The check reads and writes the volume, which may hang, so it needs its own thread.
         let this = Arc::clone(self);
         let result = SerialExecutor::default()
             .run(async move || vote::check(&this.config, leader).await)
@@ -202,8 +205,9 @@ impl AgentObserver {
         self.state().record_voter_check(result);
     }
 
-    /// Checks whether this server can forward requests to the leader. Also detects that Consul has
-    /// dropped a live leader from its server lookup, for which the rules restart the agent.
+    /// Checks whether this server can forward requests to the leader. Also detects the Consul bug
+    /// that drops a live leader from the agent's internal table of servers. The rules restart the
+    /// agent in that case.
     async fn query_forwarding(&self) {
         let agent = &self.config.agent_client;
         let error = match agent.reach_leader().await {
@@ -217,7 +221,7 @@ impl AgentObserver {
         };
         let is_leader_untracked = error
             .as_ref()
-            .is_some_and(|it| LogPattern::LeaderNotTracked.matches(it))
+            .is_some_and(|message| LogPattern::LeaderNotTracked.matches(message))
             && self.is_leader_alive().await
             && !is_leaving(agent).await;
         let failure = error.map(|error| {
@@ -238,7 +242,7 @@ impl AgentObserver {
             .agent
             .leader_status()
             .leader()
-            .map(|it| it.ip());
+            .map(|address| address.ip());
         let servers = self.config.agent_client.servers().await;
         servers
             .into_iter()

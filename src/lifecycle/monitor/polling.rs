@@ -21,7 +21,7 @@ const CLIENT_MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(60);
 const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to check whether the permission for fast failover has been granted.
 const FAILOVER_PERMISSION_POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// How often to retry reading this Pod after the API server has denied it.
+/// How often to retry reading this Pod after the API server has denied the request.
 const FORBIDDEN_POD_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the read-only tasks with their current intervals. `None` means that a task is paused.
@@ -39,8 +39,8 @@ fn client_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     } else {
         CLIENT_MEMBERSHIP_POLL_INTERVAL
     };
-    // Expect the catalog to list this client only if there is a leader, and only after the first
-    // minute since the start.
+    // Expect the catalog to list this client only if there is a leader, and the client has had a
+    // minute since its start to register.
     let should_be_listed =
         state.agent.has_leader() && state.now() >= CLIENT_MEMBERSHIP_POLL_INTERVAL;
     vec![
@@ -103,7 +103,7 @@ fn query(state: &MonitorState, query: Query) -> (Task, Option<Duration>) {
 }
 
 fn annotation_interval(state: &MonitorState) -> Duration {
-    if state.auto_repair.is_pod_forbidden() {
+    if state.auto_repair.is_pod_read_forbidden() {
         FORBIDDEN_POD_POLL_INTERVAL
     } else {
         KUBERNETES_POLL_INTERVAL
@@ -140,7 +140,8 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
     }
 }
 
-/// Whether there is any sign of trouble that a rule might soon have to act on.
+/// Whether to poll the cluster view quickly, because there is a sign of trouble that a rule might
+/// soon have to act on.
 fn needs_fresh_view(state: &MonitorState) -> bool {
     let MonitorState {
         agent,
@@ -148,9 +149,9 @@ fn needs_fresh_view(state: &MonitorState) -> bool {
         disk,
         ..
     } = state;
-    let has_leader_changed =
+    let is_leader_lost_or_changed =
         !agent.has_leader() || agent.leader_status() != replication.view().leader_status;
-    state.is_serving() && has_leader_changed
+    state.is_serving() && is_leader_lost_or_changed
         || replication.peers().is_empty()
         || replication.is_stalled()
         || !disk.is_fast()

@@ -16,7 +16,8 @@ pub enum RestartCause {
         "restarting the agent: it has been unable to forward requests to the leader for a minute, \
          although the other servers have a leader and a quorum"
     )]
-    /// Consul has dropped a live leader from its server lookup (hashicorp/consul#23533).
+    /// Consul has dropped a live leader from the internal table in which it looks up servers to
+    /// forward requests to (hashicorp/consul#23533).
     LeaderUntracked,
     #[error(
         "restarting the agent: its Raft log has been stalled since the volume was full, although \
@@ -43,8 +44,8 @@ pub enum RestartCause {
 }
 
 impl RestartCause {
-    /// The auto-repair action that this restart is. `None` for a restart that applies new config,
-    /// which happens even without auto-repair.
+    /// The auto-repair action that this restart counts as. `None` for a restart that applies new
+    /// config, which happens even without auto-repair.
     pub fn repair(self) -> Option<Repair> {
         match self {
             Self::AddressChanged(_) | Self::ExpectChanged { .. } => None,

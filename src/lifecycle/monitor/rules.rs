@@ -27,7 +27,7 @@ use super::auto_repair::Repair;
 use super::polling::observations;
 use super::restart_cause::RestartCause;
 use super::schedule::{Query, Task};
-use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, not_storing};
+use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, not_storing_failure};
 use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
 use crate::lifecycle::view::{DiskView, LeaderStatus, ReplicationStatus, ServerAddrs};
 use convene_consul::rpc::LogPosition;
@@ -40,9 +40,10 @@ use std::time::Duration;
 const OUTAGE_TOLERANCE: Duration = Duration::from_secs(5);
 /// How long a single server may take to elect itself. With Consul's defaults it needs about 7 s.
 const SINGLE_SERVER_ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a log may stay stalled after space was freed, before its WAL segment is assumed to be
-/// sealed and the agent is restarted. With Consul's default timing, an election takes up to 10 s,
-/// and so does the leader's backoff after a failed write.
+/// How long a log may stay stalled after space was freed on a full volume, before the agent is
+/// restarted. The last segment of its write-ahead log (WAL) is then assumed to be sealed: see
+/// [`RestartCause::LogSealed`]. This must outlast an election or the leader's backoff after a
+/// failed write, each of which takes up to 10 s with Consul's default timing.
 const SEALED_AFTER: Duration = Duration::from_secs(15);
 /// How long an agent may fail to reach a healthy cluster before it is restarted. Gossip can take
 /// almost this long to accept a server at a new address.
@@ -87,19 +88,23 @@ pub enum AfterSearch {
     Restart,
 }
 
-/// Evaluates all rules. While auto-repair is disabled, each repair is replaced by a report.
+/// Evaluates all rules. While auto-repair is disabled, each repair that is due is replaced by a
+/// task that only reports it.
 pub fn decide(state: &MonitorState) -> DueWork {
-    let if_skipped = |repair: Option<Repair>| repair.filter(|_| !state.auto_repair.is_enabled());
+    let skipped_repair =
+        |repair: Option<Repair>| repair.filter(|_| !state.auto_repair.is_enabled());
     let report_skipped = |repair| (Task::ReportSkipped(repair), SKIPPED_REPORT_INTERVAL);
     let restarts = restarts(state);
     let skipped_restarts = restarts
         .iter()
-        .filter_map(|cause| if_skipped(cause.repair()));
+        .filter_map(|cause| skipped_repair(cause.repair()));
     let tasks = observations(state)
         .into_iter()
         .chain(actions(state))
         .filter_map(|(task, interval)| Some((task, interval?)))
-        .map(|(task, interval)| if_skipped(task.repair()).map_or((task, interval), report_skipped))
+        .map(|(task, interval)| {
+            skipped_repair(task.repair()).map_or((task, interval), report_skipped)
+        })
         .chain(skipped_restarts.map(report_skipped))
         .filter_map(|(task, interval)| state.is_due(task, interval).then_some(task))
         .collect();
@@ -107,12 +112,13 @@ pub fn decide(state: &MonitorState) -> DueWork {
         tasks,
         restart: restarts
             .into_iter()
-            .find(|cause| if_skipped(cause.repair()).is_none()),
+            .find(|cause| skipped_repair(cause.repair()).is_none()),
         warnings: warnings(state),
     }
 }
 
-/// Returns each action with the minimum interval between its runs. `None` means it does not apply.
+/// Returns each action with the minimum interval between its runs. An action whose interval is
+/// `None` is not needed at the moment.
 fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     let MonitorState { agent, voter, .. } = state;
     let search = (Task::Search, search_interval(state));
@@ -120,25 +126,25 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         return vec![search];
     }
     let is_ready = voter.is_verified() && state.ready().is_ok();
-    let record_interval = if voter.is_readiness_recorded() {
+    let record_ready_interval = if voter.is_readiness_recorded() {
         SAVE_STATE_INTERVAL
     } else {
         RETRY_INTERVAL
     };
-    // In a new cluster, convene's ACL token is created only once there is a leader. The retry
-    // interval grows to a twentieth of the agent's uptime, because a wrong token stays unknown
-    // forever.
+    // In a new cluster, convene's ACL token is created only once there is a leader, so disabling
+    // autopilot's cleanup is retried while Consul does not know the token. The retry interval grows
+    // to a twentieth of the agent's uptime, because a wrong token stays unknown forever.
     let awaits_token = voter.is_readiness_recorded() && !voter.is_autopilot_attempted();
     let token_backoff = RETRY_INTERVAL.max(state.now() / 20);
     let is_leader = agent
         .leader_status()
         .leader()
         .is_some_and(|leader| state.replication.view().own.contains(&leader));
-    let must_mark = is_leader && state.failover.pod_to_mark().is_some();
+    let must_mark_pod = is_leader && state.failover.pod_to_mark().is_some();
     vec![
         search,
         (Task::AddToService, Some(RETRY_INTERVAL)),
-        (Task::RecordReady, is_ready.then_some(record_interval)),
+        (Task::RecordReady, is_ready.then_some(record_ready_interval)),
         (
             Task::DisableAutopilotCleanup,
             awaits_token.then_some(token_backoff),
@@ -149,7 +155,7 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         ),
         (
             Task::MarkUnreachablePod,
-            must_mark.then_some(RETRY_INTERVAL),
+            must_mark_pod.then_some(RETRY_INTERVAL),
         ),
         (
             Task::ReplaceSlowLeader,
@@ -178,15 +184,16 @@ fn restarts(state: &MonitorState) -> Vec<RestartCause> {
     if !state.may_restart() {
         return causes;
     }
-    // Consul never retries creating a WAL segment after that has failed once (raft-wal 0.4.1).
+    // Consul never retries creating a WAL segment after that has failed once (raft-wal 0.4.1), so
+    // only a restart makes the log writable again.
     if state.replication.sealed_for() >= SEALED_AFTER
         && state.replication.view().replication_status() != ReplicationStatus::Unknown
         && fsync_wait < SLOW_FSYNC
     {
         causes.push(RestartCause::LogSealed);
     }
-    // Consul drops the leader from its server lookup when another member with the same address
-    // fails (hashicorp/consul#23533).
+    // Consul drops the leader from its internal table of servers when another member with the same
+    // address fails (hashicorp/consul#23533). A restart rebuilds that table.
     if state.voter.leader_untracked_for() >= STUCK_AFTER && is_majority_caught_up(state) {
         causes.push(RestartCause::LeaderUntracked);
     }
@@ -199,7 +206,7 @@ fn is_view_fresh(state: &MonitorState) -> bool {
     state.finished_within(Task::Query(Query::Cluster), MAX_RESPONSE_AGE)
 }
 
-/// Whether a fresh view shows that a majority is caught up without this server.
+/// Whether a recent cluster view shows that a majority is caught up without this server.
 fn is_majority_caught_up(state: &MonitorState) -> bool {
     is_view_fresh(state) && state.replication.view().is_majority_caught_up()
 }
@@ -244,13 +251,14 @@ fn is_hung_leader(state: &MonitorState) -> bool {
 /// How much longer than `--disk-timeout` an fsync may take because of a snapshot.
 ///
 /// A snapshot file reaches its full size immediately and then shows no progress during its fsync.
-/// Without a device counter, only its size hints at how long that may take. A restore gets the
-/// delay in any case, because a kill would abort it.
+/// If the kernel has no write counter for the block device, only the file's size hints at how long
+/// the fsync may take. A restore gets the delay even with a counter, because a kill would abort the
+/// restore.
 fn snapshot_delay(state: &MonitorState) -> Duration {
-    let log_end = state.replication.log_end();
+    let last_log = state.replication.last_log();
     let bytes = match state.disk.view().device_idle {
-        Some(_) => state.disk.restore_size(log_end),
-        None => state.disk.active_snapshot_size(log_end),
+        Some(_) => state.disk.restore_size(last_log),
+        None => state.disk.active_snapshot_size(last_log),
     };
     Duration::from_secs(bytes.unwrap_or_default() / MIN_SNAPSHOT_RATE).min(MAX_SNAPSHOT_DELAY)
 }
@@ -301,13 +309,13 @@ pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
     {
         return None;
     }
-    let starved = voters_with_working_disk(state, |peer| {
+    let starved_voters = voters_with_working_disk(state, |peer| {
         peer.leader == cluster.leader_status.leader()
             && peer
                 .starved_at
                 .is_some_and(|(starved_term, _)| starved_term == term)
     });
-    starved
+    starved_voters
         .intersection(&cluster.lagging_voters())
         .next()
         .copied()
@@ -317,7 +325,8 @@ pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
 ///
 /// Unless the member at the old address has left gracefully, gossip accepts the new address only 30
 /// s after that member failed. From then on a join updates the peers immediately, whereas waiting
-/// for gossip to spread the change can take another minute.
+/// for gossip to spread the change can take another minute. The server therefore joins repeatedly
+/// until it is ready.
 fn must_announce_address(state: &MonitorState) -> bool {
     state.voter.may_be_unlisted()
         && state.agent.has_leader()
@@ -365,7 +374,7 @@ pub fn after_search(
     // client restarts.
     let is_stuck = agent
         .joined_at()
-        .is_some_and(|at| at + STUCK_AFTER <= state.now());
+        .is_some_and(|joined_at| joined_at + STUCK_AFTER <= state.now());
     match (leader_status, servers_have_leader) {
         (LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown, _) => {
             AfterSearch::Wait
@@ -373,7 +382,8 @@ pub fn after_search(
         (LeaderStatus::Leader(_), _) if agent.not_in_catalog().is_some() => AfterSearch::Join,
         (LeaderStatus::Leader(_), _) if agent.no_server_alive().is_none() => AfterSearch::Wait,
         (_, Some(true)) if is_stuck && state.may_restart() => AfterSearch::Restart,
-        // The client already reaches a server, and each join exchanges the full member list.
+        // In both cases the client already reaches a server, so another join would not help. Joins
+        // are also expensive, because each one exchanges the full member list.
         (LeaderStatus::NoLeader, Some(false)) => AfterSearch::Wait,
         (LeaderStatus::NoLeader, None) if agent.has_joined() => AfterSearch::Wait,
         _ => AfterSearch::Join,
@@ -389,7 +399,7 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
     if state.agent.http_unavailable_for() >= OUTAGE_TOLERANCE
         || state.voter.inconclusive_for() >= OUTAGE_TOLERANCE
     {
-        warnings.push(state.unavailable());
+        warnings.push(state.last_query_error());
     }
     if disk.space() == DiskSpace::Full {
         let message = "the volume is almost full, so Consul may be unable to write its Raft log";
@@ -403,7 +413,7 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
     let is_disk_healthy =
         disk.is_fast() && disk.view().error.is_none() && disk.space() == DiskSpace::Ok;
     if replication.is_not_storing() {
-        warnings.push(not_storing(disk.view()));
+        warnings.push(not_storing_failure(disk.view()));
     } else if replication.is_stall_overdue() && is_disk_healthy && disk.is_snapshot_idle() {
         let message = "the leader's heartbeats arrive, but its log entries reach neither this \
                        server nor a majority. This server's disk is healthy: check whether the \

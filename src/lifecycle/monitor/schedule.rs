@@ -15,7 +15,7 @@ pub enum Query {
     Members,
     /// Whether this server is a voter and has applied the log.
     Voter,
-    /// Whether requests reach the leader.
+    /// Whether this server can forward requests to the leader.
     Forwarding,
     /// The leader and last log index of every server.
     Cluster,
@@ -41,7 +41,8 @@ pub enum Task {
 
     /// Set the label by which the per-Pod Service selects this Pod.
     AddToService,
-    /// Release the restart lock and persist the cluster state.
+    /// Release the restart lock once the server is ready. From then on, periodically persist the
+    /// cluster state and remove the Raft peers of scaled-down servers.
     RecordReady,
     /// Turn off autopilot's dead server cleanup as soon as Consul accepts convene's token.
     DisableAutopilotCleanup,

@@ -30,8 +30,9 @@ impl Monitor {
         if let Some(restart) = bootstrap_expect_changed(&self.context).await {
             return self.state().request_restart(restart);
         }
-        let not_joined = self.state().joined().err();
-        let Some(failure) = not_joined.or(self.state().agent.not_in_catalog().cloned()) else {
+        let joined_probe_failure = self.state().joined().err();
+        let Some(failure) = joined_probe_failure.or(self.state().agent.not_in_catalog().cloned())
+        else {
             return;
         };
         let waited_s = self.state().agent.disconnected_for().as_secs();
@@ -39,15 +40,21 @@ impl Monitor {
         let discovery = discover(config, kube, &self.context.own_addresses()).await;
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
-        let leader = config.agent_client.leader_with_long_timeout().await;
+        let leader_result = config.agent_client.leader_with_long_timeout().await;
         let peers_report_leader = discovery
             .in_cluster()
             .map(|(_, view)| view.leader.is_some())
             .max();
-        let have_leader =
-            servers_have_leader(&config.agent, leader.as_ref().err(), peers_report_leader);
-        let next_step =
-            rules::after_search(&self.state(), classify_leader_result(&leader), have_leader);
+        let cluster_has_leader = servers_have_leader(
+            &config.agent,
+            leader_result.as_ref().err(),
+            peers_report_leader,
+        );
+        let next_step = rules::after_search(
+            &self.state(),
+            classify_leader_result(&leader_result),
+            cluster_has_leader,
+        );
         if next_step == AfterSearch::Restart {
             self.state()
                 .request_restart(RestartCause::ClientDisconnected);
@@ -57,12 +64,15 @@ impl Monitor {
             }
         }
         if next_step == AfterSearch::Wait || is_leaving(&config.agent_client).await {
-            return self.state().record_search(have_leader, false);
+            return self.state().record_search(cluster_has_leader, false);
         }
         let addresses = discovery.join_addresses(config);
         let mut has_joined = false;
         // Join every address, because one of them may be a Service that routes back to this server.
-        for result in join_all(addresses.iter().map(|it| join(&config.agent_client, it))).await {
+        let joins = addresses
+            .iter()
+            .map(|address| join(&config.agent_client, address));
+        for result in join_all(joins).await {
             match result {
                 Some(Ok(())) => {
                     METRICS.joins.inc();
@@ -74,15 +84,16 @@ impl Monitor {
                 _ => {}
             }
         }
-        self.state().record_search(have_leader, has_joined);
-        let cause = match leader {
+        self.state().record_search(cluster_has_leader, has_joined);
+        let cause = match leader_result {
             Ok(Some(_)) => None,
             _ => wiring::diagnose(config, &discovery, self.context.state().in_cluster).await,
         };
         let failures = [discovery.hints(config), discovery.failures].concat();
         let failures = failures.join("; ");
         if let Some(cause) = cause {
-            // Log the `failures` field for `NoServerFound` only, to match the message below.
+            // Include the `failures` field only for `NoServerFound`, so that this reason has the
+            // same fields here as in the warning below.
             let failures = (cause.reason == Reason::NoServerFound).then_some(failures);
             warn!(reason = %cause.reason, failures, "{cause}");
         } else if addresses.is_empty() {
@@ -94,12 +105,13 @@ impl Monitor {
     }
 }
 
-/// Whether the servers have a leader that a restarted client could reach. `error` is the result of
-/// the agent's own leader query, and `discovered` is what the servers reported to convene.
+/// Whether the servers have a leader that a restarted client could reach. `leader_error` is the
+/// error of the agent's own leader query, and `peers_report_leader` is what the discovered servers
+/// reported to convene.
 ///
-/// Servers that reject a client's certificate close its connections. Gossip keeps working, so its
-/// services stay in the catalog, and a restart that reuses the certificate would only remove them.
-/// A restart helps in two cases:
+/// Servers that reject a client's certificate close the client's RPC connections. Gossip keeps
+/// working, so the client's services stay in the catalog, and a restart that reuses the certificate
+/// would only remove those services. A restart helps in two cases:
 ///
 /// - With `auto_encrypt`, the agent requests a new certificate at each start. convene has no
 ///   certificate to query the servers with, so it assumes a leader. (`auto_config` reuses the
@@ -108,14 +120,14 @@ impl Monitor {
 ///   then finds the leader.
 fn servers_have_leader(
     agent: &AgentConfig,
-    error: Option<&Error>,
-    discovered: Option<bool>,
+    leader_error: Option<&Error>,
+    peers_report_leader: Option<bool>,
 ) -> Option<bool> {
-    let is_rejected = error.is_some_and(Error::is_closed_by_servers);
-    if is_rejected && agent.boolean("auto_encrypt.tls") == Some(true) {
+    let is_certificate_rejected = leader_error.is_some_and(Error::is_closed_by_servers);
+    if is_certificate_rejected && agent.boolean("auto_encrypt.tls") == Some(true) {
         return Some(true);
     }
-    discovered
+    peers_report_leader
 }
 
 /// Returns a restart cause if the StatefulSet was scaled before a cluster had formed, in which case
@@ -144,7 +156,7 @@ mod tests {
     fn rejected_certificate_leads_to_a_restart_only_if_that_renews_it() {
         const REJECTED: &str = "rpc error making call: EOF";
         const AUTO_ENCRYPT: &str = "auto_encrypt { tls = true }";
-        for (config, message, discovered, expected) in [
+        for (config, message, peers_report_leader, expected) in [
             ("", REJECTED, None, None),
             ("auto_encrypt { tls = false }", REJECTED, None, None),
             ("auto_config { enabled = true }", REJECTED, None, None),
@@ -161,8 +173,11 @@ mod tests {
                 status: 500,
                 message: message.to_owned(),
             };
-            let found = servers_have_leader(&agent, Some(&error), discovered);
-            assert_eq!(found, expected, "{config:?}, {message}, {discovered:?}");
+            let has_leader = servers_have_leader(&agent, Some(&error), peers_report_leader);
+            assert_eq!(
+                has_leader, expected,
+                "{config:?}, {message}, {peers_report_leader:?}"
+            );
         }
     }
 }

@@ -17,7 +17,7 @@ mod voter;
 pub use address::AdvertisedAddress;
 pub use agent::AgentHealth;
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
-pub use probes::not_storing;
+pub use probes::not_storing_failure;
 pub use replication::{Replication, UNREADY_AFTER};
 pub use restart::RestartGate;
 pub use voter::VoterHealth;
@@ -109,14 +109,14 @@ impl MonitorState {
     }
 
     /// Records whether requests reach the leader. `is_leader_untracked` means that they fail
-    /// because Consul has dropped a live leader from its server lookup.
+    /// because Consul has dropped a live leader from its internal table of servers.
     pub fn record_forwarding(&mut self, failure: Option<Failure>, is_leader_untracked: bool) {
         self.voter
             .record_forwarding(self.now, failure, is_leader_untracked);
     }
 
     pub fn record_cluster(&mut self, view: ClusterView) {
-        self.disk.record_log_end(view.last_log);
+        self.disk.record_last_log(view.last_log);
         self.replication
             .record_view(self.now, view, self.disk.is_space_freed());
         self.update_serving();
@@ -131,19 +131,19 @@ impl MonitorState {
 
     /// Records the snapshots in `raft/snapshots` that the running agent has started.
     pub fn record_snapshots(&mut self, snapshots: Vec<SnapshotFile>) {
-        let log_end = self.replication.log_end();
-        if self.disk.record_snapshots(self.now, snapshots, log_end) {
+        let last_log = self.replication.last_log();
+        if self.disk.record_snapshots(self.now, snapshots, last_log) {
             self.replication.record_snapshot_progress();
         }
     }
 
     /// Records the per-Pod Service's address if it differs from the advertised one.
-    pub fn record_new_address(&mut self, new: Option<IpAddr>) {
-        self.address.record_new(self.now, new);
+    pub fn record_new_address(&mut self, new_address: Option<IpAddr>) {
+        self.address.record_new(self.now, new_address);
     }
 
-    /// Records the result of a search. `servers_have_leader` is `None` if no server responded, and
-    /// `has_joined` is whether the search ended with a successful join.
+    /// Records the result of a search for servers. `servers_have_leader` is `None` if no server
+    /// responded, and `has_joined` is whether the search ended with a successful join.
     pub fn record_search(&mut self, servers_have_leader: Option<bool>, has_joined: bool) {
         self.agent
             .record_search(self.now, servers_have_leader, has_joined);
@@ -155,6 +155,7 @@ impl MonitorState {
         self.restart.request(self.now, cause);
     }
 
+    /// Whether the restart backoff has elapsed.
     pub fn may_restart(&self) -> bool {
         self.restart.is_backoff_over(self.now)
     }

@@ -267,14 +267,14 @@ impl Monitor {
         let before = self.state().replication.view().clone();
         self.transfer_leadership(&before.lagging_voters()).await;
         // Any election helps, even one that this server wins.
-        let after = self.observer.local().own_view().await;
+        let after = self.observer.local_agent().own_view().await;
         if after.is_leader() && after.term() == before.term() {
             self.state().request_restart(RestartCause::ReplicationStuck);
         }
     }
 
     async fn transfer_leadership(&self, avoid: &ServerAddrs) {
-        let mut local = self.observer.local();
+        let mut local = self.observer.local_agent();
         // Reload the token: HashiCorp's chart creates it only after the first start.
         local.agent = self.context.agent_client().await;
         if let Err(error) = transfer(None, &local, NextLeader::FirstOrdinal, avoid).await {

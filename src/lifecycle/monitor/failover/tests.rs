@@ -3,9 +3,9 @@
 use super::*;
 use serde_json::{Value, json};
 
-/// Builds a StatefulSet with one Pod per letter: `R` is ready, `n` is not ready, `t` is
-/// terminating, `o` is ready but outdated, and `-` does not exist.
-pub fn servers(letters: &str) -> Failover {
+/// Builds the failover state of a StatefulSet with one Pod per letter: `R` is ready, `n` is not
+/// ready, `t` is terminating, `o` is ready but outdated, and `-` does not exist.
+pub fn failover_with_pods(letters: &str) -> Failover {
     let pods = letters.chars().enumerate();
     let pods = pods.filter(|(_, letter)| *letter != '-');
     let pods = pods.map(|(number, letter)| {
@@ -45,22 +45,22 @@ fn address(number: usize) -> IpAddr {
 /// Simulates rounds, and returns the ordinals of the Pods that were marked. Each entry gives a
 /// repeat count and the Pods that are unreachable. A marked Pod becomes ready again immediately, as
 /// if its kubelet were alive.
-fn marked(servers: &Failover, rounds: &[(u32, &[usize])]) -> String {
-    let (mut servers, mut marked) = (servers.clone(), String::new());
-    for (times, numbers) in rounds {
-        let addresses = servers.addresses().into_iter();
+fn marked_ordinals(failover: &Failover, rounds: &[(u32, &[usize])]) -> String {
+    let (mut failover, mut ordinals) = (failover.clone(), String::new());
+    for (repeat_count, unreachable) in rounds {
+        let addresses = failover.addresses().into_iter();
         let results: Vec<_> = addresses
-            .map(|ip| (ip, numbers.iter().all(|number| address(*number) != ip)))
+            .map(|ip| (ip, unreachable.iter().all(|number| address(*number) != ip)))
             .collect();
-        for _ in 0..*times {
-            servers.record_round(&results);
-            if let Some((pod, address)) = servers.pod_to_mark() {
-                marked += pod.name_any().trim_start_matches("consul-");
-                servers.record_marked(address);
+        for _ in 0..*repeat_count {
+            failover.record_round(&results);
+            if let Some((pod, address)) = failover.pod_to_mark() {
+                ordinals += pod.name_any().trim_start_matches("consul-");
+                failover.record_marked(address);
             }
         }
     }
-    marked
+    ordinals
 }
 
 #[test]
@@ -89,8 +89,8 @@ fn unreachable_pod_is_marked_only_while_a_majority_stays_ready() {
         ("a rollout has replaced it", "oRR", &[2], "2"),
         ("a rollout will replace one of two", "RRRoR", &[3, 4], "4"),
     ] {
-        let found = marked(&servers(pods), &[(20, unreachable)]);
-        assert_eq!(found, expected, "{case}");
+        let marked = marked_ordinals(&failover_with_pods(pods), &[(20, unreachable)]);
+        assert_eq!(marked, expected, "{case}");
     }
 }
 
@@ -107,15 +107,19 @@ fn pod_is_marked_once_per_outage_of_six_rounds() {
         ("no majority between", &[(3, one), (9, two), (3, one)], "2"),
         ("no majority after", &[(6, one), (9, two), (9, one)], "2"),
     ] {
-        assert_eq!(marked(&servers("RRR"), rounds), expected, "{case}");
+        assert_eq!(
+            marked_ordinals(&failover_with_pods("RRR"), rounds),
+            expected,
+            "{case}"
+        );
     }
 }
 
 #[test]
 fn unobserved_generation_is_treated_as_a_rollout() {
-    let mut servers = servers("RRR");
-    servers.replicas.stateful_set.metadata.generation = Some(2);
-    assert_eq!(marked(&servers, &[(20, &[2])]), "");
+    let mut failover = failover_with_pods("RRR");
+    failover.replicas.stateful_set.metadata.generation = Some(2);
+    assert_eq!(marked_ordinals(&failover, &[(20, &[2])]), "");
 }
 
 #[test]
@@ -128,25 +132,25 @@ fn outdated_pod_is_marked_if_kubernetes_would_not_replace_it() {
         ("Parallel", json!({"type": "OnDelete"}), "1"),
         ("OrderedReady", partition(0), "1"),
     ] {
-        let mut servers = servers("ooo");
-        let spec = servers.replicas.stateful_set.spec.as_mut().unwrap();
+        let mut failover = failover_with_pods("ooo");
+        let spec = failover.replicas.stateful_set.spec.as_mut().unwrap();
         spec.pod_management_policy = Some(policy.to_owned());
         spec.update_strategy = serde_json::from_value(strategy.clone()).unwrap();
-        let found = marked(&servers, &[(20, &[1])]);
-        assert_eq!(found, expected, "{policy} {strategy}");
+        let marked = marked_ordinals(&failover, &[(20, &[1])]);
+        assert_eq!(marked, expected, "{policy} {strategy}");
     }
 }
 
 #[test]
 fn partition_is_relative_to_the_first_ordinal() {
-    let mut servers = servers("-ooo");
-    servers.replicas.count = 3;
+    let mut failover = failover_with_pods("-ooo");
+    failover.replicas.count = 3;
     let spec = json!({
         "replicas": 3,
         "ordinals": {"start": 1},
         "podManagementPolicy": "Parallel",
         "updateStrategy": {"rollingUpdate": {"partition": 1}},
     });
-    servers.replicas.stateful_set.spec = serde_json::from_value(spec).unwrap();
-    assert_eq!(marked(&servers, &[(20, &[1]), (20, &[2])]), "1");
+    failover.replicas.stateful_set.spec = serde_json::from_value(spec).unwrap();
+    assert_eq!(marked_ordinals(&failover, &[(20, &[1]), (20, &[2])]), "1");
 }

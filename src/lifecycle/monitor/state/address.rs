@@ -6,11 +6,12 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct AdvertisedAddress {
+    /// The address that the agent advertises.
     current: Option<IpAddr>,
     /// The Service's address at the last read, if it differed from `current`.
     new: Option<IpAddr>,
     /// Active while consecutive reads return the same new address.
-    confirmed: Streak,
+    same_new_address: Streak,
 }
 
 impl AdvertisedAddress {
@@ -20,7 +21,7 @@ impl AdvertisedAddress {
 
     /// The Service's new address, once two consecutive reads have agreed on it.
     pub fn confirmed_change(&self) -> Option<IpAddr> {
-        self.new.filter(|_| self.confirmed.is_active())
+        self.new.filter(|_| self.same_new_address.is_active())
     }
 
     /// Records the address from the state file. `None` keeps the last known one.
@@ -29,7 +30,7 @@ impl AdvertisedAddress {
     }
 
     pub(super) fn record_new(&mut self, now: Duration, new: Option<IpAddr>) {
-        self.confirmed
+        self.same_new_address
             .observe(now, new.is_some() && new == self.new);
         self.new = new;
     }

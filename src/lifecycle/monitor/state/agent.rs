@@ -8,10 +8,11 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct AgentHealth {
     is_client: bool,
-    /// A random delay before a client's search, because all clients may lose the servers together.
+    /// A random delay before a client searches for servers. It spreads the load when all clients
+    /// lose the servers at the same time.
     search_jitter: Duration,
 
-    /// The result of the last leader query, from the HTTP API or else from the server port.
+    /// The result of the last leader query, from the HTTP API or else from the server RPC port.
     leader_status: LeaderStatus,
     /// The result of the last leader query to the HTTP API, without that fallback.
     http_leader_status: LeaderStatus,
@@ -22,7 +23,8 @@ pub struct AgentHealth {
 
     /// The HTTP API refuses connections.
     http_refused: Streak,
-    /// The HTTP API fails in some other way that implies nothing about the cluster.
+    /// The HTTP API fails, but neither refuses connections nor shows that the agent is
+    /// disconnected.
     http_failing: Streak,
     /// The agent has no leader, or a client has lost its servers.
     disconnected: Streak,
@@ -102,8 +104,8 @@ impl AgentHealth {
     }
 
     /// When a search first joined a server during the current disconnection. `None` again once a
-    /// search finds the cluster down or leaderless. A client that stays disconnected for long after
-    /// this time is restarted.
+    /// search finds the cluster down or leaderless. A client that is still disconnected a minute
+    /// after this time is restarted.
     pub fn joined_at(&self) -> Option<Duration> {
         self.joined_at
     }
@@ -136,8 +138,9 @@ impl AgentHealth {
         has_joined: bool,
     ) {
         self.has_joined |= has_joined;
-        // Time spent in an outage must not count against the client. If the servers could not be
-        // queried, as with a rejected certificate, a successful join at least shows that they run.
+        // Time spent in a cluster outage must not count toward the client's restart. If the servers
+        // could not be queried, as with a rejected certificate, a successful join at least shows
+        // that they are running.
         let is_cluster_up = servers_have_leader.unwrap_or(has_joined);
         if !is_cluster_up {
             self.joined_at = None;

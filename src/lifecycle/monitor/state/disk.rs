@@ -17,8 +17,8 @@ pub enum DiskSpace {
     #[default]
     Ok,
     Full,
-    /// The volume was full and has space again, but the log has not grown yet. Holds the log
-    /// position that was observed since, as the baseline for growth.
+    /// The volume was full and has space again, but the log has not grown yet. Holds the first log
+    /// position observed after the space was freed, as the baseline for detecting growth.
     Freed(Option<LogPosition>),
 }
 
@@ -27,7 +27,8 @@ pub struct DiskHealth {
     view: DiskView,
     space: DiskSpace,
     /// The snapshots that the running agent has started. Earlier ones are excluded, because Raft
-    /// never deletes a partial snapshot after a crash. `None` until they could be listed.
+    /// never deletes a partial snapshot after a crash, and that snapshot would look active forever.
+    /// `None` until the first successful listing.
     snapshots: Option<Vec<SnapshotFile>>,
     /// The size of the snapshot in Consul's temporary directory, if there is one.
     temp_snapshot: Option<u64>,
@@ -78,9 +79,9 @@ impl DiskHealth {
     }
 
     /// The size of the snapshot that is being restored. Raft gives such a snapshot the current term
-    /// and an index beyond `log_end`, the position of this server's last log entry.
-    pub fn restore_size(&self, log_end: Option<LogPosition>) -> Option<u64> {
-        let (term, index) = log_end?;
+    /// and an index beyond `last_log`, the position of this server's last log entry.
+    pub fn restore_size(&self, last_log: Option<LogPosition>) -> Option<u64> {
+        let (term, index) = last_log?;
         self.snapshots
             .iter()
             .flatten()
@@ -89,13 +90,13 @@ impl DiskHealth {
     }
 
     /// The size of the largest snapshot that Consul is saving, installing or restoring.
-    pub fn active_snapshot_size(&self, log_end: Option<LogPosition>) -> Option<u64> {
+    pub fn active_snapshot_size(&self, last_log: Option<LogPosition>) -> Option<u64> {
         self.snapshots
             .iter()
             .flatten()
             .filter(|snapshot| snapshot.is_partial)
             .map(|snapshot| snapshot.bytes)
-            .chain(self.restore_size(log_end))
+            .chain(self.restore_size(last_log))
             .chain(self.temp_snapshot)
             .max()
     }
@@ -125,9 +126,9 @@ impl DiskHealth {
         }
     }
 
-    pub(super) fn record_log_end(&mut self, log_end: Option<LogPosition>) {
+    pub(super) fn record_last_log(&mut self, last_log: Option<LogPosition>) {
         if let DiskSpace::Freed(baseline) = &mut self.space
-            && update_known(baseline, log_end)
+            && update_known(baseline, last_log)
         {
             self.space = DiskSpace::Ok;
         }
@@ -138,10 +139,10 @@ impl DiskHealth {
         &mut self,
         now: Duration,
         snapshots: Vec<SnapshotFile>,
-        log_end: Option<LogPosition>,
+        last_log: Option<LogPosition>,
     ) -> bool {
         let has_changed = update_known(&mut self.snapshots, Some(snapshots));
-        let is_idle = !has_changed && self.active_snapshot_size(log_end).is_none();
+        let is_idle = !has_changed && self.active_snapshot_size(last_log).is_none();
         self.snapshot_idle.observe(now, is_idle);
         has_changed
     }

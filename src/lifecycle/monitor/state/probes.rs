@@ -6,8 +6,8 @@ use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
 impl MonitorState {
-    /// `/joined`. Ignores whether the catalog lists a client: after a restore, the catalog is wrong
-    /// for up to a minute, and all clients would fail together.
+    /// The result of `/joined`. Ignores whether the catalog lists a client: after a snapshot
+    /// restore, the catalog is wrong for up to a minute, and all clients would fail together.
     pub fn joined(&self) -> Result<String, Failure> {
         let summary = match self.agent.leader_status() {
             LeaderStatus::RateLimited if self.agent.is_client() => {
@@ -21,27 +21,28 @@ impl MonitorState {
         }
     }
 
-    /// `/ready`. A successful voter check stays valid until a conclusive check contradicts it.
+    /// The result of `/ready`. A successful voter check stays valid until a conclusive check
+    /// contradicts it.
     pub fn ready(&self) -> Result<String, Failure> {
         if self.agent.is_client() {
             return self.joined();
         }
         if self.replication.is_not_storing() {
-            return Err(not_storing(self.disk.view()));
+            return Err(not_storing_failure(self.disk.view()));
         }
         let leader = self.leader()?;
         let summary = self
             .voter
             .result()
             .cloned()
-            .ok_or_else(|| self.unavailable())??;
+            .ok_or_else(|| self.last_query_error())??;
         match self.voter.forwarding_error() {
             Some(failure) => Err(failure.clone()),
             None => Ok(format!("{summary}, leader {leader}")),
         }
     }
 
-    /// `/serving`, which is `/ready` with tolerance for an election.
+    /// The result of `/serving`, which is `/ready` with tolerance for an election.
     pub fn serving(&self) -> Result<String, Failure> {
         match self.ready() {
             Err(failure) if self.is_serving() => {
@@ -51,13 +52,13 @@ impl MonitorState {
         }
     }
 
-    /// Whether the server was ready, and has not been unready for long enough to leave its
-    /// Services.
+    /// Whether the server has been ready, and has not since been unready for long enough to be
+    /// removed from its Services.
     pub fn is_serving(&self) -> bool {
         self.serving.is_serving()
     }
 
-    /// `/live`. The lack of a leader never fails it.
+    /// The result of `/live`. A missing leader never fails this probe.
     pub fn live(&self) -> Result<String, Failure> {
         if self.disk.view().is_hung() {
             return Ok("live: the disk is hung, and a restart would not help".into());
@@ -69,7 +70,7 @@ impl MonitorState {
     }
 
     /// The most recent error from querying the agent.
-    pub fn unavailable(&self) -> Failure {
+    pub fn last_query_error(&self) -> Failure {
         self.agent
             .http_failure()
             .or(self.voter.check_error())
@@ -84,16 +85,16 @@ impl MonitorState {
             LeaderStatus::Leader(leader) => Ok(leader),
             LeaderStatus::NoLeader => Err(Failure::new(Reason::NoLeader, "no leader is known")),
             LeaderStatus::NoServer => {
-                let message = format!("no leader is known: {}", self.unavailable());
+                let message = format!("no leader is known: {}", self.last_query_error());
                 Err(Failure::new(Reason::NoLeader, message))
             }
-            _ => Err(self.unavailable()),
+            _ => Err(self.last_query_error()),
         }
     }
 }
 
 /// The readiness failure for a stalled Raft log, with the disk's error if there is one.
-pub fn not_storing(disk: &DiskView) -> Failure {
+pub fn not_storing_failure(disk: &DiskView) -> Failure {
     let cause = match &disk.error {
         Some(error) => format!("writes to the volume fail: {error}"),
         None => "check whether the disk is hung or full".to_owned(),

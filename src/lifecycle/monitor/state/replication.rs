@@ -5,20 +5,22 @@ use crate::lifecycle::view::{ClusterView, LeaderStatus, ReplicationStatus, Serve
 use convene_consul::rpc::LogPosition;
 use std::time::Duration;
 
-/// How long a ready server may fail its readiness check, or have a stalled log, before it leaves
-/// its Services. This must outlast an election: during a rollout, Kubernetes 1.37 replaces all
-/// outdated Pods that are not ready simultaneously.
+/// How long a ready server may fail its readiness check, or have a stalled log, before it is
+/// removed from its Services. This must outlast an election. Otherwise an election during a rollout
+/// would make all Pods unready, and Kubernetes 1.37 would replace all outdated ones at the same
+/// time.
 pub const UNREADY_AFTER: Duration = Duration::from_secs(30);
-/// How long a server must appear isolated before it leaves its Services. One observation is not
-/// enough, because a new leader does not reach all followers at the same instant.
+/// How long a server must appear isolated before it is removed from its Services. One observation
+/// is not enough, because a new leader does not reach all followers at the same instant.
 const ISOLATED_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Replication {
     view: ClusterView,
-    /// The last known Raft peers and log position. `view` may lack them.
+    /// The last known Raft peers and log position. Kept separately, because the latest `view` lacks
+    /// them if a query failed.
     peers: ServerAddrs,
-    log_end: Option<LogPosition>,
+    last_log: Option<LogPosition>,
     /// See [`Self::set_previous_stall`].
     previous_stall: Option<LogPosition>,
     is_not_storing: bool,
@@ -29,7 +31,8 @@ pub struct Replication {
     unchanged: Streak,
     /// The log is unchanged, and lacks entries that the leader has.
     stalled: Streak,
-    /// The log is unchanged, and stalled or leaderless, although a full volume has space again.
+    /// The log is unchanged although a full volume has space again, and this server is either
+    /// behind the leader or has none. See [`Self::sealed_for`].
     sealed: Streak,
 }
 
@@ -50,8 +53,8 @@ impl Replication {
     }
 
     /// The last known term and index of this server's last log entry.
-    pub fn log_end(&self) -> Option<LogPosition> {
-        self.log_end
+    pub fn last_log(&self) -> Option<LogPosition> {
+        self.last_log
     }
 
     pub fn is_isolated(&self) -> bool {
@@ -90,10 +93,11 @@ impl Replication {
         self.is_not_storing
     }
 
-    /// The leader's term, paired with this server's last log index. The local term would not do: a
-    /// sealed log has no entries from a leader that was elected after it was sealed.
+    /// Identifies where the log is stalled: the leader's term, paired with this server's last log
+    /// index. The term of the local log can be outdated, because a sealed log has no entries from a
+    /// leader that was elected after the log was sealed.
     pub fn stall_point(&self) -> Option<LogPosition> {
-        let ((term, _), (_, index)) = self.view.leader_last_log().zip(self.log_end)?;
+        let ((term, _), (_, index)) = self.view.leader_last_log().zip(self.last_log)?;
         Some((term, index))
     }
 
@@ -107,14 +111,15 @@ impl Replication {
         self.previous_stall = stall_point;
     }
 
-    /// Whether an unready server must leave its Services without the usual tolerance.
+    /// Whether an unready server must be removed from its Services immediately, instead of after
+    /// [`UNREADY_AFTER`].
     pub(super) fn must_leave_services(&self) -> bool {
         self.is_not_storing || self.isolated.duration() >= ISOLATED_AFTER
     }
 
     pub(super) fn record_view(&mut self, now: Duration, view: ClusterView, is_space_freed: bool) {
         let status = view.replication_status();
-        let has_grown = update_known(&mut self.log_end, view.last_log);
+        let has_grown = update_known(&mut self.last_log, view.last_log);
         if has_grown {
             self.unchanged.reset();
         }
@@ -146,7 +151,8 @@ impl Replication {
         self.isolated
             .observe(now, lacks_leader && view.has_other_leader(&self.peers));
         self.view = view;
-        // `consul snapshot restore` stalls the logs of all followers, and they must stay ready.
+        // Require a caught-up majority, because `consul snapshot restore` stalls the logs of all
+        // followers, and they must stay ready.
         self.is_not_storing |= self.is_stall_overdue() && self.view.is_majority_caught_up();
     }
 

@@ -1,22 +1,26 @@
-//! What the rules do, and no longer do, while auto-repair is disabled.
+//! Tests for which actions stop, and which continue, while auto-repair is disabled.
 
 use super::*;
 use crate::lifecycle::monitor::auto_repair::AutoRepair;
-use crate::lifecycle::monitor::failover::tests::servers as pods;
+use crate::lifecycle::monitor::failover::tests::failover_with_pods;
 
 type StateSetup = fn(&mut MonitorState);
 
 /// A scenario for each repair, in which that repair becomes due.
 const SCENARIOS: [(Repair, Timeline, StateSetup); 7] = [
-    (Repair::KillHungLeader, |s| IDLE.at(Leader).disk(s), |_| {}),
+    (
+        Repair::KillHungLeader,
+        |s| IDLE.status(Leader).fsync_wait(s),
+        |_| {},
+    ),
     (
         Repair::ReplaceSlowLeader,
-        |_| IDLE.at(Leader).disk(6),
+        |_| IDLE.status(Leader).fsync_wait(6),
         |_| {},
     ),
     (
         Repair::RestartAfterFullVolume,
-        |s| IDLE.full(s == 0).at(Behind),
+        |s| IDLE.volume_full(s == 0).status(Behind),
         |_| {},
     ),
     (
@@ -31,19 +35,19 @@ const SCENARIOS: [(Repair, Timeline, StateSetup); 7] = [
     ),
     (
         Repair::ReplaceStuckLeader,
-        |_| IDLE.at(Leader),
+        |_| IDLE.status(Leader),
         |state| _ = report_starvation(state, peer_disk(1, Some(0)), Some(1)),
     ),
     (
         Repair::MarkUnreachablePod,
-        |_| IDLE.at(Leader),
+        |_| IDLE.status(Leader),
         lose_third_pod,
     ),
 ];
 
 fn lose_third_pod(state: &mut MonitorState) {
     if !state.failover.is_enabled() {
-        state.failover = pods("RRR");
+        state.failover = failover_with_pods("RRR");
     }
     state.record_leader(LeaderStatus::Leader(at(0)), None);
     state
@@ -61,21 +65,21 @@ fn repairs(due: &DueWork) -> Vec<Repair> {
 #[test]
 fn each_repair_is_reported_when_it_would_have_run() {
     for (repair, case, setup) in SCENARIOS {
-        let performed = first_second(case, TIMEOUT, |state| {
+        let performed_at = first_second_when(case, DISK_TIMEOUT, |state| {
             setup(state);
             let due = decide(state);
             assert!(!due.tasks.contains(&Task::ReportSkipped(repair)));
             repairs(&due).contains(&repair)
         });
-        let reported = first_second(case, TIMEOUT, |state| {
+        let reported_at = first_second_when(case, DISK_TIMEOUT, |state| {
             state.auto_repair = AutoRepair::new(false);
             setup(state);
             let due = decide(state);
             assert_eq!(repairs(&due), [], "{repair:?}");
             due.tasks.contains(&Task::ReportSkipped(repair))
         });
-        assert!(performed.is_some(), "{repair:?}");
-        assert_eq!(reported, performed, "{repair:?}");
+        assert!(performed_at.is_some(), "{repair:?}");
+        assert_eq!(reported_at, performed_at, "{repair:?}");
     }
 }
 
@@ -83,9 +87,9 @@ fn each_repair_is_reported_when_it_would_have_run() {
 fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
     let report = Task::ReportSkipped(Repair::ReplaceSlowLeader);
     let reports = std::cell::RefCell::new(Vec::new());
-    let transferred = first_second(
-        |_| IDLE.at(Leader).disk(6),
-        TIMEOUT,
+    let transferred = first_second_when(
+        |_| IDLE.status(Leader).fsync_wait(6),
+        DISK_TIMEOUT,
         |state| {
             state.auto_repair = AutoRepair::new(state.now() >= seconds(400));
             if decide(state).tasks.contains(&report) {
@@ -93,7 +97,7 @@ fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
                 state.finish_task(report);
                 reports.borrow_mut().push(state.now().as_secs());
             }
-            transfers(state)
+            transfers_leadership(state)
         },
     );
     assert_eq!((reports.take(), transferred), (vec![10, 310], Some(400)));
@@ -112,7 +116,7 @@ fn skipped_repair_does_not_mask_a_config_change() {
     ];
     for (repair, case, setup) in SCENARIOS {
         for (cause, change) in changes {
-            let restarted = first_second(case, TIMEOUT, |state| {
+            let restarted = first_second_when(case, DISK_TIMEOUT, |state| {
                 state.auto_repair = AutoRepair::new(false);
                 setup(state);
                 if state.now() >= seconds(100) {
@@ -121,7 +125,7 @@ fn skipped_repair_does_not_mask_a_config_change() {
                 decide(state).restart == Some(cause)
             });
             assert!(
-                restarted.is_some_and(|at| at <= 101),
+                restarted.is_some_and(|second| second <= 101),
                 "{repair:?}: {cause:?}"
             );
         }
@@ -129,7 +133,7 @@ fn skipped_repair_does_not_mask_a_config_change() {
 }
 
 #[test]
-fn joins_readiness_and_peer_removal_continue() {
+fn joins_readiness_and_peer_removal_continue_without_auto_repair() {
     let cases: [(Task, StateSetup); 2] = [
         (Task::Search, |state| {
             state.record_leader(LeaderStatus::NoLeader, None)
@@ -140,9 +144,9 @@ fn joins_readiness_and_peer_removal_continue() {
         }),
     ];
     for (task, setup) in cases {
-        let due = first_second(
+        let due = first_second_when(
             |_| IDLE,
-            TIMEOUT,
+            DISK_TIMEOUT,
             |state| {
                 state.auto_repair = AutoRepair::new(false);
                 setup(state);
@@ -151,9 +155,9 @@ fn joins_readiness_and_peer_removal_continue() {
         );
         assert!(due.is_some(), "{task:?}");
     }
-    let unready = first_second(
-        |_| IDLE.at(Behind),
-        TIMEOUT,
+    let unready = first_second_when(
+        |_| IDLE.status(Behind),
+        DISK_TIMEOUT,
         |state| {
             state.auto_repair = AutoRepair::new(false);
             reports_not_storing(state)

@@ -11,7 +11,7 @@ enum CheckResult {
     NotReady,
 }
 
-fn check(state: &mut MonitorState, result: CheckResult) {
+fn record_check(state: &mut MonitorState, result: CheckResult) {
     let mut view = healthy(3, 0, 1);
     match result {
         Ready => state.record_voter_check(Ok(String::new())),
@@ -99,7 +99,7 @@ fn server_stops_serving_after_30_s_or_after_1_s_of_isolation() {
         let mut state = MonitorState::default();
         for (tenths, result, serves) in checks {
             state.advance_to(Duration::from_millis(100) * *tenths);
-            check(&mut state, *result);
+            record_check(&mut state, *result);
             assert_eq!(state.serving().is_ok(), *serves, "{case}: {tenths}");
         }
     }
@@ -107,14 +107,14 @@ fn server_stops_serving_after_30_s_or_after_1_s_of_isolation() {
 
 #[test]
 fn inconclusive_voter_check_neither_grants_readiness_nor_releases_the_lock() {
-    for (before, is_ready) in [(Election, false), (NotReady, false), (Ready, true)] {
+    for (previous_check, is_ready) in [(Election, false), (NotReady, false), (Ready, true)] {
         let mut state = MonitorState::default();
-        check(&mut state, before);
+        record_check(&mut state, previous_check);
         state.record_leader(LeaderStatus::Leader(at(1)), None);
         state.record_voter_check(Err(VoterCheckError::Inconclusive(failure())));
         assert_eq!(state.ready().is_ok(), is_ready);
         assert!(!decide(&state).tasks.contains(&Task::RecordReady));
-        check(&mut state, Ready);
+        record_check(&mut state, Ready);
         assert!(decide(&state).tasks.contains(&Task::RecordReady));
     }
 }
@@ -122,8 +122,8 @@ fn inconclusive_voter_check_neither_grants_readiness_nor_releases_the_lock() {
 #[test]
 fn server_that_cannot_be_queried_keeps_serving_for_30_s() {
     let mut state = MonitorState::default();
-    check(&mut state, Ready);
-    let unready = (0..60).find(|second| {
+    record_check(&mut state, Ready);
+    let stopped_serving_at = (0..60).find(|second| {
         state.advance_to(seconds(*second));
         state.record_leader(LeaderStatus::Unknown, Some(failure()));
         state.record_cluster(ClusterView {
@@ -132,7 +132,7 @@ fn server_that_cannot_be_queried_keeps_serving_for_30_s() {
         });
         state.serving().is_err()
     });
-    assert_eq!(unready, Some(30));
+    assert_eq!(stopped_serving_at, Some(30));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn client_joins_or_restarts_only_if_that_can_help() {
     use LeaderStatus::{NoLeader, NoServer, RateLimited, TimedOut, Unknown};
     // The agent's response, whether the servers have a leader, and the seconds since the first
     // join.
-    for (leader_status, have_leader, joined, expected) in [
+    for (leader_status, servers_have_leader, seconds_since_join, expected) in [
         (NoLeader, Some(false), None, Wait),
         (NoLeader, Some(false), Some(6000), Wait),
         (NoLeader, None, None, Join),
@@ -156,27 +156,32 @@ fn client_joins_or_restarts_only_if_that_can_help() {
         (Unknown, Some(true), Some(60), Wait),
         (LeaderStatus::Leader(at(0)), Some(true), Some(60), Wait),
     ] {
-        let [server, mut state] = [MonitorState::default(), client()].map(|mut state| {
-            if let Some(ago) = joined {
-                state.advance_to(seconds(6000 - ago));
-                state.record_search(Some(true), true);
-            }
-            state.advance_to(seconds(6000));
-            state
-        });
+        let [server_state, mut client_state] =
+            [MonitorState::default(), client()].map(|mut state| {
+                if let Some(ago) = seconds_since_join {
+                    state.advance_to(seconds(6000 - ago));
+                    state.record_search(Some(true), true);
+                }
+                state.advance_to(seconds(6000));
+                state
+            });
         assert_eq!(
-            after_search(&server, leader_status, have_leader),
+            after_search(&server_state, leader_status, servers_have_leader),
             Join,
             "a server"
         );
         assert_eq!(
-            after_search(&state, leader_status, have_leader),
+            after_search(&client_state, leader_status, servers_have_leader),
             expected,
-            "{leader_status:?} {have_leader:?} {joined:?}"
+            "{leader_status:?} {servers_have_leader:?} {seconds_since_join:?}"
         );
-        state.agent.record_catalog(Some(failure()));
+        client_state.agent.record_catalog(Some(failure()));
         assert_eq!(
-            after_search(&state, LeaderStatus::Leader(at(0)), have_leader),
+            after_search(
+                &client_state,
+                LeaderStatus::Leader(at(0)),
+                servers_have_leader
+            ),
             Join
         );
     }
@@ -190,8 +195,9 @@ fn client_restart_timer_does_not_run_during_an_outage() {
     const LEADERLESS: SearchResult = (Some(false), true);
     const DOWN: SearchResult = (None, false);
     const UNKNOWN: SearchResult = (None, true);
-    // The servers are healthy, except during the given range of seconds.
-    for (name, found, range, expected) in [
+    // Searches find healthy servers, except during the seconds in `outage`, when they return
+    // `search_result`.
+    for (name, search_result, outage, expected) in [
         ("no outage", HEALTHY, 0..0, Some(60)),
         ("an outage ends", LEADERLESS, 0..300, Some(360)),
         ("the servers return", DOWN, 0..300, Some(360)),
@@ -203,16 +209,19 @@ fn client_restart_timer_does_not_run_during_an_outage() {
     ] {
         let mut state = client();
         let restarted = (0..600).step_by(10).find(|second| {
-            let (have_leader, can_join) = if range.contains(second) {
-                found
+            let (servers_have_leader, can_join) = if outage.contains(second) {
+                search_result
             } else {
                 HEALTHY
             };
             state.advance_to(seconds(*second));
             state.record_leader(LeaderStatus::NoServer, None);
-            let next = after_search(&state, LeaderStatus::NoServer, have_leader);
-            state.record_search(have_leader, can_join && next == AfterSearch::Join);
-            next == AfterSearch::Restart
+            let next_step = after_search(&state, LeaderStatus::NoServer, servers_have_leader);
+            state.record_search(
+                servers_have_leader,
+                can_join && next_step == AfterSearch::Join,
+            );
+            next_step == AfterSearch::Restart
         });
         assert_eq!(restarted, expected, "{name}");
     }
@@ -221,18 +230,23 @@ fn client_restart_timer_does_not_run_during_an_outage() {
 #[test]
 fn idle_or_rate_limited_client_scans_members_once_a_minute_and_never_searches() {
     for leader_status in [LeaderStatus::Leader(at(0)), LeaderStatus::RateLimited] {
-        let (mut state, mut done) = (client(), Vec::new());
+        let (mut state, mut completed_tasks) = (client(), Vec::new());
         for second in 0..300 {
             state.advance_to(seconds(second));
             state.record_leader(leader_status, None);
             for task in decide(&state).tasks {
                 state.start_task(task);
                 state.finish_task(task);
-                done.push(task);
+                completed_tasks.push(task);
             }
             assert!(state.joined().is_ok());
         }
-        let count = |task| done.iter().filter(|it| **it == task).count();
+        let count = |task| {
+            completed_tasks
+                .iter()
+                .filter(|completed| **completed == task)
+                .count()
+        };
         assert_eq!(
             [Task::Query(Query::Members), Task::Search].map(count),
             [5, 0]
@@ -243,7 +257,7 @@ fn idle_or_rate_limited_client_scans_members_once_a_minute_and_never_searches() 
 #[test]
 fn forwarding_error_is_cleared_only_by_a_success() {
     let mut state = MonitorState::default();
-    check(&mut state, Ready);
+    record_check(&mut state, Ready);
     state.record_voter_check(Err(VoterCheckError::Inconclusive(failure())));
     state.record_forwarding(Some(failure()), false);
     for leader_status in [LeaderStatus::TimedOut, LeaderStatus::Leader(at(1))] {
@@ -256,25 +270,29 @@ fn forwarding_error_is_cleared_only_by_a_success() {
 
 #[test]
 fn unknown_token_is_retried_with_backoff() {
-    let tries = |known_from| {
+    let attempt_times = |token_known_from| {
         let mut state = MonitorState::default();
         state.voter.mark_readiness_recorded();
-        let tried = (0..600).filter(|second| {
+        let attempts = (0..600).filter(|second| {
             state.advance_to(seconds(*second));
             let is_due = decide(&state)
                 .tasks
                 .contains(&Task::DisableAutopilotCleanup);
             if is_due {
                 state.start_task(Task::DisableAutopilotCleanup);
-                state.voter.record_autopilot_attempt(*second < known_from);
+                state
+                    .voter
+                    .record_autopilot_attempt(*second < token_known_from);
                 state.finish_task(Task::DisableAutopilotCleanup);
             }
             is_due
         });
-        Vec::from_iter(tried)
+        Vec::from_iter(attempts)
     };
-    assert_eq!(tries(0), [0]);
-    assert_eq!(tries(3), [0, 1, 2, 3]);
-    let in_last_minute = tries(u64::MAX).into_iter().filter(|second| *second >= 540);
+    assert_eq!(attempt_times(0), [0]);
+    assert_eq!(attempt_times(3), [0, 1, 2, 3]);
+    let in_last_minute = attempt_times(u64::MAX)
+        .into_iter()
+        .filter(|second| *second >= 540);
     assert_eq!(in_last_minute.count(), 2);
 }

@@ -3,21 +3,26 @@
 //! misinterprets some response.
 
 use super::*;
-use crate::lifecycle::monitor::failover::tests::servers as pods;
+use crate::lifecycle::monitor::failover::tests::failover_with_pods;
 use fastrand::Rng;
 
-const SECONDS: u64 = 90;
+const SIMULATED_SECONDS: u64 = 90;
+/// The second in which all faults begin.
 const FAULT_START: u64 = 15;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum GeneratedFault {
+    /// The disk hangs.
     Hangs,
+    /// The disk is slow.
     Slow,
     /// The disk is slow only under a leader's load.
     SlowAsLeader,
     /// The volume is full for ten seconds, and the log stays sealed.
     WasFull,
+    /// The agent does not respond, but its Pod is reachable.
     Frozen,
+    /// The node is down, so the Pod is unreachable too.
     Dead,
 }
 
@@ -36,6 +41,7 @@ enum Mutation {
 enum Effect {
     Restarted,
     Transferred,
+    /// The leader marked the server's Pod as not ready.
     Marked,
     Unready,
 }
@@ -46,17 +52,17 @@ struct SimulatedCluster {
     leader: u8,
     second: u64,
     /// A bit set of the facts that are currently unobservable. The constants below are its indexes.
-    hidden: u32,
+    unobservable: u32,
     effects: Vec<(u8, Effect)>,
 }
 
-const API: u8 = 0;
-const OWN_PORT: u8 = 1;
-const VOTE: u8 = 2;
+const HTTP_API: u8 = 0;
+const OWN_RPC_PORT: u8 = 1;
+const VOTER_CHECK: u8 = 2;
 const VOLUME: u8 = 3;
 /// Each of these is the first in a range with one bit per server.
-const PORTS: u8 = 4;
-const DISKS: u8 = 9;
+const PEER_RPC_PORTS: u8 = 4;
+const PEER_DISKS: u8 = 9;
 const PODS: u8 = 14;
 
 impl SimulatedCluster {
@@ -65,7 +71,7 @@ impl SimulatedCluster {
     }
 
     fn can_observe(&self, fact: u8) -> bool {
-        self.hidden & (1 << fact) == 0
+        self.unobservable & (1 << fact) == 0
     }
 
     fn fault(&self, server: u8) -> Option<GeneratedFault> {
@@ -85,9 +91,9 @@ impl SimulatedCluster {
         )
     }
 
-    fn log_end(&self, server: u8) -> Option<LogPosition> {
-        let stores = |server| matches!(self.fault(server), None | Some(GeneratedFault::Slow));
-        let index = if stores(server) && stores(self.leader) {
+    fn last_log(&self, server: u8) -> Option<LogPosition> {
+        let can_persist = |server| matches!(self.fault(server), None | Some(GeneratedFault::Slow));
+        let index = if can_persist(server) && can_persist(self.leader) {
             self.second
         } else {
             FAULT_START
@@ -97,85 +103,88 @@ impl SimulatedCluster {
 
     fn disk(&self, server: u8) -> DiskView {
         match self.fault(server) {
-            Some(GeneratedFault::Hangs) => disk(self.second - FAULT_START, TIMEOUT),
+            Some(GeneratedFault::Hangs) => disk_view(self.second - FAULT_START, DISK_TIMEOUT),
             Some(GeneratedFault::Slow) => DiskView {
                 busy: seconds(7),
-                ..disk(1, TIMEOUT)
+                ..disk_view(1, DISK_TIMEOUT)
             },
-            _ => disk(0, TIMEOUT),
+            _ => disk_view(0, DISK_TIMEOUT),
         }
     }
 
-    fn leader_status(&self, own: u8) -> LeaderStatus {
-        if !self.responds(own) {
+    fn leader_status(&self, server: u8) -> LeaderStatus {
+        if !self.responds(server) {
             LeaderStatus::TimedOut
-        } else if self.can_observe(API) || self.can_observe(OWN_PORT) {
+        } else if self.can_observe(HTTP_API) || self.can_observe(OWN_RPC_PORT) {
             LeaderStatus::Leader(at(self.leader))
         } else {
             LeaderStatus::Unknown
         }
     }
 
-    fn view(&self, own: u8) -> ClusterView {
-        let mut view = healthy(self.size(), own, self.leader);
+    fn view(&self, server: u8) -> ClusterView {
+        let mut view = healthy(self.size(), server, self.leader);
         view.last_log = self
-            .log_end(own)
-            .filter(|_| self.can_observe(OWN_PORT) && self.responds(own));
-        view.leader_status = self.leader_status(own);
+            .last_log(server)
+            .filter(|_| self.can_observe(OWN_RPC_PORT) && self.responds(server));
+        view.leader_status = self.leader_status(server);
         view.peers
             .take_if(|_| view.leader_status.leader().is_none());
         for other in 0..self.size() {
             view.others
                 .entry(at(other))
-                .and_modify(|it| it.last_log = self.log_end(other));
-            if !self.responds(other) || !self.can_observe(PORTS + other) {
+                .and_modify(|status| status.last_log = self.last_log(other));
+            if !self.responds(other) || !self.can_observe(PEER_RPC_PORTS + other) {
                 view.others.remove(&at(other));
             }
         }
         view
     }
 
-    fn perform(&mut self, own: u8, task: Task, state: &mut MonitorState) {
-        let all = 0..self.size();
+    fn perform(&mut self, server: u8, task: Task, state: &mut MonitorState) {
+        let all_servers = 0..self.size();
         match task {
-            Task::Query(Query::Leader) => state.record_leader(self.leader_status(own), None),
+            Task::Query(Query::Leader) => state.record_leader(self.leader_status(server), None),
             Task::Query(Query::Voter) => state.record_voter_check(match self.mutation {
-                _ if self.can_observe(API) && self.can_observe(VOTE) => Ok(String::new()),
+                _ if self.can_observe(HTTP_API) && self.can_observe(VOTER_CHECK) => {
+                    Ok(String::new())
+                }
                 Mutation::UnknownMeansNoVote => Err(VoterCheckError::Failed(failure())),
                 _ => Err(VoterCheckError::Inconclusive(failure())),
             }),
-            Task::Query(Query::Cluster) => state.record_cluster(self.view(own)),
+            Task::Query(Query::Cluster) => state.record_cluster(self.view(server)),
             Task::ReadVolume if self.can_observe(VOLUME) => {
                 state.record_space(
-                    self.fault(own) == Some(GeneratedFault::WasFull) && self.second < 25,
+                    self.fault(server) == Some(GeneratedFault::WasFull) && self.second < 25,
                 );
                 state.record_snapshots(Vec::new());
             }
             Task::QueryPeerDisks => {
                 state.disk.record_peers(
-                    all.filter(|it| self.responds(*it) && self.can_observe(DISKS + it))
-                        .filter(|it| self.fault(*it) != Some(GeneratedFault::Hangs))
-                        .map(|it| match self.mutation {
-                            Mutation::AllDisksReportFast => peer_disk(it, Some(self.leader)),
+                    all_servers
+                        .filter(|peer| self.responds(*peer) && self.can_observe(PEER_DISKS + peer))
+                        .filter(|peer| self.fault(*peer) != Some(GeneratedFault::Hangs))
+                        .map(|peer| match self.mutation {
+                            Mutation::AllDisksReportFast => peer_disk(peer, Some(self.leader)),
                             _ => PeerDiskStatus {
-                                busy: Some(self.disk(it).busy),
-                                ..peer_disk(it, Some(self.leader))
+                                busy: Some(self.disk(peer).busy),
+                                ..peer_disk(peer, Some(self.leader))
                             },
                         })
                         .collect(),
                 );
             }
             Task::ConnectToPods => {
-                let results: Vec<_> = all
-                    .filter(|it| {
-                        self.can_observe(PODS + it)
+                let results: Vec<_> = all_servers
+                    .filter(|peer| {
+                        self.can_observe(PODS + peer)
                             || self.mutation == Mutation::UnknownMeansUnreachable
                     })
-                    .map(|it| {
+                    .map(|peer| {
                         (
-                            at(it).ip(),
-                            self.can_observe(PODS + it)
-                                && self.fault(it) != Some(GeneratedFault::Dead),
+                            at(peer).ip(),
+                            self.can_observe(PODS + peer)
+                                && self.fault(peer) != Some(GeneratedFault::Dead),
                         )
                     })
                     .collect();
@@ -183,15 +192,15 @@ impl SimulatedCluster {
             }
             Task::MarkUnreachablePod => {
                 let ip = state.failover.pod_to_mark().map(|(_, ip)| ip);
-                for marked in all.filter(|it| Some(at(*it).ip()) == ip) {
+                for marked in all_servers.filter(|peer| Some(at(*peer).ip()) == ip) {
                     state.failover.record_marked(at(marked).ip());
                     self.effects.push((marked, Effect::Marked));
                 }
             }
-            Task::ReplaceSlowLeader | Task::ReplaceStuckLeader if own == self.leader => {
-                self.effects.push((own, Effect::Transferred));
+            Task::ReplaceSlowLeader | Task::ReplaceStuckLeader if server == self.leader => {
+                self.effects.push((server, Effect::Transferred));
                 // A leader with a hung disk cannot even step down.
-                if self.fault(own) != Some(GeneratedFault::Hangs) {
+                if self.fault(server) != Some(GeneratedFault::Hangs) {
                     self.replace_leader();
                 }
                 if self.mutation == Mutation::ForgetsTransfers {
@@ -207,24 +216,27 @@ impl SimulatedCluster {
     }
 
     /// Simulates one second of a server. Returns whether its agent is still running.
-    fn step(&mut self, own: u8, state: &mut MonitorState) -> bool {
+    fn step(&mut self, server: u8, state: &mut MonitorState) -> bool {
         state.advance_to(seconds(self.second));
-        state.disk.record_view(self.disk(own));
-        let (due, served) = (decide(state), state.is_serving());
+        state.disk.record_view(self.disk(server));
+        let (due, was_serving) = (decide(state), state.is_serving());
         for task in due.tasks {
             state.start_task(task);
-            self.perform(own, task, state);
+            self.perform(server, task, state);
             state.finish_task(task);
         }
-        if served && !state.is_serving() && state.agent.leader_status() != LeaderStatus::Unknown {
-            self.effects.push((own, Effect::Unready));
+        if was_serving
+            && !state.is_serving()
+            && state.agent.leader_status() != LeaderStatus::Unknown
+        {
+            self.effects.push((server, Effect::Unready));
         }
         self.effects
-            .extend(due.restart.map(|_| (own, Effect::Restarted)));
-        if own == self.leader && (due.restart.is_some() || !self.responds(own)) {
+            .extend(due.restart.map(|_| (server, Effect::Restarted)));
+        if server == self.leader && (due.restart.is_some() || !self.responds(server)) {
             self.replace_leader();
         }
-        due.restart.is_none() && self.fault(own) != Some(GeneratedFault::Dead)
+        due.restart.is_none() && self.fault(server) != Some(GeneratedFault::Dead)
     }
 }
 
@@ -240,23 +252,23 @@ fn simulate(
             faults: (0..size).map(&fault).collect(),
             leader: random.u8(..2),
             second: 0,
-            hidden: 0,
+            unobservable: 0,
             effects: Vec::new(),
         };
         let mut agents: Vec<_> = (0..size)
-            .map(|own| (own, MonitorState::default()))
+            .map(|server| (server, MonitorState::default()))
             .collect();
         for (_, state) in &mut agents {
-            state.failover = pods(&"R".repeat(size.into()));
+            state.failover = failover_with_pods(&"R".repeat(size.into()));
         }
-        for second in 0..SECONDS {
+        for second in 0..SIMULATED_SECONDS {
             cluster.second = second;
             if second > 2 && random.u8(..25) == 0 {
-                // A half, a quarter or an eighth of the facts.
-                cluster.hidden =
+                // Hide a random half, quarter or eighth of the facts: each AND halves the set bits.
+                cluster.unobservable =
                     (0..random.u8(1..4)).fold(u32::MAX, |bits, _| bits & random.u32(..));
             }
-            agents.retain_mut(|(own, state)| cluster.step(*own, state));
+            agents.retain_mut(|(server, state)| cluster.step(*server, state));
         }
         cluster
     })
@@ -271,11 +283,11 @@ fn effects(mutation: Mutation, fault: impl Fn(u8) -> Option<GeneratedFault>) -> 
 #[test]
 fn healthy_cluster_is_left_alone_whatever_becomes_unobservable() {
     assert_eq!(effects(Mutation::None, |_| None), []);
-    for mutated in [
+    for mutation in [
         Mutation::UnknownMeansNoVote,
         Mutation::UnknownMeansUnreachable,
     ] {
-        assert_ne!(effects(mutated, |_| None), [], "{mutated:?}");
+        assert_ne!(effects(mutation, |_| None), [], "{mutation:?}");
     }
 }
 
@@ -288,17 +300,20 @@ fn fault_of_one_server_affects_only_that_server() {
         (GeneratedFault::Frozen, Effect::Unready),
         (GeneratedFault::Dead, Effect::Marked),
     ] {
-        let found = effects(Mutation::None, |server| (server == 0).then_some(fault));
+        let observed_effects = effects(Mutation::None, |server| (server == 0).then_some(fault));
         assert!(
-            found.iter().all(|(server, _)| *server == 0),
-            "{fault:?}: {found:?}"
+            observed_effects.iter().all(|(server, _)| *server == 0),
+            "{fault:?}: {observed_effects:?}"
         );
-        assert!(found.contains(&(0, repair)), "{fault:?}: {found:?}");
+        assert!(
+            observed_effects.contains(&(0, repair)),
+            "{fault:?}: {observed_effects:?}"
+        );
     }
-    let mutated = effects(Mutation::UnknownMeansUnreachable, |server| {
+    let effects_with_mutation = effects(Mutation::UnknownMeansUnreachable, |server| {
         (server == 0).then_some(GeneratedFault::Dead)
     });
-    assert!(mutated.iter().any(|(server, _)| *server != 0));
+    assert!(effects_with_mutation.iter().any(|(server, _)| *server != 0));
 }
 
 #[test]
@@ -310,9 +325,11 @@ fn leadership_does_not_rotate_if_all_disks_are_slow() {
         []
     );
     // If the slowness follows the leader, each server transfers at most once.
-    let repeats = |mutation| {
+    let transfers_repeatedly = |mutation| {
         simulate(mutation, |_| Some(GeneratedFault::SlowAsLeader))
             .any(|cluster| cluster.effects.len() > cluster.faults.len())
     };
-    assert!(!repeats(Mutation::None) && repeats(Mutation::ForgetsTransfers));
+    assert!(
+        !transfers_repeatedly(Mutation::None) && transfers_repeatedly(Mutation::ForgetsTransfers)
+    );
 }

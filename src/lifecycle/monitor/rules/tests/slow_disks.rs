@@ -4,7 +4,7 @@ use super::*;
 
 const MB: u64 = 1_000_000;
 /// A leader whose fsync never returns and whose log is stalled.
-const BLOCKED: Timeline = |s| IDLE.at(Leader).disk(s);
+const BLOCKED_LEADER: Timeline = |s| IDLE.status(Leader).fsync_wait(s);
 
 #[test]
 fn device_progress_vetoes_the_kill() {
@@ -19,35 +19,35 @@ fn device_progress_vetoes_the_kill() {
         ("busy, then hung", |s| s.saturating_sub(60), Some(65)),
     ];
     for (name, device_idle, expected) in cases {
-        let killed = first_second(BLOCKED, TIMEOUT, |state| {
+        let killed = first_second_when(BLOCKED_LEADER, DISK_TIMEOUT, |state| {
             state.disk.view_mut().device_idle = Some(seconds(device_idle(state.now().as_secs())));
-            kills(state)
+            kills_leader(state)
         });
         assert_eq!(killed, expected, "{name}");
     }
 }
 
 #[test]
-fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
-    for (name, partial, temp, expected) in [
+fn snapshot_other_than_a_restore_delays_the_kill_only_without_a_device_counter() {
+    for (name, partial_size, temp_size, expected) in [
         ("no snapshot", None, None, 20),
         ("a Raft snapshot", Some(60 * MB), None, 80),
-        ("a scratch file", None, Some(30 * MB), 50),
+        ("a temporary snapshot", None, Some(30 * MB), 50),
         ("both", Some(10 * MB), Some(30 * MB), 50),
         ("a huge snapshot", Some(9000 * MB), None, 920),
     ] {
         for has_counter in [false, true] {
-            let case: Timeline = |s| BLOCKED(s).snapshot(None);
-            let killed = first_second(case, TIMEOUT, |state| {
+            let case: Timeline = |s| BLOCKED_LEADER(s).snapshot(None);
+            let killed = first_second_when(case, DISK_TIMEOUT, |state| {
                 state.disk.view_mut().device_idle = has_counter.then_some(state.now());
-                state.disk.record_temp_snapshot(temp);
-                state.record_snapshots(Vec::from_iter(partial.map(|bytes| SnapshotFile {
+                state.disk.record_temp_snapshot(temp_size);
+                state.record_snapshots(Vec::from_iter(partial_size.map(|bytes| SnapshotFile {
                     term: 1,
                     index: 1,
                     bytes,
                     is_partial: true,
                 })));
-                kills(state)
+                kills_leader(state)
             });
             let expected = if has_counter { 20 } else { expected };
             assert_eq!(killed, Some(expected), "{name}, counter: {has_counter}");
@@ -56,16 +56,16 @@ fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
 }
 
 #[test]
-fn only_a_scratch_file_postpones_the_transfer_and_device_progress_does_not() {
-    for (scratch_file_until, expected) in [(0, 10), (40, 50)] {
-        let case: Timeline = |_| IDLE.at(Leader).disk(6).snapshot(None);
-        let transferred = first_second(case, TIMEOUT, |state| {
+fn transfer_is_postponed_by_a_temp_snapshot_but_not_by_device_progress() {
+    for (temp_snapshot_until, expected) in [(0, 10), (40, 50)] {
+        let case: Timeline = |_| IDLE.status(Leader).fsync_wait(6).snapshot(None);
+        let transferred = first_second_when(case, DISK_TIMEOUT, |state| {
             state.disk.view_mut().device_idle = Some(Duration::ZERO);
             state
                 .disk
-                .record_temp_snapshot((state.now() < seconds(scratch_file_until)).then_some(MB));
+                .record_temp_snapshot((state.now() < seconds(temp_snapshot_until)).then_some(MB));
             state.record_snapshots(Vec::new());
-            transfers(state)
+            transfers_leadership(state)
         });
         assert_eq!(transferred, Some(expected));
     }
