@@ -116,7 +116,7 @@ mod tests {
             assert_eq!(
                 may_take(holder, "consul-server-1", overdue_holder),
                 expected,
-                "{holder:?} {overdue:?}"
+                "{holder:?} {overdue_holder:?}"
             );
         }
     }
