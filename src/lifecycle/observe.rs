@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct LocalAgent {
     pub agent: AgentClient,
-    /// All addresses at which the server port may be reachable.
+    /// All addresses at which the local agent's server port may be reachable.
     pub own: ServerAddrs,
     pub advertised: Option<SocketAddr>,
 }
@@ -98,8 +98,9 @@ pub async fn agent_self_with_retries(
     }
 }
 
-/// Whether the agent is leaving, for example after `consul leave`. Such an agent has no leader
-/// either, but rejoining would make it a failed member once it exits.
+/// Whether the agent is leaving, for example after `consul leave`. Such an agent has no leader,
+/// like one that has lost contact. It must not be rejoined, because it would be listed as `failed`
+/// instead of `left` once it exits.
 pub async fn is_leaving(agent: &AgentClient) -> bool {
     let member = agent.agent_self().await.ok().and_then(|agent| agent.member);
     member.is_some_and(|member| !member.is_alive())
@@ -146,11 +147,16 @@ impl LocalAgent {
     pub async fn raft_peers(&self) -> Result<ServerAddrs, Error> {
         match self.agent.raft_peers().await {
             Ok(peers) => Ok(ServerAddrs::from_iter(peers)),
-            Err(error) => self.report().await.and_then(|it| it.peers).ok_or(error),
+            Err(error) => self
+                .report()
+                .await
+                .and_then(|status| status.peers)
+                .ok_or(error),
         }
     }
 
-    /// Queries this server, its current Raft peers, and `previous_peers`.
+    /// Builds a view of the cluster by querying this server, its current Raft peers, and
+    /// `previous_peers`.
     ///
     /// Followers that are behind are polled until they reach the leader's last log index, for at
     /// most [`REPLICATION_TIMEOUT`], or for `quorum_timeout` if there is no majority without them.

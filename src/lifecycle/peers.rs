@@ -44,7 +44,7 @@ pub struct Discovery {
     pub peers: Vec<Peer>,
     /// The sources that the agent can resolve on every join attempt: hostnames and `provider=k8s
     /// …`. These also find servers that start later or change their address.
-    pub names: Vec<String>,
+    pub dynamic_join_targets: Vec<String>,
     /// One error message for each source that failed fully or partially.
     pub failures: Vec<String>,
     /// The StatefulSet's replicas, if the Kubernetes API could be read.
@@ -56,17 +56,17 @@ pub struct Discovery {
 }
 
 /// Discovers and queries the other servers, including any that appear only as their Raft peers.
-/// `own` holds this server's addresses.
-pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
-    let mut found = discover_with_timeout(config, kube, own, Duration::MAX).await;
-    let views = found.peers.iter().filter_map(Peer::view);
+/// `own_ips` holds this server's addresses.
+pub async fn discover(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpAddr>) -> Discovery {
+    let mut discovery = discover_with_timeout(config, kube, own_ips, Duration::MAX).await;
+    let views = discovery.peers.iter().filter_map(Peer::view);
     let raft_peer_ips: BTreeSet<IpAddr> = views
         .flat_map(|view| &view.raft_peers)
         .map(SocketAddr::ip)
         .collect();
     let mut undiscovered: Vec<Peer> = raft_peer_ips
-        .difference(own)
-        .filter(|ip| !found.peers.iter().any(|peer| peer.is_at(**ip)))
+        .difference(own_ips)
+        .filter(|ip| !discovery.peers.iter().any(|peer| peer.is_at(**ip)))
         .map(|ip| Peer {
             is_discovered: false,
             ..Peer::at(*ip)
@@ -79,72 +79,80 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
     )
     .await;
     for peer in &mut undiscovered {
-        if peer.view().is_some_and(|view| found.is_foreign(view)) {
+        if peer.view().is_some_and(|view| discovery.is_foreign(view)) {
             peer.status = PeerStatus::Foreign("is in another cluster".to_owned());
         }
     }
-    found.peers.extend(undiscovered);
-    found
+    discovery.peers.extend(undiscovered);
+    discovery
 }
 
 /// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
 pub async fn discover_with_timeout(
     config: &Config,
     kube: &KubeApi,
-    own: &BTreeSet<IpAddr>,
+    own_ips: &BTreeSet<IpAddr>,
     limit: Duration,
 ) -> Discovery {
-    let mut found = candidates::find(config, kube, own).await;
-    let mut seen = own.clone();
-    found.peers.retain_mut(|peer| {
+    let mut discovery = candidates::find(config, kube, own_ips).await;
+    let mut seen_ips = own_ips.clone();
+    discovery.peers.retain_mut(|peer| {
         // Skip this server, and duplicates from an earlier source.
-        if !peer.addresses.is_empty() && peer.addresses.is_subset(&seen) {
+        if !peer.addresses.is_empty() && peer.addresses.is_subset(&seen_ips) {
             return false;
         }
-        peer.addresses.retain(|ip| !seen.contains(ip));
-        seen.extend(peer.addresses.iter().chain(&peer.service));
+        peer.addresses.retain(|ip| !seen_ips.contains(ip));
+        seen_ips.extend(peer.addresses.iter().chain(&peer.service));
         true
     });
-    join_all(found.peers.iter_mut().map(|peer| peer.query(config, limit))).await;
-    found
+    join_all(
+        discovery
+            .peers
+            .iter_mut()
+            .map(|peer| peer.query(config, limit)),
+    )
+    .await;
+    discovery
 }
 
 /// Discovers the servers for a client, without querying them. Hostnames are left unresolved,
 /// because Consul resolves them on every join attempt.
 pub async fn find_for_client(config: &Config, kube: &KubeApi) -> Discovery {
-    let others = config
+    let other_sources = config
         .sources
         .iter()
         .filter(|source| source.hosts().is_empty());
-    let others = Config {
-        sources: others.cloned().collect(),
+    let config_without_hosts = Config {
+        sources: other_sources.cloned().collect(),
         ..config.clone()
     };
-    let mut found = candidates::find(&others, kube, &BTreeSet::new()).await;
+    let mut discovery = candidates::find(&config_without_hosts, kube, &BTreeSet::new()).await;
     let hosts = config.sources.iter().flat_map(Source::hosts);
-    found.names.extend(hosts.map(ToString::to_string));
-    found
+    discovery
+        .dynamic_join_targets
+        .extend(hosts.map(ToString::to_string));
+    discovery
 }
 
 /// Merges duplicate entries of the same server. DNS and selectors return its Pod IP, while its
 /// peers list it at the address of its per-Pod Service.
-pub async fn merge_by_pod(config: &Config, kube: &KubeApi, found: &mut Discovery) {
-    for mut pod in candidates::pods_with_services(config, kube, found).await {
-        let Some(first) = found.peers.iter().position(|peer| pod.is_same(peer)) else {
+pub async fn merge_by_pod(config: &Config, kube: &KubeApi, discovery: &mut Discovery) {
+    for mut pod in candidates::pods_with_services(config, kube, discovery).await {
+        let Some(first_index) = discovery.peers.iter().position(|peer| pod.is_same(peer)) else {
             continue;
         };
-        let duplicates = found.peers.extract_if(.., |peer| pod.is_same(peer));
+        let duplicates = discovery.peers.extract_if(.., |peer| pod.is_same(peer));
         if let Some(best) = duplicates.min_by_key(|peer| !peer.is_running()) {
             pod.status = best.status;
         }
-        found.peers.insert(first, pod);
+        discovery.peers.insert(first_index, pod);
     }
 }
 
 fn empty_source_hint(source: &Source) -> String {
-    const SERVICE: &str = "Check the name. The Service needs publishNotReadyAddresses: true, and a \
-                           selector that matches the servers. New Pods take a few seconds to \
-                           appear in DNS";
+    const SERVICE_HINT: &str = "Check the name. The Service needs publishNotReadyAddresses: true, \
+                                and a selector that matches the servers. New Pods take a few \
+                                seconds to appear in DNS";
     match source {
         Source::StatefulSet => "the StatefulSet has no other server".to_owned(),
         Source::Pods(_) => format!(
@@ -152,12 +160,12 @@ fn empty_source_hint(source: &Source) -> String {
              --show-labels"
         ),
         Source::Srv(name) => {
-            format!("DNS has no SRV record of another server for {name}. {SERVICE}")
+            format!("DNS has no SRV record of another server for {name}. {SERVICE_HINT}")
         }
         Source::Hosts(hosts) => {
             let hosts: Vec<_> = hosts.iter().map(ToString::to_string).collect();
             format!(
-                "DNS has no address of another server for {}. {SERVICE}",
+                "DNS has no address of another server for {}. {SERVICE_HINT}",
                 hosts.join(", ")
             )
         }
@@ -180,7 +188,7 @@ impl Discovery {
         })
     }
 
-    /// Returns the views reported from a Raft peer's address.
+    /// Returns the cluster views of the peers that have the IP address of `server`.
     pub fn views_at(&self, server: &SocketAddr) -> impl Iterator<Item = &PeerView> {
         self.peers
             .iter()
@@ -220,10 +228,11 @@ impl Discovery {
             .map(|server| &server.id)
     }
 
-    /// Attributes unresponsive Raft peers that are known only by their address to the servers they
-    /// belong to. `addresses` maps each Pod name to the address in the cluster marker, which is
-    /// outdated if the per-Pod Services were recreated. Returns the address that belongs to this
-    /// server, `own_name`, if there is one.
+    /// Recognizes servers at their former addresses. After the per-Pod Services were recreated,
+    /// each old address appears as an unresponsive peer without a name. This merges such a peer
+    /// into the server that had the address, using `addresses`, the cluster marker's map of Pod
+    /// names to addresses. Returns the old address of this server, `own_name`, if it was among
+    /// those peers.
     pub fn merge_recorded_addresses(
         &mut self,
         addresses: &BTreeMap<String, IpAddr>,
@@ -265,15 +274,20 @@ impl Discovery {
             .collect()
     }
 
-    /// Returns the agent's `retry_join`: the current addresses, followed by the names.
+    /// Returns the agent's `retry_join`: the current addresses, followed by
+    /// [`Self::dynamic_join_targets`].
     pub fn join_list(&self, config: &Config) -> Vec<String> {
-        [self.join_addresses(config), self.names.clone()].concat()
+        [
+            self.join_addresses(config),
+            self.dynamic_join_targets.clone(),
+        ]
+        .concat()
     }
 }
 
 impl Peer {
-    /// Creates a peer that has not been queried yet. `no_address_message` remains its status if it
-    /// has no address to query.
+    /// Creates a peer that has not been queried yet. If it has no address to query, its status
+    /// stays `NotRunning` with `no_address_message`.
     fn new(
         name: String,
         addresses: impl IntoIterator<Item = IpAddr>,
@@ -354,7 +368,7 @@ impl Peer {
     }
 
     /// The Pod IP, or else the Service address. The Pod IP is preferred because connecting to a
-    /// Service that is still being programmed can hang for 10 s.
+    /// Service whose rules kube-proxy has not installed yet can hang for 10 s.
     pub fn address(&self) -> Option<IpAddr> {
         self.addresses.first().or(self.service.first()).copied()
     }

@@ -24,7 +24,10 @@ const UNBOUNDED: LogPosition = (u64::MAX, u64::MAX);
 
 /// Whether `holds` is true of a majority of `servers`.
 fn majority_of(servers: &ServerAddrs, holds: impl Fn(&SocketAddr) -> bool) -> bool {
-    is_majority(servers.iter().filter(|it| holds(it)).count(), servers.len())
+    is_majority(
+        servers.iter().filter(|server| holds(server)).count(),
+        servers.len(),
+    )
 }
 
 /// Whether the quorum size shrinks when the `leaving` voters leave and the `staying` ones remain.
@@ -38,8 +41,8 @@ impl ClusterView {
         &self.peers.clone().unwrap_or_default() - &self.non_voters
     }
 
-    /// Whether a server has joined but is not a voter yet.
-    pub fn has_joining(&self) -> bool {
+    /// Whether any server has joined but is not a voter yet.
+    pub fn has_non_voters(&self) -> bool {
         !self.non_voters.is_empty()
     }
 
@@ -53,7 +56,7 @@ impl ClusterView {
     fn reports_leader(&self, server: &SocketAddr) -> bool {
         self.others
             .get(server)
-            .is_some_and(|it| it.leader.is_some())
+            .is_some_and(|status| status.leader.is_some())
     }
 
     /// The voters in [`Self::voters_with_leader`] that are known to lag behind the leader.
@@ -87,7 +90,8 @@ impl ClusterView {
         })
     }
 
-    /// Whether the cluster commits entries. `down` lists the voters that are known not to run.
+    /// Determines whether the cluster commits entries. `down` lists the voters that are known not
+    /// to run.
     pub fn commits(&self, down: &ServerAddrs) -> Commits {
         // Some logs may be unknown, so compute bounds for the last entry that a majority has.
         let lower_bound = self.majority_log_end(down, None);
@@ -100,7 +104,8 @@ impl ClusterView {
         }
         match self.leader_last_log() {
             Some(_) if self.is_leader_blocked && self.is_leader() => stalled,
-            // Only the leader itself can see whether it is restoring a snapshot.
+            // A blocked leader may just be restoring a snapshot. Only the leader itself can tell,
+            // so a follower draws no conclusion.
             Some(_) if self.is_leader_blocked => Commits::Unknown,
             Some(end) if lower_bound >= Some(end) => Commits::Working,
             Some(end) if upper_bound < Some(end) => stalled,
@@ -135,7 +140,7 @@ impl ClusterView {
     /// restart breaks quorum, so it is allowed unless another server is about to become a voter.
     pub fn allows_restart(&self) -> bool {
         self.are_majority(&self.healthy_voters())
-            || matches!(self.voters().len(), 1 | 2) && !self.has_joining()
+            || matches!(self.voters().len(), 1 | 2) && !self.has_non_voters()
     }
 
     /// Whether the cluster keeps a majority without this server and one other voter.
@@ -164,18 +169,21 @@ impl ClusterView {
     /// Whether another leader and its followers are a majority of `peers`.
     ///
     /// A follower keeps reporting a dead leader for several seconds, so only recent contact counts.
-    /// Non-voters count too, because a leader without a majority of the voters steps down before
-    /// this server's election timeout.
+    /// Counting non-voters as followers is safe: a leader that lacks a majority of the voters would
+    /// have stepped down before this server's election timeout expired.
     pub fn has_other_leader(&self, peers: &ServerAddrs) -> bool {
-        let reported: Vec<_> = self
+        let reported_leaders: Vec<_> = self
             .others
             .values()
             .filter(|other| other.has_fresh_contact)
             .filter_map(|other| other.leader)
             .filter(|leader| !self.own.contains(leader))
             .collect();
-        reported.iter().any(|leader| {
-            let followers = reported.iter().filter(|other| *other == leader).count();
+        reported_leaders.iter().any(|leader| {
+            let followers = reported_leaders
+                .iter()
+                .filter(|other| *other == leader)
+                .count();
             is_majority(followers + 1, peers.len())
         })
     }
@@ -192,30 +200,37 @@ impl Discovery {
         })
     }
 
-    /// Whether this server and the peers for which `counts` returns true are a majority of a
-    /// cluster with `servers` members.
-    pub fn completes_majority(&self, servers: usize, counts: impl Fn(&Peer) -> bool) -> bool {
+    /// Whether this server and the peers for which `is_counted` returns true are a majority of
+    /// `cluster_size` servers.
+    pub fn completes_majority(
+        &self,
+        cluster_size: usize,
+        is_counted: impl Fn(&Peer) -> bool,
+    ) -> bool {
         is_majority(
-            1 + self.peers.iter().filter(|it| counts(it)).count(),
-            servers,
+            1 + self.peers.iter().filter(|peer| is_counted(peer)).count(),
+            cluster_size,
         )
     }
 
     /// Whether this server and the peers that are running with data are a majority of the voters.
     pub fn can_elect(&self, raft_peers: &[RaftPeer], node_id: Option<&str>) -> bool {
         let voters = raft_peers.iter().filter(|peer| peer.voter);
-        let running = voters
+        let running_voters = voters
             .clone()
             .filter(|voter| self.views_at(&voter.address).next().is_some());
         // A server that has left the cluster has no vote.
         let is_voter = node_id.is_none_or(|id| voters.clone().any(|voter| voter.id == id));
-        is_majority(usize::from(is_voter) + running.count(), voters.count())
+        is_majority(
+            usize::from(is_voter) + running_voters.count(),
+            voters.count(),
+        )
     }
 }
 
 impl PeerView {
     /// Whether `voters` are enough to elect a leader in this Raft configuration.
-    pub fn can_be_led_by(&self, voters: &[&Self]) -> bool {
+    pub fn are_enough_to_elect(&self, voters: &[&Self]) -> bool {
         is_majority(voters.len(), self.possible_voters().len())
     }
 }
@@ -223,7 +238,10 @@ impl PeerView {
 impl Replicas {
     /// Whether `holds` is true of a majority of the StatefulSet's desired replicas.
     pub fn majority(&self, holds: impl Fn(&Pod) -> bool) -> bool {
-        is_majority(self.pods.iter().filter(|it| holds(it)).count(), self.count)
+        is_majority(
+            self.pods.iter().filter(|pod| holds(pod)).count(),
+            self.count,
+        )
     }
 }
 

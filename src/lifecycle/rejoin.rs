@@ -1,8 +1,8 @@
 //! Rejoins an agent to the servers.
 //!
 //! Consul stops `retry_join` after its first success, so the servers can end up in two separate
-//! gossip pools. `convene run` detects that itself. After `init` or `run --exec`, the readiness
-//! probe does.
+//! gossip pools. `convene run` detects such a split while it supervises the agent. With `convene
+//! init` or `convene run --exec`, nothing supervises the agent, so the readiness probe detects it.
 
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::is_leaving;
@@ -21,8 +21,8 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Runs discovery once, joins the servers that are running, and returns the discovery result.
 pub async fn join_running_servers(context: &Context) -> Discovery {
     let Context { config, kube, .. } = context;
-    let own = context.own_addresses();
-    let discovery = discover_with_timeout(config, kube, &own, PEER_TIMEOUT).await;
+    let own_ips = context.own_addresses();
+    let discovery = discover_with_timeout(config, kube, &own_ips, PEER_TIMEOUT).await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()

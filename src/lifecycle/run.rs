@@ -39,8 +39,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-/// How long the shutdown steps may continue after the agent has exited, for example to release the
-/// restart lock of a scaled-down server.
+/// How long the shutdown steps in [`shut_down`] may continue after the agent has exited, for
+/// example to release the restart lock of a scaled-down server.
 const STEPS_AFTER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bounds of the restart backoff, which is how long an agent must have run before auto-repair
 /// may restart it. It doubles with each restart, so that ineffective restarts become rare.
@@ -97,8 +97,10 @@ pub async fn prepare_start(
     command: &AgentCommand,
 ) -> Result<Preparation, Failure> {
     let steps = async {
-        let shared = Arc::clone(context);
-        let prepared = executor.run(async move || prepare(&shared).await).await?;
+        let shared_context = Arc::clone(context);
+        let prepared = executor
+            .run(async move || prepare(&shared_context).await)
+            .await?;
         if context.config.role == Role::Client || !peers_json::exists(&context.data)? {
             return Ok(Preparation::Done(prepared));
         }
@@ -129,7 +131,7 @@ pub async fn until_stopped<T>(
             signal = signals.next() => if let Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT = signal {
                 return Err(exit_code_of(signal).into());
             },
-            done = &mut work => return Ok(done),
+            output = &mut work => return Ok(output),
         }
     }
 }
@@ -149,7 +151,7 @@ pub async fn run(
         observer: AgentObserver::new(&context.config, disk.clone()),
         context: Arc::new(context),
         executor: SerialExecutor::default(),
-        probe_port: probe_port.map(|it| it.port),
+        probe_port: probe_port.map(|probe_port| probe_port.port),
     };
     let probes = Probes::start(
         probe_port,
@@ -175,15 +177,15 @@ pub async fn run(
             .state()
             .replication
             .set_previous_stall(previous_stall);
-        let restart = match run_once(&mut signals, &monitor, command, args).await? {
+        let cause = match run_once(&mut signals, &monitor, command, args).await? {
             AfterRun::Exit(code) => return Ok(code),
-            AfterRun::Restart(restart) => restart,
+            AfterRun::Restart(cause) => cause,
         };
         auto_repair = monitor.state().auto_repair.clone();
-        if restart == RestartCause::LogSealed {
+        if cause == RestartCause::LogSealed {
             previous_stall = monitor.state().replication.stall_point();
         }
-        match restart {
+        match cause {
             RestartCause::AddressChanged(_) => {}
             RestartCause::DiskHung(_) => {
                 let disk_recovered = async {
@@ -195,9 +197,9 @@ pub async fn run(
                 }
                 disk_backoff = (disk_backoff * 2).clamp(MIN_DISK_BACKOFF, MAX_DISK_BACKOFF);
             }
-            // convene exits, and the container restarts.
+            // Exit instead of looping, so that Kubernetes restarts the container.
             RestartCause::ExpectChanged { .. } => {
-                return Err(Failure::from_error(restart.reason(), &restart));
+                return Err(Failure::from_error(cause.reason(), &cause));
             }
             _ => {
                 restart_backoff =
@@ -232,7 +234,7 @@ async fn run_once(
     let argv = command.words_with_final_argument(&prepared.config_argument);
     let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
     // `stand_in` serves requests until it is dropped, so it too must live as long as the agent.
-    let mut agent = Supervisor {
+    let mut supervisor = Supervisor {
         process: Process::start(&argv, launch)?,
         launch,
         signals,
@@ -243,18 +245,18 @@ async fn run_once(
     info!("started the agent");
     METRICS.set_phase("running");
     // The monitor must be dropped before the shutdown starts, because they share an executor.
-    let outcome = agent
+    let outcome = supervisor
         .supervise(pin!(restart_on_panic("monitor", || monitor.run())))
         .await;
     match outcome {
-        SuperviseOutcome::Done(restart) => {
-            agent.stop_for_restart(restart).await;
-            if !agent.must_exit {
-                return Ok(AfterRun::Restart(restart));
+        SuperviseOutcome::Done(cause) => {
+            supervisor.stop_for_restart(cause).await;
+            if !supervisor.must_exit {
+                return Ok(AfterRun::Restart(cause));
             }
         }
         SuperviseOutcome::Exited(code) => return Ok(AfterRun::Exit(code)),
-        SuperviseOutcome::Signaled(signal) => agent.shut_down_on_signal(signal, &argv).await?,
+        SuperviseOutcome::Signaled(signal) => supervisor.shut_down_on_signal(signal, &argv).await?,
     }
     Ok(AfterRun::Exit(ExitCode::SUCCESS))
 }
@@ -273,7 +275,8 @@ async fn until_responding(agent: &AgentClient) {
     }
 }
 
-/// Runs a command without preparing it. Forwards all signals, and returns its exit code.
+/// Runs a command unchanged, without any of convene's startup checks or config. Forwards all
+/// signals, and returns its exit code.
 pub async fn run_unprepared(
     mut signals: SignalReceiver,
     argv: &[OsString],
@@ -309,7 +312,7 @@ impl Supervisor<'_> {
                     },
                     signal => self.process.signal(signal),
                 },
-                done = &mut work => return SuperviseOutcome::Done(done),
+                output = &mut work => return SuperviseOutcome::Done(output),
             }
         }
     }
@@ -364,28 +367,29 @@ impl Supervisor<'_> {
     }
 
     /// Reports the cause of a restart, and stops the agent.
-    async fn stop_for_restart(&mut self, restart: RestartCause) {
+    async fn stop_for_restart(&mut self, cause: RestartCause) {
         let Context {
             config,
             events,
             start_blocker,
             ..
         } = &*self.monitor.context;
-        if let RestartCause::DiskHung(_) = restart {
+        if let RestartCause::DiskHung(_) = cause {
             // SIGKILL stops the heartbeats. A thread that is blocked on the disk survives it,
             // though, and keeps the ports open.
             self.process.kill();
-            start_blocker.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
+            start_blocker.send_replace(Some(Failure::from_error(Reason::DiskHangs, &cause)));
         }
-        events.warn(restart.reason(), &restart.to_string()).await;
-        match restart {
+        events.warn(cause.reason(), &cause.to_string()).await;
+        match cause {
             RestartCause::DiskHung(_) => self.until_exited().await,
             RestartCause::AddressChanged(_) => {
                 self.shut_down(Instant::now(), Trigger::AddressChanged)
                     .await;
             }
             _ if config.role == Role::Client => self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await,
-            // A server must keep its vote, even if it is configured to leave on SIGTERM.
+            // A server must keep its vote, even if it is configured to leave on SIGTERM, so kill it
+            // instead.
             _ if config.leaves_on(Signal::SIGTERM) => self.stop(Signal::SIGKILL, KILL_AFTER).await,
             _ => self.stop(Signal::SIGTERM, KILL_AFTER).await,
         }
@@ -399,14 +403,16 @@ impl Supervisor<'_> {
     ) -> Option<T> {
         loop {
             match self.supervise(work.as_mut()).await {
-                SuperviseOutcome::Done(done) => return Some(done),
-                // SIGINT comes from a user, and a second one means "exit now". Consul does that on
-                // its second signal, and may not have received any yet, so send two.
+                SuperviseOutcome::Done(output) => return Some(output),
+                // SIGINT comes from a user, and a second one means "exit now". Consul exits
+                // immediately on its second signal, but may not have received a first one yet, so
+                // send two.
                 SuperviseOutcome::Signaled(signal) => {
                     self.must_exit = true;
                     if signal == Signal::SIGINT {
                         self.process.signal(Signal::SIGTERM);
-                        // A server in Kubernetes exits on SIGTERM, but would leave on SIGINT.
+                        // Skip the second signal for a server in Kubernetes, which exits on SIGTERM
+                        // anyway, and would leave the cluster on SIGINT.
                         let config = &self.monitor.context.config;
                         if config.role == Role::Client || config.namespace.is_none() {
                             self.process.signal(Signal::SIGINT);

@@ -391,8 +391,9 @@ reasons! {
 }
 
 impl Reason {
-    /// Whether the operator can make a server with an empty volume skip this wait, by creating the
-    /// file `convene/start-now`. A wait cannot be skipped if the volume is stale or in use.
+    /// Whether the operator can make a server with an empty volume skip a startup wait that has
+    /// this reason, by creating the file `convene/start-now`. A wait cannot be skipped if the
+    /// volume is stale or in use.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,

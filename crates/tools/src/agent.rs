@@ -18,39 +18,42 @@ use std::time::Duration;
 /// The default request timeout. Without a leader, Consul blocks some requests for 7 s and then
 /// fails them.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for the first request and for the test write.
+/// The timeout for the first request and for [`test_write`].
 const LONG_TIMEOUT: Duration = Duration::from_secs(8);
 /// Deleting this nonexistent KV entry changes nothing, but requires a leader with a quorum.
 const NONEXISTENT_KEY_PATH: &str = "/v1/kv/convene/no-such-key-2f1c0a";
 
-/// The state that an agent reports. `None` means unknown, except for `leader`.
+/// The state that an agent reports. `None` means unknown, except in `leader`, where it means that
+/// the agent has no leader.
 #[derive(Debug, Clone, Default)]
 pub struct AgentState {
     pub leader: Option<SocketAddr>,
     /// The Raft peers, including non-voters. Empty if the server has never been part of a cluster.
     pub peers: Vec<SocketAddr>,
-    /// Whether a write through this server is committed.
+    /// Whether the cluster commits writes that are sent to this server, according to
+    /// `test_write`.
     pub commits: Option<bool>,
     /// Whether ACLs denied the test write.
-    pub is_denied: bool,
-    /// Whether the test write failed because the leader is missing from this server's lookup table.
+    pub is_write_denied: bool,
+    /// Whether the test write failed because the leader is missing from the table of servers that
+    /// this server forwards requests to.
     pub is_leader_untracked: bool,
     pub last_log: Option<LogPosition>,
     pub cluster_id: Option<String>,
     pub raft: Option<Vec<RaftServer>>,
     /// The servers in the gossip pool.
     pub members: Option<Vec<Member>>,
-    /// The servers that Consul's DNS returns.
+    /// The servers in the catalog's `consul` service, which Consul's DNS returns.
     pub catalog: Option<Vec<CatalogNode>>,
     /// Each server's last log index, as reported by autopilot on the leader.
-    pub health: Option<Vec<ServerHealth>>,
+    pub autopilot_health: Option<Vec<ServerHealth>>,
     /// The number of KV entries.
     pub keys: Option<usize>,
     pub node_id: Option<String>,
     pub runtime_config: Option<RuntimeConfig>,
     /// Whether autopilot removes a failed server from the Raft peers.
     pub cleanup_dead_servers: Option<bool>,
-    /// Why some of these fields could not be read.
+    /// Why some of the other fields could not be read.
     pub why_incomplete: Option<String>,
 }
 
@@ -59,7 +62,7 @@ pub struct AgentState {
 pub struct RuntimeConfig {
     pub version: String,
     /// Whether requests without a token have full access.
-    pub is_open: bool,
+    pub allows_anonymous_access: bool,
     /// The ports that accept requests from outside the Pod without a client certificate.
     pub ports_without_certificate: Vec<u16>,
     /// Whether convene can remove a server from the Raft peers itself: either ACLs are off, or
@@ -71,7 +74,7 @@ pub struct RuntimeConfig {
     /// alive.
     pub suspicion_mult: Option<u64>,
     /// The number of live members in the gossip pool, including clients.
-    pub alive: Option<usize>,
+    pub alive_members: Option<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -133,7 +136,7 @@ impl AgentState {
             keys,
             catalog,
             autopilot_state,
-            autopilot,
+            autopilot_config,
         ) = tokio::join!(
             api.get::<Value>("/v1/agent/self", TIMEOUT),
             api.get::<Vec<Member>>("/v1/agent/members?filter=Tags.role==consul", TIMEOUT),
@@ -152,9 +155,13 @@ impl AgentState {
         let raft = raft
             .map(|raft| raft.servers)
             .or_else(|| local_raft_config(parsed_self.as_ref()?));
-        // After a restart, a server does not apply its log until a leader has contacted it.
-        let commit_index = parsed_self.as_ref().and_then(|it| it.numeric_raft_stat("commit_index"));
-        let has_applied = has_leader || commit_index > Some(0);
+        // After a restart, a server does not apply its log until a leader has contacted it. Its
+        // count of KV entries is too low until then.
+        let commit_index = parsed_self
+            .as_ref()
+            .and_then(|it| it.numeric_raft_stat("commit_index"));
+        let has_applied_log = has_leader || commit_index > Some(0);
+        // A Raft candidate is holding an election, so any leader that it reported is stale.
         let (leader, commits) = if parsed_self.as_ref().is_some_and(AgentSelf::is_candidate) {
             (None, Some(false))
         } else {
@@ -165,9 +172,12 @@ impl AgentState {
             peers,
             commits,
             is_leader_untracked: is_leader_untracked(&write_result),
-            is_denied: write_result.is_err_and(|error| error.is_denied()),
+            is_write_denied: write_result.is_err_and(|error| error.is_denied()),
             last_log: parsed_self.as_ref().and_then(|agent| {
-                known_position((agent.numeric_raft_stat("last_log_term")?, agent.numeric_raft_stat("last_log_index")?))
+                known_position((
+                    agent.numeric_raft_stat("last_log_term")?,
+                    agent.numeric_raft_stat("last_log_index")?,
+                ))
             }),
             // The cluster ID is the first label of the trust domain.
             cluster_id: roots
@@ -176,12 +186,14 @@ impl AgentState {
             // A server always lists itself, so an empty list means that ACLs filtered it.
             members: members.ok().map(only_servers).filter(|all| !all.is_empty()),
             catalog: catalog.filter(|all| !all.is_empty()),
-            keys: keys.filter(|count| has_applied && (*count > 0 || raft.is_some())),
+            // ACLs filter keys silently, so trust a count of zero only if the token could read the
+            // Raft configuration.
+            keys: keys.filter(|count| has_applied_log && (*count > 0 || raft.is_some())),
             raft,
-            health: autopilot_state.map(|state| state.servers.into_values().collect()),
+            autopilot_health: autopilot_state.map(|state| state.servers.into_values().collect()),
             node_id: parsed_self.map(|agent| agent.config.node_id),
             runtime_config: agent_self.as_ref().ok().map(RuntimeConfig::of),
-            cleanup_dead_servers: autopilot.map(|autopilot| autopilot.cleanup_dead_servers),
+            cleanup_dead_servers: autopilot_config.map(|config| config.cleanup_dead_servers),
             why_incomplete: agent_self
                 .err()
                 .map(|error| explain_unavailable(&error, has_leader)),
@@ -214,22 +226,22 @@ impl RuntimeConfig {
             let count = agent_self.pointer(&format!("/Stats/serf_lan/{key}"))?;
             count.as_str()?.parse().ok()
         };
-        let policies = ["ACLResolverSettings/ACLDefaultPolicy", "ACLDefaultPolicy"];
+        let default_policy_paths = ["ACLResolverSettings/ACLDefaultPolicy", "ACLDefaultPolicy"];
         // `legacy_name` is the setting's name before Consul 1.12.
         let verifies_clients = |protocol: &str, legacy_name: &str| {
             flag_is(&format!("TLS/{protocol}/VerifyIncoming"), true)
                 || flag_is(legacy_name, true)
                 || flag_is("VerifyIncoming", true)
         };
-        let listed = |path: &str| {
+        let list_setting = |path: &str| {
             setting(path)
                 .and_then(Value::as_array)
                 .into_iter()
                 .flatten()
         };
-        let mut listeners: Vec<_> = listed("HTTPAddrs").collect();
+        let mut listeners: Vec<_> = list_setting("HTTPAddrs").collect();
         if !verifies_clients("HTTPS", "VerifyIncomingHTTPS") {
-            listeners.extend(listed("HTTPSAddrs"));
+            listeners.extend(list_setting("HTTPSAddrs"));
         }
         // With `auto_encrypt`, the RPC port issues a certificate to any caller that ACLs allow.
         if !verifies_clients("InternalRPC", "VerifyIncomingRPC")
@@ -240,12 +252,13 @@ impl RuntimeConfig {
         Self {
             ports_without_certificate: listeners.into_iter().filter_map(exposed_port).collect(),
             version: text("Version").to_owned(),
-            is_open: flag_is("ACLsEnabled", false) || policies.map(text).contains(&"allow"),
+            allows_anonymous_access: flag_is("ACLsEnabled", false)
+                || default_policy_paths.map(text).contains(&"allow"),
             convene_can_remove_peers: flag_is("ACLsEnabled", false)
                 || flag_is("TLS/InternalRPC/VerifyServerHostname", true),
             handshake_timeout: text("RPCHandshakeTimeout").to_owned(),
             suspicion_mult: setting("GossipLANSuspicionMult").and_then(Value::as_u64),
-            alive: count("members")
+            alive_members: count("members")
                 .and_then(|all| all.checked_sub(count("failed")? + count("left")?)),
         }
     }
@@ -265,8 +278,8 @@ async fn get_if<T: DeserializeOwned>(condition: bool, api: &Remote, path: &str) 
     api.get(path, TIMEOUT).await.ok()
 }
 
-/// Attempts a no-op write and returns whether it was committed. The API server proxy is read-only,
-/// so there a reported leader counts as success.
+/// Attempts a no-op write and returns whether it was committed. No write is possible through the
+/// API server proxy, so with that transport a reported leader counts as success.
 async fn test_write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
     if has_leader && matches!(api, Remote::Tunnel(_)) {
         api.send(
@@ -368,28 +381,33 @@ mod tests {
                 status,
                 message: message.to_owned(),
             };
-            let written = Err(error);
-            assert_eq!(is_committed_write(&written), expected, "{status} {message}");
-            assert_eq!(is_leader_untracked(&written), message == UNTRACKED);
+            let write_result = Err(error);
+            assert_eq!(
+                is_committed_write(&write_result),
+                expected,
+                "{status} {message}"
+            );
+            assert_eq!(is_leader_untracked(&write_result), message == UNTRACKED);
         }
     }
 
     #[test]
     fn port_is_exposed_unless_loopback_or_mutual_tls() {
-        let verified = serde_json::json!({"VerifyIncoming": true});
-        let both = serde_json::json!({"HTTPS": verified, "InternalRPC": verified});
-        for (http, tls, signs, expected) in [
+        let verify_incoming = serde_json::json!({"VerifyIncoming": true});
+        let mutual_tls =
+            serde_json::json!({"HTTPS": verify_incoming, "InternalRPC": verify_incoming});
+        for (http, tls, issues_certificates, expected) in [
             ("0.0.0.0:80", &Value::Null, false, &[80, 8501, 8300][..]),
             ("127.0.0.1:80", &Value::Null, false, &[8501, 8300]),
-            ("[::]:80", &both, false, &[80]),
-            ("[::1]:80", &both, true, &[8300]),
+            ("[::]:80", &mutual_tls, false, &[80]),
+            ("[::1]:80", &mutual_tls, true, &[8300]),
         ] {
             let runtime_config = RuntimeConfig::of(&serde_json::json!({"DebugConfig": {
                 "HTTPAddrs": [format!("tcp://{http}"), "unix:///http"],
                 "HTTPSAddrs": ["tcp://0.0.0.0:8501"],
                 "RPCBindAddr": "tcp://0.0.0.0:8300",
                 "TLS": tls,
-                "AutoEncryptAllowTLS": signs,
+                "AutoEncryptAllowTLS": issues_certificates,
             }}));
             assert_eq!(runtime_config.ports_without_certificate, expected, "{http}");
         }

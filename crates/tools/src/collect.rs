@@ -110,12 +110,12 @@ impl Collector {
                 .await;
         }
         if view.clusters().is_ok_and(|clusters| clusters.len() > 1) {
-            self.count_stored(&mut view).await;
+            self.count_user_data(&mut view).await;
         }
-        let running = view
+        let running_server = view
             .agents()
             .find(|(server, _)| server.disk.get().is_some());
-        view.objects.data_dir = running.map(|(server, _)| server.settings.data_dir.clone());
+        view.objects.data_dir = running_server.map(|(server, _)| server.settings.data_dir.clone());
         kubernetes::read_storage(&self.inspector.kube, &mut view).await;
         view.now = Timestamp::now();
         Ok(view)
@@ -146,11 +146,11 @@ impl Collector {
     /// Collects convene's own diagnosis from each Pod with a running agent.
     async fn read_diagnoses(&self, view: &mut ClusterState) {
         let container = &view.objects.container;
-        let running = view.servers.iter_mut().filter(|server| {
+        let convene_servers = view.servers.iter_mut().filter(|server| {
             let has_convene = server.uses_convene() || convene_program(container) != "convene";
             has_convene && server.disk.get().is_some() && !server.lacks_agent
         });
-        join_all(running.map(async |server| {
+        join_all(convene_servers.map(async |server| {
             let shell = Shell {
                 kubectl: &self.inspector.kubectl,
                 pod: &server.name,
@@ -171,17 +171,18 @@ impl Collector {
             .filter_map(|server| Some((server.name.clone(), server.last_log()?)))
             .filter(|(_, position)| *position < leader_log)
             .collect();
-        // Use a copy: compared with the leader's earlier response, a newer log would look diverged.
-        let mut later = view.clone();
+        // Store the new responses in a copy. In `view`, a follower's new log position could be
+        // ahead of the leader's earlier one, and would look diverged.
+        let mut later_view = view.clone();
         for pause in STALL_RECHECK_DELAYS {
             if stalled.is_empty() {
                 return;
             }
             sleep(pause).await;
-            self.query(&mut later, |server| stalled.contains_key(&server.name))
+            self.query(&mut later_view, |server| stalled.contains_key(&server.name))
                 .await;
             stalled.retain(|name, position| {
-                later.server(name).and_then(Server::last_log) == Some(*position)
+                later_view.server(name).and_then(Server::last_log) == Some(*position)
             });
         }
         for server in view.servers.iter_mut().chain(&mut view.extra) {
@@ -207,7 +208,7 @@ impl Collector {
 
     /// Counts user data on leaders only, because other servers may not have applied their whole
     /// log.
-    async fn count_stored(&self, view: &mut ClusterState) {
+    async fn count_user_data(&self, view: &mut ClusterState) {
         let leaders: Vec<_> = view
             .all()
             .filter(|server| view.role(server) == RaftRole::Leader)
@@ -217,7 +218,7 @@ impl Collector {
             if leaders.contains(&server.name)
                 && let Some(api) = self.api(&server.name)
             {
-                server.stored = DataCounts::query(&api).await;
+                server.data_counts = DataCounts::query(&api).await;
             }
         }
     }
@@ -245,18 +246,18 @@ impl Collector {
 /// Finds the only StatefulSet in the namespace that runs Consul's servers.
 async fn find_stateful_set(kube: &Kube) -> Result<String, Failure> {
     let own_ordinal = env_var("HOSTNAME").as_deref().and_then(Ordinal::of_pod);
-    let mut all: Vec<StatefulSet> = match (kube.list("", "").await, own_ordinal) {
+    let mut candidates: Vec<StatefulSet> = match (kube.list("", "").await, own_ordinal) {
         // Inside a server's Pod, RBAC allows reading only that server's StatefulSet.
         (Err(error), Some(own_ordinal)) if error.is_forbidden() => {
             return Ok(own_ordinal.stateful_set);
         }
         (listed, _) => listed?,
     };
-    all.retain(|one| runs_consul(&Objects::of(one.clone()).container));
-    if all.iter().any(looks_like_servers) {
-        all.retain(looks_like_servers);
+    candidates.retain(|stateful_set| runs_consul(&Objects::of(stateful_set.clone()).container));
+    if candidates.iter().any(looks_like_servers) {
+        candidates.retain(looks_like_servers);
     }
-    match all
+    match candidates
         .iter()
         .map(ResourceExt::name_any)
         .collect::<Vec<_>>()
@@ -276,24 +277,26 @@ async fn find_stateful_set(kube: &Kube) -> Result<String, Failure> {
 
 /// Whether the StatefulSet's name or command indicates servers rather than clients.
 fn looks_like_servers(stateful_set: &StatefulSet) -> bool {
-    let words = joined_command(&Objects::of(stateful_set.clone()).container);
+    let command = joined_command(&Objects::of(stateful_set.clone()).container);
     stateful_set.name_any().contains("server")
-        || words
+        || command
             .split_whitespace()
             .any(|word| matches!(word, "-server" | "--server" | "-server=true"))
 }
 
-async fn not_found(kube: &Kube, name: &str) -> Failure {
+/// Builds the error for a missing StatefulSet. `description` follows "no StatefulSet" in the
+/// message: a name, or a phrase such as "runs Consul".
+async fn not_found(kube: &Kube, description: &str) -> Failure {
     let deployments: Vec<Deployment> = kube.list("", "").await.unwrap_or_default();
     let workload = deployments
         .iter()
         .find(|deployment| first_container_runs_agent(deployment) == Some(true))
-        .map_or("a Deployment".to_owned(), |found| {
-            format!("deployment/{}", found.name_any())
+        .map_or("a Deployment".to_owned(), |deployment| {
+            format!("deployment/{}", deployment.name_any())
         });
     let message = format!(
-        "no StatefulSet {name} in namespace {} of {}: set --namespace, or pass the name of the \
-         StatefulSet. If the servers run in {workload}, this command cannot examine them. Use \
+        "no StatefulSet {description} in namespace {} of {}: set --namespace, or pass the name of \
+         the StatefulSet. If the servers run in {workload}, this command cannot examine them. Use \
          `consul operator raft list-peers` to list the voters: see docs/migrate.md#a-deployment",
         kube.namespace,
         kube.describe_server()

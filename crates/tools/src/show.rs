@@ -68,7 +68,7 @@ fn headline(view: &ClusterState) -> (Style, String) {
                 None => "failure tolerance unknown".to_owned(),
             };
             let (leader, replicas) = (leader(view), view.servers.len());
-            let voters = match view.raft_peers() {
+            let voters = match view.raft_peer_count() {
                 // The other Raft peers run outside this StatefulSet.
                 Some(peers) if peers > replicas => {
                     format!("{voting} of {peers} Raft peers are local voters")
@@ -162,7 +162,7 @@ fn version<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
 
 /// Returns a server's replication lag in log entries, if it is above normal.
 fn lag(view: &ClusterState, server: &Server) -> Option<u64> {
-    let health = view.most_current()?.1.health.as_ref()?;
+    let health = view.most_current()?.1.autopilot_health.as_ref()?;
     let newest = health.iter().map(|one| one.last_index).max()?;
     let own = health
         .iter()
@@ -246,7 +246,7 @@ pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
         "accepts_writes": (view.writes() != WriteAvailability::Unknown).then(|| view.accepts_writes()),
         "leader": view.leader().map(|leader| &leader.name),
         "may_fail": view.failure_tolerance(),
-        "raft_peers": view.raft_peers(),
+        "raft_peers": view.raft_peer_count(),
         "servers": servers.collect::<Vec<_>>(),
         "warnings": warnings.collect::<Vec<_>>(),
     })

@@ -134,7 +134,7 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     // In a new cluster, convene's ACL token is created only once there is a leader, so disabling
     // autopilot's cleanup is retried while Consul does not know the token. The retry interval grows
     // to a twentieth of the agent's uptime, because a wrong token stays unknown forever.
-    let awaits_token = voter.is_readiness_recorded() && !voter.is_autopilot_attempted();
+    let awaits_token = voter.is_readiness_recorded() && !voter.is_autopilot_attempt_final();
     let token_backoff = RETRY_INTERVAL.max(state.now() / 20);
     let is_leader = agent
         .leader_status()

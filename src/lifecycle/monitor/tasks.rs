@@ -53,8 +53,8 @@ impl Monitor {
             Task::QueryPeerDisks => self.query_peer_disks().await,
             Task::ReadVolume => self.read_volume(),
             Task::ReadService => {
-                let new = new_service_address(&self.context).await;
-                self.state().record_new_address(new);
+                let new_address = new_service_address(&self.context).await;
+                self.state().record_new_address(new_address);
             }
             Task::ReadPods => self.handle_failover_result(self.read_pods().await),
             Task::ReadAutoRepairAnnotation => self.read_auto_repair_annotation().await,
@@ -87,7 +87,8 @@ impl Monitor {
         }
     }
 
-    /// Reads the annotation from this Pod. If that fails, the last value stays in effect.
+    /// Reads the auto-repair annotation from convene's own Pod. If that fails, the last value stays
+    /// in effect.
     async fn read_auto_repair_annotation(&self) {
         let Context { config, kube, .. } = &*self.context;
         let own_pod = match kube.get::<Pod>(&config.pod_name).await {
@@ -153,6 +154,7 @@ impl Monitor {
         }
     }
 
+    /// Tests which of the StatefulSet's Pods are reachable, for [fast failover](super::failover).
     async fn connect_to_pods(&self) {
         let server_port = self.context.config.server_port;
         let ips = self.state().failover.addresses();
@@ -173,7 +175,8 @@ impl Monitor {
         }
     }
 
-    /// Refreshes the StatefulSet's Pods, provided that convene is allowed to mark them.
+    /// Refreshes the StatefulSet's Pods, provided that convene is allowed to mark them as not
+    /// ready.
     async fn read_pods(&self) -> Result<(), Error> {
         let (kube, _) = self.context.stateful_set_api()?;
         let is_enabled = self.state().failover.is_enabled();
@@ -189,7 +192,7 @@ impl Monitor {
     }
 
     async fn mark_unreachable_pod(&self) -> Result<(), Error> {
-        // A rollout may have started since the last read.
+        // Read the Pods again, because a rollout may have started since the last read.
         self.read_pods().await?;
         let Some((pod, address)) = self.state().failover.pod_to_mark() else {
             return Ok(());
@@ -264,15 +267,18 @@ impl Monitor {
              that server's volume was full"
         );
         self.warn(Failure::new(Reason::ReplicationStuck, message));
-        let before = self.state().replication.view().clone();
-        self.transfer_leadership(&before.lagging_voters()).await;
-        // Any election helps, even one that this server wins.
-        let after = self.observer.local_agent().own_view().await;
-        if after.is_leader() && after.term() == before.term() {
+        let view_before = self.state().replication.view().clone();
+        self.transfer_leadership(&view_before.lagging_voters())
+            .await;
+        // Any election helps, even one that this server wins, so restart only if the term is
+        // unchanged.
+        let view_after = self.observer.local_agent().own_view().await;
+        if view_after.is_leader() && view_after.term() == view_before.term() {
             self.state().request_restart(RestartCause::ReplicationStuck);
         }
     }
 
+    /// Transfers leadership, avoiding the servers in `avoid` as the new leader.
     async fn transfer_leadership(&self, avoid: &ServerAddrs) {
         let mut local = self.observer.local_agent();
         // Reload the token: HashiCorp's chart creates it only after the first start.
@@ -287,7 +293,8 @@ impl Monitor {
 /// Service or a failed request does not count as a change.
 async fn new_service_address(context: &Context) -> Option<IpAddr> {
     let (config, state) = (&context.config, context.state());
-    // Outside a StatefulSet, a Service with the Pod's name would be a coincidence.
+    // Outside a StatefulSet, a Service with the Pod's name would be a coincidence, not a per-Pod
+    // Service.
     config.ordinal.as_ref()?;
     let advertised = state
         .advertise

@@ -2,8 +2,8 @@
 //! then, its stale reads are incomplete, and writes would pause if it became the leader.
 //!
 //! The leader's log keeps growing, so the target is its last index at the time the agent first
-//! reported this leader. Once reached, the check passes until the agent restarts. The progress is
-//! stored on the volume, because each `convene check ready` is a new process.
+//! reported this leader. Once the target is reached, the check passes until the agent restarts. The
+//! progress is stored on the volume, because each `convene check ready` is a new process.
 
 use super::check_error::{VoterCheckError, failed};
 use super::{LocalAgent, port};
@@ -64,16 +64,22 @@ impl FsmSample {
     /// index is beyond `log_end` by more than the queued entries.
     fn has_applied(self, later: Self, log_end: u64) -> bool {
         let is_idle = self.index >= log_end && self.pending == 0 && later.pending == 0;
-        let unfinished = (later.pending + 1) * MAX_BATCH_SIZE;
-        is_idle || later.index.saturating_sub(unfinished) >= log_end
+        let max_unapplied = (later.pending + 1) * MAX_BATCH_SIZE;
+        is_idle || later.index.saturating_sub(max_unapplied) >= log_end
     }
 }
 
-/// Whether an earlier check found the running agent ready, and no later one contradicted it.
+/// Whether an earlier check found the running agent ready, and no later check has found that it
+/// lost its vote.
 pub fn has_passed_before(local: &LocalAgent, data: &DataDir) -> bool {
-    let current = listening_sockets(local);
-    CatchUp::read(data)
-        .is_some_and(|saved| saved.is_applied && saved.agent.iter().any(|it| current.contains(it)))
+    let current_sockets = listening_sockets(local);
+    CatchUp::read(data).is_some_and(|saved| {
+        saved.is_applied
+            && saved
+                .agent
+                .iter()
+                .any(|socket| current_sockets.contains(socket))
+    })
 }
 
 /// Discards the progress, so that a server that lost its vote has to pass the check again.
@@ -89,18 +95,18 @@ fn listening_sockets(local: &LocalAgent) -> Vec<String> {
 /// for example because the volume is full.
 ///
 /// If the ACL token lacks `agent:read`, `agent_self` is `None`, and it is sufficient that the
-/// entries have been received. If the server RPC ports do not report that either, the check passes,
-/// because they might never do so.
+/// entries have been received. If the server RPC ports do not report their last log index either,
+/// the check passes, because it might otherwise never pass.
 pub(super) async fn check(
     local: &LocalAgent,
     agent_self: Option<&AgentSelf>,
     leader: SocketAddr,
     data: &DataDir,
 ) -> Result<(), VoterCheckError> {
-    let agent = agent_self
+    let agent_sockets = agent_self
         .and_then(AgentSelf::rpc_bind_address)
         .map_or_else(|| listening_sockets(local), socket_ids);
-    let log_end = match CatchUp::read(data).filter(|saved| saved.agent == agent) {
+    let log_end = match CatchUp::read(data).filter(|saved| saved.agent == agent_sockets) {
         Some(saved) if saved.is_applied => return Ok(()),
         Some(saved) if saved.leader == Some(leader) => saved.log_end,
         _ => leader_last_index(local, agent_self, leader)
@@ -108,31 +114,34 @@ pub(super) async fn check(
             .unwrap_or_default(),
     };
     let (index, is_applied) = match agent_self.and_then(FsmSample::of) {
-        Some(applied) if applied.index < log_end => (applied.index, false),
-        Some(applied) => {
+        Some(sample) if sample.index < log_end => (sample.index, false),
+        Some(sample) => {
             sleep(SAMPLE_INTERVAL).await;
             let later = FsmSample::of(&local.agent.agent_self().await?);
             (
-                applied.index,
-                later.is_some_and(|later| applied.has_applied(later, log_end)),
+                sample.index,
+                later.is_some_and(|later| sample.has_applied(later, log_end)),
             )
         }
         None => {
-            let Some(own) = local.advertised else {
+            let Some(own_address) = local.advertised else {
                 return Ok(());
             };
-            let index = port::last_index(&local.agent, own).await.unwrap_or(log_end);
+            let index = port::last_index(&local.agent, own_address)
+                .await
+                .unwrap_or(log_end);
             (index, index >= log_end)
         }
     };
     let progress = CatchUp {
-        agent,
+        agent: agent_sockets,
         leader: Some(leader),
         log_end,
         is_applied,
     };
-    let written = data.write_without_fsync(LOG_APPLIED, &serde_json::json!(progress).to_string());
-    if is_applied || written.is_err() {
+    let write_result =
+        data.write_without_fsync(LOG_APPLIED, &serde_json::json!(progress).to_string());
+    if is_applied || write_result.is_err() {
         return Ok(());
     }
     let message = format!(
@@ -172,9 +181,9 @@ mod tests {
             ((500, 3), (356, 3), true),
             ((500, 3), (355, 3), false),
         ] {
-            let applied = |(index, pending)| FsmSample { index, pending };
+            let sample = |(index, pending)| FsmSample { index, pending };
             assert_eq!(
-                applied(first).has_applied(applied(later), 100),
+                sample(first).has_applied(sample(later), 100),
                 expected,
                 "{first:?} {later:?}"
             );

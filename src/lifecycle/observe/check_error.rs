@@ -7,7 +7,7 @@ use convene_report::{Failure, Reason};
 /// Why a check did not confirm that this server is a healthy voter.
 #[derive(Debug)]
 pub enum VoterCheckError {
-    /// The server is known not to be one.
+    /// The server is known not to be a healthy voter.
     Failed(Failure),
     /// A request failed, so the server's status is unknown.
     Inconclusive(Failure),

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 /// The delay between two fsyncs, and between two samples of the device counter.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A handle to the background threads that measure the disk. The default starts no threads and
-/// always reports a healthy disk.
+/// A handle to the background threads that measure the disk. The `Default` value starts no threads
+/// and always reports a healthy disk.
 #[derive(Clone, Default)]
 pub struct DiskWatcher {
     history: watch::Sender<FsyncHistory>,
@@ -25,12 +25,12 @@ pub struct DiskWatcher {
 #[derive(Default)]
 struct FsyncHistory {
     /// When the pending fsync started.
-    pending: Option<Instant>,
+    pending_since: Option<Instant>,
     /// The start and end times of the recent fsyncs.
     completed: Vec<Range<Instant>>,
     error: Option<String>,
     /// When the block device's write counter last changed. `None` if there is no counter.
-    device_progress: Option<Instant>,
+    last_device_write: Option<Instant>,
 }
 
 impl DiskWatcher {
@@ -48,10 +48,10 @@ impl DiskWatcher {
             loop {
                 std::thread::sleep(INTERVAL);
                 let started = Instant::now();
-                history.send_modify(|history| history.pending = Some(started));
+                history.send_modify(|history| history.pending_since = Some(started));
                 let error = data.check_disk().err();
                 history.send_modify(|history| {
-                    history.pending = None;
+                    history.pending_since = None;
                     history
                         .completed
                         .retain(|fsync| fsync.end.elapsed() < DiskView::WINDOW);
@@ -68,17 +68,17 @@ impl DiskWatcher {
         let age = |time: Instant| time.elapsed().min(DiskView::WINDOW);
         DiskView {
             waited: history
-                .pending
+                .pending_since
                 .map_or(Duration::ZERO, |started| started.elapsed()),
             busy: history
                 .completed
                 .iter()
                 .map(|fsync| age(fsync.start).saturating_sub(age(fsync.end)))
-                .chain(history.pending.map(age))
+                .chain(history.pending_since.map(age))
                 .sum(),
             error: history.error.clone(),
             timeout: Some(self.timeout).filter(|timeout| !timeout.is_zero()),
-            device_idle: history.device_progress.map(|at| at.elapsed()),
+            device_idle: history.last_device_write.map(|at| at.elapsed()),
         }
     }
 
@@ -114,7 +114,7 @@ fn sample_device(directory: &Path, history: &watch::Sender<FsyncHistory>) {
         let sectors = device.sectors_written();
         if sectors != previous {
             history
-                .send_modify(|history| history.device_progress = sectors.map(|_| Instant::now()));
+                .send_modify(|history| history.last_device_write = sectors.map(|_| Instant::now()));
             previous = sectors;
         }
         std::thread::sleep(INTERVAL);
@@ -127,9 +127,9 @@ mod tests {
     use futures_util::FutureExt;
 
     #[tokio::test]
-    async fn shutdown_shortcut_applies_only_without_device_progress() {
+    async fn until_hung_needs_a_timed_out_fsync_and_no_device_progress() {
         let ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds));
-        for (case, pending, device_progress, expected) in [
+        for (case, pending_since, last_device_write, expected) in [
             ("hung device", ago(21), ago(21), true),
             ("no counter", ago(21), None, true),
             ("busy device", ago(21), ago(0), false),
@@ -137,8 +137,8 @@ mod tests {
         ] {
             let disk = DiskWatcher {
                 history: watch::Sender::new(FsyncHistory {
-                    pending,
-                    device_progress,
+                    pending_since,
+                    last_device_write,
                     ..FsyncHistory::default()
                 }),
                 timeout: Duration::from_secs(20),

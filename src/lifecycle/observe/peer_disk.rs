@@ -1,5 +1,5 @@
-//! The `/disk` endpoint's format and client. A leader queries it on its peers' probe ports to make
-//! sure that they could take over before it is killed or transfers leadership.
+//! The `/disk` endpoint's format and client. Before convene kills a leader or transfers leadership,
+//! it queries this endpoint on the peers' probe ports to make sure that they could take over.
 
 use crate::lifecycle::view::ServerAddrs;
 use convene_consul::api::Api;
@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a server waits for its next fsync, which starts within a second, before it responds
-/// with an error.
+/// How long the `/disk` handler waits for the server's next fsync, which starts within a second.
+/// After this time, it responds with an error.
 pub const FSYNC_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -21,12 +21,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 pub struct PeerDiskStatus {
     /// The addresses under which the server may appear in the Raft configuration.
     pub addresses: ServerAddrs,
-    /// The leader that its agent reports. Proves that the agent runs, and identifies its cluster.
+    /// The leader that the server's agent reports. Proves that the agent runs, and identifies its
+    /// cluster.
     pub leader: Option<SocketAddr>,
-    /// The leader's term and the server's last log index, if it has received no entries since it
-    /// was restarted after a full volume.
+    /// The leader's term and the server's last log index, if the server is starved: it was
+    /// restarted after its volume had been full, and has received no entries since.
     pub starved_at: Option<LogPosition>,
-    /// The total recent fsync wait. Earlier versions omit it.
+    /// The total time that the server has recently spent waiting for fsync. Earlier versions omit
+    /// it.
     pub busy: Option<Duration>,
 }
 
@@ -45,13 +47,13 @@ mod tests {
 
     #[test]
     fn wire_format_is_stable() {
-        let released = json!({
+        let released_format = json!({
             "addresses": ["10.0.0.2:8300"],
             "leader": "10.0.0.1:8300",
             "starved_at": [5, 9],
             "busy": {"secs": 1, "nanos": 2},
         });
-        let status: PeerDiskStatus = serde_json::from_value(released.clone()).unwrap();
-        assert_eq!(json!(status), released);
+        let status: PeerDiskStatus = serde_json::from_value(released_format.clone()).unwrap();
+        assert_eq!(json!(status), released_format);
     }
 }

@@ -17,14 +17,14 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The connect timeout on the critical path of a startup or shutdown.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Whether the kernel at this address responds to a TCP connect, which it does under any load. A
-/// refusal is a response too. `None` if the attempt failed locally, for example for lack of file
-/// descriptors.
+/// Whether the kernel at this address responds to a TCP connect, which it does however busy the
+/// agent is. A refusal is a response too. `None` if the attempt failed locally, for example for
+/// lack of file descriptors.
 pub async fn is_host_reachable(server: SocketAddr, limit: Duration) -> Option<bool> {
-    let Ok(connected) = timeout(limit, TcpStream::connect(server)).await else {
+    let Ok(connect_result) = timeout(limit, TcpStream::connect(server)).await else {
         return Some(false);
     };
-    match connected.map_err(|error| error.kind()) {
+    match connect_result.map_err(|error| error.kind()) {
         Ok(_) | Err(ErrorKind::ConnectionRefused) => Some(true),
         Err(ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => Some(false),
         Err(_) => None,
@@ -83,8 +83,8 @@ async fn leader(
     Ok((server, leader))
 }
 
-/// Whether an agent is running behind this server port. A timeout or a TLS error still indicates
-/// one.
+/// Whether an agent is running behind this server port. If the port accepts connections, a timeout
+/// or a TLS error also counts as a running agent.
 pub async fn is_agent_running(agent: &AgentClient, server: SocketAddr) -> bool {
     connect(server).await.is_ok()
         && match leader(agent, server).await {

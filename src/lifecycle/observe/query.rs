@@ -28,9 +28,9 @@ pub enum PeerStatus {
     InCluster(PeerView),
     /// The agent is running, but has never been part of a cluster.
     Uninitialized,
-    /// convene is preparing the server, which has no data.
+    /// convene has not started the server's agent yet, and the server has no data.
     Empty,
-    /// convene is preparing the server, which has data.
+    /// convene has not started the server's agent yet, and the server has data.
     Starting,
     /// The server is not running. The text gives the evidence.
     NotRunning(String),
@@ -104,14 +104,15 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
         return Ok(PeerStatus::Uninitialized);
     }
     let leader = server.leader().await?;
-    // The local datacenter may be set in a config file that convene cannot read.
+    // The local datacenter may be set in a config file that convene cannot read. In that case, skip
+    // the comparison.
     let knows_datacenter = !config.lacks_agent_files() || config.agent.text("datacenter").is_some();
     if knows_datacenter
-        && let Ok(Some(theirs)) = server.datacenter().await
-        && theirs != config.agent_client.datacenter()
+        && let Ok(Some(peer_datacenter)) = server.datacenter().await
+        && peer_datacenter != config.agent_client.datacenter()
     {
         return Ok(PeerStatus::Foreign(format!(
-            "is in datacenter {theirs}, not {}",
+            "is in datacenter {peer_datacenter}, not {}",
             config.agent_client.datacenter()
         )));
     }
@@ -120,9 +121,9 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
         None if stats.has_had_no_contact() => None,
         _ => server.raft_configuration().await.ok(),
     };
-    // Reliable names matter only to an empty server in a cluster without a leader.
+    // Correct the names only if there is no leader. Only then does an empty server rely on them.
     if let (None, Some(servers)) = (leader, &mut servers) {
-        name_by_catalog(&mut server, servers).await;
+        correct_names_from_catalog(&mut server, servers).await;
     }
     Ok(PeerStatus::InCluster(PeerView {
         leader,
@@ -134,7 +135,7 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
 
 /// Corrects the peers' names from the catalog, which is keyed by node ID. Consul looks a Raft
 /// peer's name up by its address, which may belong to another server by now.
-async fn name_by_catalog(connection: &mut Connection, servers: &mut [RaftServer]) {
+async fn correct_names_from_catalog(connection: &mut Connection, servers: &mut [RaftServer]) {
     let mut names = connection.server_names().await.unwrap_or_default();
     for server in servers {
         if let Some(name) = names.remove(&server.id) {
@@ -146,9 +147,10 @@ async fn name_by_catalog(connection: &mut Connection, servers: &mut [RaftServer]
 /// Determines the status of a server whose RPC failed.
 ///
 /// If the Serf port accepts connections but the server port does not, the address belongs to a
-/// Service that lacks the server port. There is no need to wait for it, because the servers behind
-/// it have their own addresses too. Even if convene does not discover those, Consul queries them
-/// before it bootstraps.
+/// Service that lacks the server port. Such an address counts as not running, so that the startup
+/// does not wait for it. That is safe, because the servers behind the Service have their own
+/// addresses too. Even if convene does not discover those servers, Consul queries them before it
+/// bootstraps.
 async fn diagnose_failure(
     config: &Config,
     server: SocketAddr,
@@ -156,9 +158,9 @@ async fn diagnose_failure(
     error: &Error,
 ) -> (PeerStatus, Option<String>) {
     let serf = SocketAddr::new(server.ip(), serf_port);
-    let (greeting_result, serf) = tokio::join!(greeting(server), connect(serf));
+    let (greeting_result, serf_result) = tokio::join!(greeting(server), connect(serf));
     let Ok(text) = greeting_result else {
-        let status = match serf {
+        let status = match serf_result {
             Ok(_) => PeerStatus::NotRunning("is a Service without the server port".to_owned()),
             Err(ErrorKind::ConnectionRefused) => {
                 PeerStatus::NotRunning("is not listening on the Serf port".to_owned())
@@ -264,9 +266,9 @@ mod tests {
             ("convene prepares\nwithout", None),
             ("", None),
         ] {
-            let found = parse_greeting(text);
+            let actual = parse_greeting(text);
             let expected = expected.map(|(status, name)| (status, name.map(str::to_owned)));
-            assert_eq!(found, expected, "{text:?}");
+            assert_eq!(actual, expected, "{text:?}");
         }
     }
 }

@@ -12,16 +12,16 @@ use std::net::{IpAddr, SocketAddr};
 /// Fails if the response came from another server's agent. This can happen if `CONSUL_HTTP_ADDR`
 /// points to a Service.
 pub fn check_name(agent: &AgentSelf, state: Option<&PersistedState>) -> Result<(), Failure> {
-    let found = &agent.config.node_name;
+    let responding_name = &agent.config.node_name;
     let Some(node_name) = state.and_then(|state| state.node_name.as_ref()) else {
         return Ok(());
     };
-    if found == node_name {
+    if responding_name == node_name {
         return Ok(());
     }
     let message = format!(
-        "the responding agent belongs to {found}, not to {node_name}: set CONSUL_HTTP_ADDR to the \
-         address of the local agent, or unset it"
+        "the responding agent belongs to {responding_name}, not to {node_name}: set \
+         CONSUL_HTTP_ADDR to the address of the local agent, or unset it"
     );
     Err(Failure::new(Reason::AgentNotLocal, message))
 }
@@ -39,8 +39,9 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
     let (agent_self, configuration) = tokio::join!(agent.agent_self(), agent.raft_configuration());
     let agent_self = match agent_self {
         // Tokens are replicated through the log. After a restart, a server has only those in its
-        // last snapshot, while heartbeats already give it a leader. The exception is a leader
-        // without ACLs, which accepts any token but has none in its log.
+        // last snapshot, while heartbeats already give it a leader. So if only the leader knows the
+        // token, this server has not caught up. The exception is a leader without ACLs, which
+        // accepts any token but has none in its log.
         Err(error)
             if error.is_unknown_token()
                 && is_token_known(&configuration)
@@ -102,21 +103,21 @@ async fn check_membership(
     agent_self: Option<&AgentSelf>,
     configuration: Result<Vec<RaftServer>, Error>,
 ) -> Result<String, VoterCheckError> {
-    let own = agent_self.and_then(|agent_self| agent_self.member.as_ref()?.ip());
-    let own: Option<IpAddr> = own.or(state.advertise);
+    let own_ip = agent_self.and_then(|agent_self| agent_self.member.as_ref()?.ip());
+    let own_ip: Option<IpAddr> = own_ip.or(state.advertise);
     let error = match configuration {
         Ok(servers) => {
-            let this = servers.iter().find(|server| match agent_self {
+            let own_entry = servers.iter().find(|server| match agent_self {
                 Some(agent_self) => server.id == agent_self.config.node_id,
                 None => state.node_name.as_ref() == Some(&server.node),
             });
-            return check_entry(this, own);
+            return check_entry(own_entry, own_ip);
         }
         Err(error) if error.is_denied() => error,
         Err(error) => return Err(error.into()),
     };
     let peers = agent.raft_peers().await?;
-    if own.is_some_and(|own| !peers.iter().any(|peer| peer.ip() == own)) {
+    if own_ip.is_some_and(|own_ip| !peers.iter().any(|peer| peer.ip() == own_ip)) {
         return failed(Reason::NotAVoter, "this server is not a Raft peer");
     }
     let hint = if error.is_unknown_token() {
@@ -128,10 +129,11 @@ async fn check_membership(
     Ok(format!("ready: a Raft peer ({hint})"))
 }
 
-/// Checks this server's entry in the leader's Raft configuration against its `own` address.
+/// Checks this server's entry in the leader's Raft configuration against its current address,
+/// `own_ip`.
 fn check_entry(
     server: Option<&RaftServer>,
-    own: Option<IpAddr>,
+    own_ip: Option<IpAddr>,
 ) -> Result<String, VoterCheckError> {
     let message = match server {
         None => "this server is not in the leader's Raft configuration",
@@ -141,8 +143,8 @@ fn check_entry(
         Some(server)
             if server
                 .ip()
-                .zip(own)
-                .is_some_and(|(listed, own)| listed != own) =>
+                .zip(own_ip)
+                .is_some_and(|(listed_ip, own_ip)| listed_ip != own_ip) =>
         {
             "the leader still lists this server at its previous address"
         }

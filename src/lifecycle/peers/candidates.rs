@@ -29,32 +29,34 @@ const LIST_RULE: &str = r#"{apiGroups: [""], resources: [pods], verbs: [list]}"#
 
 type AnyError = Box<dyn Error>;
 
-/// Resolves all configured sources, such as the StatefulSet and DNS. `own` holds this server's
+/// Resolves all configured sources, such as the StatefulSet and DNS. `own_ips` holds this server's
 /// addresses.
-pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
-    let found = config.sources.iter().map(async |source| match source {
+pub(super) async fn find(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpAddr>) -> Discovery {
+    let lookups = config.sources.iter().map(async |source| match source {
         Source::StatefulSet => siblings(config, kube).await,
         Source::Pods(selector) => Ok(find_by_selector(config, kube, selector).await),
-        Source::Srv(name) => resolve_srv(config, name, own).await,
-        Source::Hosts(hosts) => Ok(resolve_hosts(config, hosts, own).await),
+        Source::Srv(name) => resolve_srv(config, name, own_ips).await,
+        Source::Hosts(hosts) => Ok(resolve_hosts(config, hosts, own_ips).await),
     });
     let mut merged = Discovery::default();
-    let mut stateful_set_ips = own.clone();
-    for (source, found) in config.sources.iter().zip(join_all(found).await) {
-        let found = found.unwrap_or_else(|cause| Discovery {
+    let mut stateful_set_ips = own_ips.clone();
+    for (source, discovery) in config.sources.iter().zip(join_all(lookups).await) {
+        let discovery = discovery.unwrap_or_else(|cause| Discovery {
             failures: vec![cause.to_string()],
             ..Discovery::default()
         });
         if *source == Source::StatefulSet {
-            stateful_set_ips.extend(found.peers.iter().flat_map(Peer::all_addresses));
-            merged.replicas = found.replicas;
-        } else if is_outside(&found.peers, &stateful_set_ips) {
+            stateful_set_ips.extend(discovery.peers.iter().flat_map(Peer::all_addresses));
+            merged.replicas = discovery.replicas;
+        } else if are_outside_stateful_set(&discovery.peers, &stateful_set_ips) {
             merged.has_external_server = true;
         }
-        merged.includes_self |= found.includes_self;
-        merged.peers.extend(found.peers);
-        merged.names.extend(found.names);
-        for failure in found.failures {
+        merged.includes_self |= discovery.includes_self;
+        merged.peers.extend(discovery.peers);
+        merged
+            .dynamic_join_targets
+            .extend(discovery.dynamic_join_targets);
+        for failure in discovery.failures {
             merged.failures.push(format!("{source}: {failure}"));
         }
     }
@@ -62,12 +64,12 @@ pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>
     merged
 }
 
-/// Returns the Pods that may appear more than once in `found`, with their per-Pod Service
-/// addresses.
+/// Returns the other servers' Pods with their per-Pod Service addresses, so that a server that
+/// `discovery` lists at both its Pod IP and its Service IP can be recognized as one.
 pub(super) async fn pods_with_services(
     config: &Config,
     kube: &KubeApi,
-    found: &Discovery,
+    discovery: &Discovery,
 ) -> Vec<Peer> {
     let mut pods = Vec::new();
     if config.ordinal.is_some()
@@ -76,7 +78,7 @@ pub(super) async fn pods_with_services(
         pods = siblings.peers;
         pods.retain(|pod| pod.address().is_some());
     }
-    for peer in &found.peers {
+    for peer in &discovery.peers {
         let is_pod = Ordinal::of_pod(&peer.name).is_some() && peer.name != config.pod_name;
         if !is_pod || pods.iter().any(|pod| pod.name == peer.name) {
             continue;
@@ -90,12 +92,12 @@ pub(super) async fn pods_with_services(
     pods
 }
 
-/// Whether all of a source's servers are outside this StatefulSet, whose addresses are `inside`. A
-/// single address in `inside` makes this false: the source is then a headless Service of the
-/// StatefulSet, and its other addresses may be new Pods.
-fn is_outside(peers: &[Peer], inside: &BTreeSet<IpAddr>) -> bool {
+/// Whether all of a source's servers are outside this StatefulSet. False if any of the source's
+/// addresses is in `stateful_set_ips`: the source is then a headless Service of the StatefulSet,
+/// and its other addresses may be new Pods.
+fn are_outside_stateful_set(peers: &[Peer], stateful_set_ips: &BTreeSet<IpAddr>) -> bool {
     let mut addresses = peers.iter().flat_map(Peer::all_addresses).peekable();
-    addresses.peek().is_some() && !addresses.any(|ip| inside.contains(&ip))
+    addresses.peek().is_some() && !addresses.any(|ip| stateful_set_ips.contains(&ip))
 }
 
 /// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the user must set the
@@ -105,27 +107,32 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         .ordinal
         .as_ref()
         .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
-    // Without the StatefulSet, its Pods are looked up in DNS.
+    // Unless the StatefulSet can be read, `api` stays without a Kubernetes client. Its requests
+    // then fail, which makes `sibling` look the Pods up in DNS.
     let (mut first_ordinal, mut api, mut error_suffix) = (0, &KubeApi(None), String::new());
-    let mut found = Discovery::default();
+    let mut discovery = Discovery::default();
     match kube.get(&ordinal.stateful_set).await {
         Ok(Some(stateful_set)) => {
             let (start, count) = start_and_replicas(&stateful_set);
             (first_ordinal, api) = (start, kube);
-            found.replicas = Some(count);
-            found.includes_self = true;
+            discovery.replicas = Some(count);
+            discovery.includes_self = true;
         }
         Ok(None) => {}
         Err(error) => error_suffix = format!(" ({error})"),
     }
     // A StatefulSet scaled to 0 gives no indication of the cluster's size.
-    let count = found.replicas.filter(|count| *count > 0).or(config.expect);
+    let count = discovery
+        .replicas
+        .filter(|count| *count > 0)
+        .or(config.expect);
     let count = count
         .ok_or_else(|| format!("the number of servers is unknown{error_suffix}: set --expect"))?;
-    // After a scale-down, this Pod's ordinal may be outside the range.
-    let others = (first_ordinal..first_ordinal.saturating_add(count))
+    // After a scale-down, this Pod's ordinal may be outside the range, and all `count` Pods are
+    // then other servers.
+    let other_ordinals = (first_ordinal..first_ordinal.saturating_add(count))
         .filter(|number| *number != ordinal.number);
-    let pods: Vec<String> = others
+    let pods: Vec<String> = other_ordinals
         .map(|number| format!("{}-{number}", ordinal.stateful_set))
         .collect();
     let peers = join_all(pods.iter().map(|pod| sibling(config, api, ordinal, pod))).await;
@@ -133,14 +140,14 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         // Give the agent the peer's hostname, unless the peer has a per-Pod Service and so a stable
         // address.
         if !peer.as_ref().is_ok_and(|peer| !peer.service.is_empty()) {
-            found.names.extend(pod_host(config, pod));
+            discovery.dynamic_join_targets.extend(pod_host(config, pod));
         }
         match peer {
-            Ok(peer) => found.peers.push(peer),
-            Err(cause) => found.failures.push(cause.to_string()),
+            Ok(peer) => discovery.peers.push(peer),
+            Err(cause) => discovery.failures.push(cause.to_string()),
         }
     }
-    Ok(found)
+    Ok(discovery)
 }
 
 /// Finds a Pod of the StatefulSet. Uses the Kubernetes API if possible, since a new Pod appears
@@ -207,11 +214,11 @@ pub async fn service_addresses(
         Ok(service) => return Ok(service),
         Err(error) => !error.is_forbidden(),
     };
-    let found = config.dns.addresses(&cluster_dns_name(config, pod)).await?;
+    let dns_addresses = config.dns.addresses(&cluster_dns_name(config, pod)).await?;
     Ok(PerPodService {
         addresses: sort_by_family(
             config,
-            found
+            dns_addresses
                 .into_iter()
                 .filter(|ip| !config.pod_ips.contains(ip) && config.dual_stack_ipv6 != Some(*ip))
                 .collect(),
@@ -259,7 +266,7 @@ fn parse_service(service: &Service) -> PerPodService {
         .and_then(|status| status.load_balancer)
         .unwrap_or_default();
     let ingress = balancer.ingress.unwrap_or_default();
-    let external: Vec<IpAddr> = ingress
+    let external_ips: Vec<IpAddr> = ingress
         .iter()
         .filter_map(|ingress| parse(ingress.ip.as_ref()?))
         .collect();
@@ -278,9 +285,11 @@ fn parse_service(service: &Service) -> PerPodService {
             ),
         ),
     };
-    let problem = external.is_empty().then(|| Failure::new(reason, message));
+    let problem = external_ips
+        .is_empty()
+        .then(|| Failure::new(reason, message));
     PerPodService {
-        addresses: external.into_iter().chain(cluster_ips).collect(),
+        addresses: external_ips.into_iter().chain(cluster_ips).collect(),
         problem,
         api_failed: false,
     }
@@ -303,31 +312,39 @@ fn pod_host(config: &Config, pod: &str) -> Option<String> {
 
 /// Finds the Pods that match a selector.
 async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
-    let mut found = Discovery::default();
+    let mut discovery = Discovery::default();
     match pods(kube, selector).await {
         Ok(pods) => {
             let namespace = selector.namespace.as_ref().or(config.namespace.as_ref());
             let is_own_namespace = namespace.is_some() && namespace == config.namespace.as_ref();
             for pod in &pods {
                 if is_own_namespace && pod.metadata.name.as_ref() == Some(&config.pod_name) {
-                    found.includes_self = true;
+                    discovery.includes_self = true;
                 } else if !has_terminated(pod) && !is_terminating(pod) {
-                    found.peers.push(peer_from_pod(pod, selector.host_network));
+                    discovery
+                        .peers
+                        .push(peer_from_pod(pod, selector.host_network));
                 }
             }
         }
-        Err(cause) => found.failures.push(cause.to_string()),
+        Err(cause) => discovery.failures.push(cause.to_string()),
     }
-    // go-discover finds only ready Pods, and defaults to the `default` namespace. Outside a Pod, it
-    // may query a different Kubernetes cluster than convene does.
-    if let Some(own) = &config.namespace
+    // Also give the selector to the agent, which resolves it with go-discover on every join
+    // attempt. That only supplements the addresses above, because go-discover finds only ready
+    // Pods. Set the namespace, because go-discover would use `default`. Skip all this outside a
+    // Pod, where go-discover may query a different Kubernetes cluster than convene does.
+    if let Some(own_namespace) = &config.namespace
         && !config.retry_join_has(selector)
     {
         let mut selector = selector.clone();
-        selector.namespace.get_or_insert_with(|| own.clone());
-        found.names.push(selector.to_go_discover());
+        selector
+            .namespace
+            .get_or_insert_with(|| own_namespace.clone());
+        discovery
+            .dynamic_join_targets
+            .push(selector.to_go_discover());
     }
-    found
+    discovery
 }
 
 async fn pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError> {
@@ -385,36 +402,37 @@ fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
 async fn resolve_srv(
     config: &Config,
     name: &str,
-    own: &BTreeSet<IpAddr>,
+    own_ips: &BTreeSet<IpAddr>,
 ) -> Result<Discovery, AnyError> {
     let targets = config.dns.srv_targets(name).await?.into_iter();
     let hosts: Vec<Host> = targets.map(|name| Host { name, port: None }).collect();
-    Ok(resolve_hosts(config, &hosts, own).await)
+    Ok(resolve_hosts(config, &hosts, own_ips).await)
 }
 
 /// Resolves hosts to peers, one per address.
-async fn resolve_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Discovery {
+async fn resolve_hosts(config: &Config, hosts: &[Host], own_ips: &BTreeSet<IpAddr>) -> Discovery {
     let resolved = join_all(hosts.iter().map(async |host| match host.name.parse() {
         Ok(ip) => Ok(BTreeSet::from([ip])),
         Err(_) => resolve(config, &host.name).await,
     }));
-    let mut found = Discovery::default();
+    let mut discovery = Discovery::default();
     for (host, addresses) in hosts.iter().zip(resolved.await) {
         let addresses = addresses.unwrap_or_else(|cause| {
-            found.failures.push(cause.to_string());
+            discovery.failures.push(cause.to_string());
             BTreeSet::new()
         });
         let is_address = host.name.parse::<IpAddr>().is_ok();
         // The agent stops retrying once it has joined itself, so it must not get its own hostname.
-        // A name shared by all servers is harmless: if it resolves to this server, later servers
-        // find this one.
-        let resolves_only_to_self = !addresses.is_empty() && addresses.is_subset(own);
+        // A name shared by all servers is kept: if it resolves only to this server, this is the
+        // first one, and the servers that start later join it through that name.
+        let resolves_only_to_self = !addresses.is_empty() && addresses.is_subset(own_ips);
         let is_pod_name = host.name.split('.').next() == config.pod_name.split('.').next();
-        let is_own = is_pod_name || hosts.len() > 1 && resolves_only_to_self;
-        // The Pod's own name is in /etc/hosts, so it resolves even without a Service.
-        found.includes_self |= !is_pod_name && !addresses.is_disjoint(own);
-        if !is_address && !is_own {
-            found.names.push(host.to_string());
+        let is_own_hostname = is_pod_name || hosts.len() > 1 && resolves_only_to_self;
+        // The Pod's own name is in /etc/hosts, so it resolves even without a Service, and does not
+        // prove that discovery works.
+        discovery.includes_self |= !is_pod_name && !addresses.is_disjoint(own_ips);
+        if !is_address && !is_own_hostname {
+            discovery.dynamic_join_targets.push(host.to_string());
         }
         for ip in addresses {
             let name = if is_address {
@@ -422,12 +440,12 @@ async fn resolve_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) 
             } else {
                 format!("{ip} ({})", host.name)
             };
-            found.peers.push(Peer {
+            discovery.peers.push(Peer {
                 name,
                 serf_port: host.port,
                 ..Peer::at(ip)
             });
         }
     }
-    found
+    discovery
 }

@@ -3,6 +3,7 @@
 use crate::lifecycle::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
 use std::net::SocketAddr;
 
+/// Returns the Raft address of the server with this number.
 pub fn at(number: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, number], 8300))
 }
@@ -25,8 +26,8 @@ pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
         leader_status: LeaderStatus::Leader(at(leader)),
         last_log: Some((1, 9)),
         others: (0..size)
-            .filter(|it| *it != own)
-            .map(|it| (at(it), report(it)))
+            .filter(|number| *number != own)
+            .map(|number| (at(number), report(number)))
             .collect(),
         peers: Some(peers),
         ..ClusterView::default()
@@ -35,9 +36,11 @@ pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
 
 #[test]
 fn restart_and_leave_require_a_remaining_majority() {
-    let faults: [fn(&mut ServerStatus); 2] =
-        [|it| it.leader = None, |it| it.last_log = Some((1, 8))];
-    for (voters, healthy_peers, restart, leave) in [
+    let faults: [fn(&mut ServerStatus); 2] = [
+        |status| status.leader = None,
+        |status| status.last_log = Some((1, 8)),
+    ];
+    for (voters, healthy_peers, may_restart, may_leave) in [
         (0, 0, false, false),
         (1, 0, true, false),
         (2, 1, true, true),
@@ -50,8 +53,8 @@ fn restart_and_leave_require_a_remaining_majority() {
         for fault in faults {
             let mut view = healthy(voters, 0, 0);
             view.others.values_mut().skip(healthy_peers).for_each(fault);
-            let found = (view.allows_restart(), view.keeps_quorum_after_leave());
-            assert_eq!(found, (restart, leave), "{view:?}");
+            let actual = (view.allows_restart(), view.keeps_quorum_after_leave());
+            assert_eq!(actual, (may_restart, may_leave), "{view:?}");
         }
     }
     let mut view = healthy(3, 0, 0);

@@ -1,4 +1,4 @@
-//! A minimal HTTP server, shared by the probes and the stand-in API.
+//! A minimal HTTP server, shared by the probes and the [stand-in API](super::stand_in).
 
 use hyper::body::Incoming;
 use hyper::server::conn::http1;

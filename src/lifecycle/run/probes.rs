@@ -67,7 +67,7 @@ impl FromStr for ProbePort {
 #[derive(Clone)]
 pub struct Probes {
     /// Why the agent cannot start yet, if it is waiting.
-    blocker: watch::Receiver<Option<Failure>>,
+    start_blocker: watch::Receiver<Option<Failure>>,
     /// Replaced for each run of the agent, so that no result outlives the agent it came from.
     pub observer: watch::Sender<Arc<AgentObserver>>,
 }
@@ -114,7 +114,13 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
             METRICS
                 .log_stalled
                 .set(state.replication.stalled_for().as_secs().cast_signed());
-            METRICS.set_waiting(probes.blocker.borrow().as_ref().map(|it| it.reason));
+            METRICS.set_waiting(
+                probes
+                    .start_blocker
+                    .borrow()
+                    .as_ref()
+                    .map(|failure| failure.reason),
+            );
             (METRICS_TYPE, Ok(METRICS.text()))
         }
         "disk" => (
@@ -158,11 +164,11 @@ impl Probes {
     /// Starts the server in the background. Does nothing without a port.
     pub fn start(
         port: Option<ProbePort>,
-        blocker: watch::Receiver<Option<Failure>>,
+        start_blocker: watch::Receiver<Option<Failure>>,
         observer: Arc<AgentObserver>,
     ) -> Self {
         let this = Self {
-            blocker,
+            start_blocker,
             observer: watch::Sender::new(observer),
         };
         if let Some(port) = port {
@@ -182,17 +188,17 @@ impl Probes {
     }
 
     async fn evaluate(&self, probe: Probe) -> Result<String, Failure> {
-        match self.blocker.borrow().clone() {
+        match self.start_blocker.borrow().clone() {
             Some(_) if probe == Probe::Live => {
                 return Ok("live: waiting to start the agent\n".to_owned());
             }
-            Some(blocker) => return Err(blocker),
+            Some(failure) => return Err(failure),
             None => {}
         }
         // Spawned so that a slow query keeps running for the next probe, and a panic is contained.
         let observer = self.observer.borrow().clone();
-        let refreshed = tokio::spawn(async move { observer.refresh(probe).await });
-        let _ = timeout(REFRESH_TIMEOUT, refreshed).await;
+        let refresh_task = tokio::spawn(async move { observer.refresh(probe).await });
+        let _ = timeout(REFRESH_TIMEOUT, refresh_task).await;
         Ok(self.observer.borrow().evaluate(probe)? + "\n")
     }
 }
@@ -203,13 +209,13 @@ mod tests {
 
     #[test]
     fn probe_port_accepts_an_optional_address() {
-        let read = |text: &str| text.parse().map(|ProbePort { ip, port }| (ip, port));
-        let at = |ip: &str| Ok((ip.parse().ok(), 8510));
-        assert_eq!(read("8510"), Ok((None, 8510)));
-        assert_eq!(read("127.0.0.1:8510"), at("127.0.0.1"));
-        assert_eq!(read("[fd00::1]:8510"), at("fd00::1"));
-        assert_eq!(read("fd00::1:8510"), at("fd00::1"));
-        for wrong in [
+        let parse = |text: &str| text.parse().map(|ProbePort { ip, port }| (ip, port));
+        let parsed_with_ip = |ip: &str| Ok((ip.parse().ok(), 8510));
+        assert_eq!(parse("8510"), Ok((None, 8510)));
+        assert_eq!(parse("127.0.0.1:8510"), parsed_with_ip("127.0.0.1"));
+        assert_eq!(parse("[fd00::1]:8510"), parsed_with_ip("fd00::1"));
+        assert_eq!(parse("fd00::1:8510"), parsed_with_ip("fd00::1"));
+        for invalid in [
             "",
             "0",
             "x",
@@ -218,7 +224,7 @@ mod tests {
             "$(POD_IP):8510",
             "127.0.0.1:",
         ] {
-            assert!(read(wrong).is_err(), "{wrong}");
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 }

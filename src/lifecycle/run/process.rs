@@ -1,7 +1,7 @@
 //! Runs the agent as a child process and performs the duties of PID 1: forwarding signals, reaping
 //! orphans, and preserving the exit code.
 
-/// On other operating systems, this module contains stubs.
+/// Linux-specific process handling. On other operating systems, this module contains stubs.
 #[cfg_attr(not(target_os = "linux"), path = "process/not_linux.rs")]
 mod linux;
 
@@ -29,8 +29,8 @@ const SIGNALS: [Signal; 9] = {
 };
 
 /// The environment variable that marks an agent as prepared, meaning that convene has already made
-/// the start decision and rendered the config. It stops convene from doing so a second time if
-/// convene is also the image's entrypoint.
+/// the start decision and rendered the config. If convene is also the image's entrypoint, the
+/// variable stops that second convene from preparing the agent again.
 pub const PREPARED: &str = "PREPARED_BY_CONVENE";
 
 /// The environment variable that marks an agent as using the [stand-in API](super::stand_in), and
@@ -117,8 +117,8 @@ impl Process {
     ///
     /// The command gets its own process group, so that Ctrl-C in a terminal reaches only convene.
     pub fn start(argv: &[OsString], launch: Launch) -> Result<Self, Failure> {
-        let prepared = launch != Launch::Unchanged;
-        let (program, _) = split(argv)?;
+        let is_prepared = launch != Launch::Unchanged;
+        let (program, _) = split_program(argv)?;
         let socket =
             env_var(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
         let mut command = Command::new("/proc/self/exe");
@@ -128,12 +128,12 @@ impl Process {
         let child = command
             .arg0(AGENT_ARGV0)
             .args(argv)
-            .envs(prepared.then_some((PREPARED, "true")))
-            .envs(prepared.then_some(KEEP_PROCESS_GROUP))
+            .envs(is_prepared.then_some((PREPARED, "true")))
+            .envs(is_prepared.then_some(KEEP_PROCESS_GROUP))
             .envs(socket.map(|socket| (NOTIFY_SOCKET, socket)))
             .process_group(0)
             .spawn()
-            .map_err(|error| not_started(program, &error))?;
+            .map_err(|error| start_failure(program, &error))?;
         Ok(Self {
             pid: Pid::from_raw(child.id().cast_signed()),
             exit_code: None,
@@ -190,8 +190,8 @@ impl Process {
 }
 
 /// Points Consul's API client to a plain HTTP server at `address`. Variables that refer to missing
-/// files are removed, because the client would fail on them. The others stay, because a wrapper
-/// script may need them.
+/// files are removed, because the client would fail on them. The other variables stay, because a
+/// wrapper script may need them.
 fn redirect_api_client(command: &mut Command, address: SocketAddr) {
     command.env("CONSUL_HTTP_ADDR", format!("http://{address}"));
     command.env(HAS_STAND_IN, "true");
@@ -209,12 +209,16 @@ fn redirect_api_client(command: &mut Command, address: SocketAddr) {
 /// agent's binary has file capabilities or the agent changes its user. The shell exits quietly when
 /// convene writes a line, and kills the agent when the pipe closes without one. PID 1 needs no
 /// watchdog, because its exit terminates the whole container.
-fn spawn_watchdog(agent: u32) -> Option<ChildStdin> {
+fn spawn_watchdog(agent_pid: u32) -> Option<ChildStdin> {
     if std::process::id() == 1 {
         return None;
     }
     let mut shell = Command::new("sh");
-    shell.args(["-c", "read -r line || kill -9 \"$0\"", &agent.to_string()]);
+    shell.args([
+        "-c",
+        "read -r line || kill -9 \"$0\"",
+        &agent_pid.to_string(),
+    ]);
     shell
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -226,8 +230,8 @@ fn spawn_watchdog(agent: u32) -> Option<ChildStdin> {
 pub fn exec(argv: &[OsString], launch: Launch) -> Failure {
     let variable = (launch == Launch::Prepared).then_some((PREPARED, "true"));
     convene_report::log::flush();
-    match split(argv) {
-        Ok((program, arguments)) => not_started(
+    match split_program(argv) {
+        Ok((program, arguments)) => start_failure(
             program,
             &Command::new(program).args(arguments).envs(variable).exec(),
         ),
@@ -244,9 +248,9 @@ pub fn become_agent(argv: &[OsString]) -> Failure {
 }
 
 /// Fails if the command cannot be executed. Called before convene writes any files, so that a
-/// mistyped command leaves none.
+/// mistyped command leaves no files behind.
 pub fn find(argv: &[OsString]) -> Result<(), Failure> {
-    let (program, _) = split(argv)?;
+    let (program, _) = split_program(argv)?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let candidates: Vec<PathBuf> = if program.as_encoded_bytes().contains(&b'/') {
         vec![program.into()]
@@ -267,17 +271,17 @@ pub fn find(argv: &[OsString]) -> Result<(), Failure> {
     } else {
         Errno::EACCES
     };
-    Err(not_started(program, &error.into()))
+    Err(start_failure(program, &error.into()))
 }
 
-fn split(argv: &[OsString]) -> Result<(&OsStr, &[OsString]), Failure> {
+fn split_program(argv: &[OsString]) -> Result<(&OsStr, &[OsString]), Failure> {
     let (program, arguments) = argv
         .split_first()
         .ok_or_else(|| Failure::new(Reason::InvalidConfiguration, "no command was given"))?;
     Ok((program, arguments))
 }
 
-fn not_started(program: &OsStr, error: &io::Error) -> Failure {
+fn start_failure(program: &OsStr, error: &io::Error) -> Failure {
     let reason = match error.kind() {
         ErrorKind::NotFound => Reason::CommandNotFound,
         ErrorKind::PermissionDenied => Reason::CommandNotExecutable,

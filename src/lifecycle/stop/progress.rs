@@ -43,7 +43,7 @@ pub enum LockPhase {
 /// Why a server that was going to leave restarts instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepVoteReason {
-    /// This server has the first ordinal, and may not read its StatefulSet.
+    /// This server has the first ordinal, and lacks permission to read its StatefulSet.
     FirstOrdinal,
     /// Another server did not release the restart lock in time.
     LockHeld,
@@ -59,7 +59,7 @@ pub struct ShutdownProgress {
     pub observed: Observation,
     /// When the observations started, or when this server last tried to transfer leadership.
     pub waiting_since: Duration,
-    /// When this server last had a leader, or may have had one.
+    /// When this server last had a leader. An inconclusive observation counts as having one.
     last_leader: Duration,
     /// When the agent last reported its Raft peers.
     pub peers_known_at: Duration,
@@ -67,8 +67,8 @@ pub struct ShutdownProgress {
     pub pending_leave_known_at: Duration,
     /// When the cluster last had no voter to spare, or had a server that was not a voter yet.
     pub last_degraded: Option<Duration>,
-    /// When the other voters were last short of a majority. Tracked only once a lagging voter has
-    /// been the cause.
+    /// When the other voters were last short of a majority. Stays `None` until that happens while a
+    /// voter is lagging.
     pub last_lag: Option<Duration>,
     stall: StallDetector,
     /// Whether any observation found the first ordinal down. It may have come back since.
@@ -82,8 +82,8 @@ pub struct ShutdownProgress {
     lock_result_changed_at: Duration,
     /// When the current run of failed lock requests started.
     lock_failing_since: Option<Duration>,
-    /// When this server started to let other servers leave first.
-    pub yielding_since: Option<Duration>,
+    /// When this server started to wait for other servers to leave first.
+    pub waiting_for_leaves_since: Option<Duration>,
     /// Set once the leave has been abandoned in favor of a restart.
     pub keep_vote_reason: Option<KeepVoteReason>,
 }
@@ -153,7 +153,7 @@ impl ShutdownProgress {
         if observed.pending_leave != PendingLeave::Unknown {
             self.pending_leave_known_at = now;
         }
-        if cluster.has_joining() || !cluster.allows_restart() {
+        if cluster.has_non_voters() || !cluster.allows_restart() {
             self.last_degraded = Some(now);
         }
         if !cluster.allows_restart()
@@ -179,6 +179,7 @@ impl ShutdownProgress {
         let failing_since = self.lock_failing_since.unwrap_or(now);
         self.lock_failing_since = match result {
             LockResult::Unknown => Some(failing_since),
+            // Each 429 restarts the failure timeout, up to a limit.
             LockResult::Throttled => {
                 let extended = now.min(last_throttle_extension(self.params.grace_period));
                 Some(failing_since.max(extended))

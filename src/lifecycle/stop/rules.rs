@@ -25,7 +25,7 @@
 //! | | The Raft peers are unknown. | Wait while there is time. |
 //! | | All other servers have left. | Wait up to 9 s for them to exit, and stay. |
 //! | * | The cluster cannot commit even with this server. | Give up. |
-//! | * | convene may not read the StatefulSet. | See "The first ordinal" below. |
+//! | * | convene lacks permission to read the StatefulSet. | See "The first ordinal" below. |
 //! | | This server is the leader. | Transfer leadership to a lower ordinal. |
 //! | | Services may still route requests to this Pod. | Wait. |
 //! | * | The Pods of all other servers are terminating too. | Stay. |
@@ -45,8 +45,8 @@
 //!
 //! When all servers shut down together, they must all keep their votes, or a single disk would hold
 //! the whole cluster. In a scale-down, however, the terminating servers must leave. A server that
-//! may not read its StatefulSet tells the two apart by watching the first ordinal, usually Pod 0,
-//! which no scale-down removes. With at least three voters:
+//! lacks permission to read its StatefulSet tells the two apart by watching the first ordinal,
+//! usually Pod 0, which no scale-down removes. With at least three voters:
 //!
 //! | this server | step |
 //! |---|---|
@@ -94,7 +94,7 @@ pub enum ShutdownStep {
     TransferLeadership(NextLeader),
     TakeLock,
     /// Stay the leader for now, so that other servers can be removed.
-    YieldToOtherLeaves,
+    WaitForOthersToLeave,
     /// Abandon the leave, and continue as in a restart.
     KeepVote(KeepVoteReason),
     Finish(Verdict),
@@ -107,7 +107,7 @@ pub enum NextLeader {
     /// ordinal down, so this is the highest ordinal above the leader's, which has already
     /// restarted, or else the first ordinal. A rollout then moves leadership once, or twice if the
     /// highest ordinal was the leader.
-    RestartsLast,
+    FurthestFromRestart,
     /// The lowest ordinal, which a scale-down keeps.
     FirstOrdinal,
     /// Like `FirstOrdinal`, but limited to ordinals below the leader's, so that servers that shut
@@ -168,8 +168,9 @@ impl ShutdownProgress {
             && !self.remains_at_most(MIN_LEAVE_TIME)
     }
 
-    /// Whether the other voters can regain a majority, and convene would notice. If it cannot query
-    /// the agent, as with a frozen process or a bad certificate, the restart may be the fix.
+    /// Whether the other voters can regain a majority, and convene would notice. False if convene
+    /// has long been unable to query the agent, as with a frozen process or a bad certificate: the
+    /// restart may then be the fix.
     fn can_others_recover(&self) -> bool {
         !self.is_quorum_gone() && self.since(self.peers_known_at) < LEADERLESS_TIMEOUT
     }
@@ -230,7 +231,8 @@ fn restart(progress: &ShutdownProgress) -> ShutdownStep {
     {
         return ShutdownStep::Finish(Verdict::NoCluster);
     }
-    // After this long, another server may have taken the lock over and would now stop too.
+    // After this long, another server may have taken the lock over and would now stop too, so the
+    // lock must be requested again.
     let takeover_time = (progress.params.grace_period / 2).max(KUBERNETES_TIMEOUT);
     match progress.lock {
         LockPhase::NotRequested => before_restart_lock(progress),
@@ -252,9 +254,10 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
     if progress.remains_at_most(STOP_RESERVE) || progress.is_waiting_futile() {
         return ShutdownStep::TakeLock;
     }
-    // The other servers cannot forward requests to a leader at its previous address.
+    // Transfer first, because the other servers cannot forward requests to a leader at its previous
+    // address.
     if params.address_changed && progress.should_transfer() {
-        return ShutdownStep::TransferLeadership(NextLeader::RestartsLast);
+        return ShutdownStep::TransferLeadership(NextLeader::FurthestFromRestart);
     }
     if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allows_restart() {
         // Wait briefly, because a leadership transfer can also look like a lost majority.
@@ -263,7 +266,8 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
         }
         return ShutdownStep::Finish(Verdict::Restart);
     }
-    // One `kubectl apply` can both scale down and start a rollout.
+    // Let a scaled-down server leave first: one `kubectl apply` can both scale down and start a
+    // rollout.
     if observed.pending_leave != PendingLeave::Absent
         && progress.since(progress.pending_leave_known_at) < KUBERNETES_TIMEOUT
         && progress.now < params.grace_period / 2
@@ -282,7 +286,7 @@ fn wait_for_majority(progress: &ShutdownProgress) -> ShutdownStep {
     // Outside Kubernetes, all servers may be shutting down together. Only a new server that is
     // about to become a voter justifies a longer wait there.
     let others_may_return = progress.params.is_in_pod
-        || cluster.has_joining() && !cluster.voters_with_leader().is_empty()
+        || cluster.has_non_voters() && !cluster.voters_with_leader().is_empty()
         || progress.since(progress.waiting_since) < QUICK_TIMEOUT;
     if others_may_return && progress.can_others_recover() && !progress.remains_at_most(STOP_RESERVE)
     {
@@ -303,8 +307,8 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
         None if progress.may_wait() => return ShutdownStep::Wait,
         // Servers that have left but still run need this server to replicate their removal.
         Some(peers) if peers.len() < 2 => {
-            if !observed.cluster.others.is_empty() && may_yield(progress) {
-                return ShutdownStep::YieldToOtherLeaves;
+            if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
+                return ShutdownStep::WaitForOthersToLeave;
             }
             return ShutdownStep::Finish(Verdict::Stay(StayReason::Last));
         }
@@ -338,14 +342,14 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     }
     let leaves_last = observed.cluster.is_leader()
         && !lock.is_taken()
-        && may_yield(progress)
+        && may_wait_for_other_leaves(progress)
         && !is_leaving_alone(progress);
     match check_remaining_quorum(progress) {
         // A leaving server stops responding before it is removed. Quorum then briefly appears to be
         // lost, which must not end the leader's wait.
-        _ if leaves_last && progress.yielding_since.is_some() => ShutdownStep::YieldToOtherLeaves,
+        _ if leaves_last && progress.waiting_for_leaves_since.is_some() => ShutdownStep::WaitForOthersToLeave,
         Some(step) => step,
-        None if leaves_last => ShutdownStep::YieldToOtherLeaves,
+        None if leaves_last => ShutdownStep::WaitForOthersToLeave,
         None => ShutdownStep::Finish(Verdict::Leave),
     }
 }
@@ -382,8 +386,8 @@ fn may_first_be_terminating(progress: &ShutdownProgress) -> bool {
     progress.is_within_skew() || was_just_degraded && progress.may_wait()
 }
 
-/// The next step of the server with the first ordinal if it may not read its StatefulSet. It always
-/// keeps its vote.
+/// The next step of the server with the first ordinal if it lacks permission to read its
+/// StatefulSet. That server always keeps its vote.
 fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     let observed = &progress.observed;
     // Leaving servers need this server's vote to commit their removal.
@@ -397,7 +401,7 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     let keeps_leadership =
         observed.cluster.is_leader() && progress.has_followed && !observed.cluster.can_spare_two();
     if progress.should_transfer() && !progress.has_followed {
-        ShutdownStep::TransferLeadership(NextLeader::RestartsLast)
+        ShutdownStep::TransferLeadership(NextLeader::FurthestFromRestart)
     } else if progress.is_draining() {
         ShutdownStep::Wait
     } else if keeps_leadership {
@@ -412,7 +416,7 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
 ///
 /// Two StatefulSets may watch each other. To break the tie, the one with the lowest address watches
 /// for a shorter time and leaves first. The other one observes that leave, and stays.
-fn check_external_voters(progress: &ShutdownProgress, started: Duration) -> Option<ShutdownStep> {
+fn check_external_voters(progress: &ShutdownProgress, watch_started: Duration) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
     let external_voters = &progress.params.external_voters;
     if external_voters.is_empty() {
@@ -420,17 +424,17 @@ fn check_external_voters(progress: &ShutdownProgress, started: Duration) -> Opti
     }
     let has_lowest_address = cluster.voters().first() < external_voters.first();
     let watch_time = EXTERNAL_WATCH_TIME * if has_lowest_address { 1 } else { 2 };
-    let have_quorum = cluster.external_voters_have_quorum(external_voters);
-    if have_quorum && progress.since(started) >= watch_time {
+    let externals_have_quorum = cluster.external_voters_have_quorum(external_voters);
+    if externals_have_quorum && progress.since(watch_started) >= watch_time {
         return None;
     }
-    let have_left = !external_voters.is_subset(&cluster.voters());
-    let is_late = if have_quorum {
+    let has_any_external_left = !external_voters.is_subset(&cluster.voters());
+    let is_out_of_time = if externals_have_quorum {
         progress.remains_at_most(MIN_LEAVE_TIME)
     } else {
         progress.must_leave_now()
     };
-    if have_left || is_late || progress.since(started) >= EXTERNAL_TIMEOUT {
+    if has_any_external_left || is_out_of_time || progress.since(watch_started) >= EXTERNAL_TIMEOUT {
         let reason = StayReason::ExternalVotersTerminating;
         return Some(ShutdownStep::Finish(Verdict::Stay(reason)));
     }
@@ -442,10 +446,10 @@ fn check_external_voters(progress: &ShutdownProgress, started: Duration) -> Opti
 fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
     let keeps_quorum = cluster.keeps_quorum_after_leave();
-    let is_unsettled = !keeps_quorum || cluster.has_joining() || progress.has_just_lagged();
+    let is_unsettled = !keeps_quorum || cluster.has_non_voters() || progress.has_just_lagged();
     // If the quorum depends on a server that is not a voter yet, no leave is possible before its
     // promotion. So that wait may also use the time reserved for the leave.
-    let needs_promotion = cluster.has_joining() && !keeps_quorum;
+    let needs_promotion = cluster.has_non_voters() && !keeps_quorum;
     if is_unsettled && progress.may_wait()
         || !keeps_quorum && progress.is_within_skew() && progress.can_others_recover()
         || needs_promotion
@@ -459,16 +463,17 @@ fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
 
 /// Whether a concurrently terminating server may still need this one to remove it, and there is
 /// time to wait for that.
-fn may_yield(progress: &ShutdownProgress) -> bool {
-    let waited = progress.since(progress.yielding_since.unwrap_or(progress.now));
+fn may_wait_for_other_leaves(progress: &ShutdownProgress) -> bool {
+    let waited = progress.since(progress.waiting_for_leaves_since.unwrap_or(progress.now));
     waited < TERMINATION_SKEW + REMOVAL_TIME
         && !progress.remains_at_most(REMOVAL_TIME + STOP_RESERVE)
 }
 
-/// Whether no other voter has started to leave after this one yielded for [`TERMINATION_SKEW`].
+/// Whether no other voter has started to leave, although this server has waited for
+/// [`TERMINATION_SKEW`].
 fn is_leaving_alone(progress: &ShutdownProgress) -> bool {
     let has_waited = progress
-        .yielding_since
+        .waiting_for_leaves_since
         .is_some_and(|started| progress.since(started) >= TERMINATION_SKEW);
     has_waited && progress.observed.pending_leave == PendingLeave::Absent
 }

@@ -89,7 +89,7 @@ impl RescueWorld {
         }
         server.settings.bootstraps_alone = self.bootstraps_alone;
         if self.leads(at) && server.has_data() && !self.setup.acls_deny {
-            server.stored = Some(DataCounts {
+            server.data_counts = Some(DataCounts {
                 keys: real.disk.keys(),
                 services: real.disk.raft.writes().count() - real.disk.keys(),
                 ..DataCounts::default()
@@ -146,7 +146,7 @@ impl RescueWorld {
             ..AgentState::default()
         };
         if self.setup.acls_deny {
-            agent.is_denied = leader.is_some();
+            agent.is_write_denied = leader.is_some();
             return agent;
         }
         agent.members = Some(pool.iter().map(|it| self.member(*it)).collect());

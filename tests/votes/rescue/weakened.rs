@@ -61,7 +61,7 @@ impl RuleSet {
         let mut view = world.view();
         let best = view.most_current().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
-        let fewest = view.all().filter_map(|it| Some(it.stored?.keys)).min();
+        let fewest = view.all().filter_map(|it| Some(it.data_counts?.keys)).min();
         for server in &mut view.servers {
             let at = server.ordinal as usize;
             match self {
@@ -89,7 +89,7 @@ impl RuleSet {
                     }
                 }
                 Self::CountsKeys => {
-                    let smallest = server.stored.as_mut().filter(|it| Some(it.keys) == fewest);
+                    let smallest = server.data_counts.as_mut().filter(|it| Some(it.keys) == fewest);
                     smallest
                         .into_iter()
                         .for_each(|it| *it = DataCounts::default());
@@ -126,8 +126,8 @@ impl RuleSet {
                 .find(|step| matches!(step.action, Action::Join { .. } | Action::Scale(_))),
             Self::ReplacesWhileRunning => match next(view, request, history) {
                 RescueDecision::Do(mut step) => {
-                    if let Action::Adopt { stopped, .. } = &mut step.action {
-                        stopped.clear();
+                    if let Action::Adopt { to_suspend, .. } = &mut step.action {
+                        to_suspend.clear();
                     }
                     Some(step)
                 }

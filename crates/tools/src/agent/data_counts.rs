@@ -21,7 +21,7 @@ pub struct DataCounts {
     pub services: usize,
     pub config_entries: usize,
     pub queries: usize,
-    /// Excludes the token used for the query.
+    /// ACL tokens, excluding the one that the counts were read with.
     pub tokens: usize,
     pub policies: usize,
 }
@@ -64,11 +64,11 @@ impl DataCounts {
 
     /// Whether at least one count is lower than in `other`, and none is higher.
     pub fn is_smaller_than(&self, other: &Self) -> bool {
-        let mut pairs = self.kinds().into_iter().zip(other.kinds());
-        self != other && pairs.all(|((_, own), (_, others))| own <= others)
+        let mut pairs = self.by_kind().into_iter().zip(other.by_kind());
+        self != other && pairs.all(|((_, count), (_, other_count))| count <= other_count)
     }
 
-    fn kinds(&self) -> [(&'static str, usize); 6] {
+    fn by_kind(&self) -> [(&'static str, usize); 6] {
         [
             ("keys", self.keys),
             ("services", self.services),
@@ -85,7 +85,7 @@ impl fmt::Display for DataCounts {
         if self.is_empty() {
             return formatter.write_str("nothing is stored");
         }
-        let kinds = self.kinds().into_iter().filter(|(_, count)| *count > 0);
+        let kinds = self.by_kind().into_iter().filter(|(_, count)| *count > 0);
         let kinds: Vec<_> = kinds
             .map(|(kind, count)| format!("{kind}: {count}"))
             .collect();
@@ -115,7 +115,7 @@ async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
     caller
         .policies?
         .iter()
-        .find(|one| one.id == MANAGEMENT_POLICY_ID)?;
+        .find(|policy| policy.id == MANAGEMENT_POLICY_ID)?;
     let tokens: Vec<TokenSummary> = api.get("/v1/acl/tokens", TIMEOUT).await.ok()?;
     let policies: Vec<PolicyRef> = api.get("/v1/acl/policies", TIMEOUT).await.ok()?;
     let tokens = tokens
@@ -123,6 +123,6 @@ async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
         .filter(|token| token.id != caller.id && !token.id.starts_with(BUILT_IN_ID_PREFIX));
     let policies = policies
         .iter()
-        .filter(|one| !one.id.starts_with(BUILT_IN_ID_PREFIX));
+        .filter(|policy| !policy.id.starts_with(BUILT_IN_ID_PREFIX));
     Some((tokens.count(), policies.count()))
 }

@@ -68,8 +68,8 @@ impl Remote {
             .map(drop)
     }
 
-    /// Downloads a snapshot. The query in `path` determines whether the leader or this server takes
-    /// it.
+    /// Downloads a snapshot. The query string in `path` determines whether the leader or this
+    /// server takes it.
     pub async fn snapshot(&self, path: &str, timeout: Duration) -> Result<Vec<u8>, Error> {
         self.send(Method::GET, path, Vec::new(), timeout).await
     }
@@ -97,7 +97,7 @@ impl Remote {
                 .await
             {
                 // Consul installs the key on all reachable members, but returns 500 if any is
-                // unreachable.
+                // unreachable. Treat that as success.
                 Ok(()) | Err(Error::Status { status: 500, .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -127,6 +127,7 @@ impl Remote {
     }
 }
 
+/// Extracts the reset index from the error with which Consul rejects a second ACL bootstrap.
 fn reset_index(error_message: &str) -> Option<u64> {
     let (_, index) = error_message.split_once("reset index: ")?;
     index.split(')').next()?.parse().ok()

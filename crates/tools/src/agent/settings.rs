@@ -20,7 +20,7 @@ const DEFAULT_PORTS: [(&str, u16); 5] = [
 pub struct KeyId(u64);
 
 impl KeyId {
-    /// `key` is in base64, as in Consul's files.
+    /// Computes the fingerprint of `key`, which is in base64, as in Consul's files.
     pub fn of(key: &str) -> Self {
         let mut hasher = DefaultHasher::new();
         hasher.write(key.as_bytes());
@@ -55,7 +55,7 @@ impl Settings {
     /// Parses the agent's command line and the contents of its config files. Anything unparsable is
     /// skipped, because a running agent has already accepted it.
     pub fn read<'a>(
-        words: impl IntoIterator<Item = &'a str>,
+        command: impl IntoIterator<Item = &'a str>,
         files: impl IntoIterator<Item = &'a str>,
     ) -> Self {
         let mut config = AgentConfig::default();
@@ -64,31 +64,31 @@ impl Settings {
                 .merge(content.as_bytes(), Format::Json)
                 .or_else(|_| config.merge(content.as_bytes(), Format::Hcl));
         }
-        let flags = words.into_iter().skip_while(|word| *word != "agent");
-        let agent = with_flags(config, flags.skip(1));
-        let has_http = agent.number("ports.http").is_none_or(|port| port > 0);
+        let flags = command.into_iter().skip_while(|word| *word != "agent");
+        let config = with_flags(config, flags.skip(1));
+        let has_http = config.number("ports.http").is_none_or(|port| port > 0);
         let api_port = if has_http {
-            agent.port("ports.http").unwrap_or(HTTP_PORT)
+            config.port("ports.http").unwrap_or(HTTP_PORT)
         } else {
-            agent.port("ports.https").unwrap_or(HTTPS_PORT)
+            config.port("ports.https").unwrap_or(HTTPS_PORT)
         };
         Self {
-            data_dir: agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
-            node_name: agent.text("node_name").map(str::to_owned),
-            node_id: agent.node_id(),
-            advertise: agent.text("advertise_addr").and_then(|ip| ip.parse().ok()),
-            bootstraps_alone: agent.bootstraps_alone(),
-            has_default_token: agent.text("acl.tokens.default").is_some(),
-            gossip_key: agent.text("encrypt").map(KeyId::of),
+            data_dir: config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
+            node_name: config.text("node_name").map(str::to_owned),
+            node_id: config.node_id(),
+            advertise: config.text("advertise_addr").and_then(|ip| ip.parse().ok()),
+            bootstraps_alone: config.bootstraps_alone(),
+            has_default_token: config.text("acl.tokens.default").is_some(),
+            gossip_key: config.text("encrypt").map(KeyId::of),
             overridden_ports: DEFAULT_PORTS
                 .into_iter()
-                .filter_map(|(setting, default)| Some((default, agent.port(setting)?)))
+                .filter_map(|(setting, default)| Some((default, config.port(setting)?)))
                 .filter(|(default, port)| default != port)
                 .collect(),
             api_port,
-            api_tls: (!has_http).then(|| agent.tls("https")),
-            server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
-            servers_tls: agent.servers_tls(),
+            api_tls: (!has_http).then(|| config.tls("https")),
+            server_port: config.port("ports.server").unwrap_or(SERVER_PORT),
+            servers_tls: config.servers_tls(),
         }
     }
 }
@@ -97,8 +97,8 @@ impl Settings {
 pub fn data_dir_of_hcl<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
     let flags = words.skip_while(|word| !word.starts_with("-hcl"));
     let flags = flags.filter(|word| !word.contains("-data-dir"));
-    let agent = with_flags(AgentConfig::default(), flags);
-    let directory = agent.text("data_dir")?;
+    let config = with_flags(AgentConfig::default(), flags);
+    let directory = config.text("data_dir")?;
     directory.starts_with('/').then(|| directory.to_owned())
 }
 
@@ -121,8 +121,8 @@ mod tests {
             r#"ports { http = -1 https = 3 } tls { defaults { key_file = "/tls/key" } }"#,
         ];
         let command = "/convene/convene run -- consul agent -server-port 8400 -bootstrap-expect=1";
-        let last = r#"-hcl={"bootstrap_expect": 0, "advertise_addr": "10.96.0.7"}"#;
-        let settings = Settings::read(command.split(' ').chain([last]), files);
+        let hcl_flag = r#"-hcl={"bootstrap_expect": 0, "advertise_addr": "10.96.0.7"}"#;
+        let settings = Settings::read(command.split(' ').chain([hcl_flag]), files);
         assert_eq!((settings.server_port, settings.api_port), (8400, 3));
         assert_eq!(settings.api_tls.unwrap().key_file, Some("/tls/key".into()));
         assert_eq!(settings.data_dir, "/bitnami/consul");

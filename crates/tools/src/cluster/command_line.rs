@@ -9,6 +9,7 @@ pub fn arguments(container: &Container) -> Vec<String> {
     split(&joined_command(container))
 }
 
+/// Splits a command line at whitespace, dropping quotes and backslashes.
 pub fn split(command: &str) -> Vec<String> {
     command
         .replace(['"', '\'', '\\'], "")
@@ -24,8 +25,8 @@ pub fn calls(words: &[String], subcommand: &str) -> bool {
     })
 }
 
-/// Returns the container that runs `convene init`. With convene's image, the command omits the
-/// binary.
+/// Returns the container that runs `convene init`. In convene's image, the binary is the
+/// entrypoint, so the manifest's arguments start with `init`.
 pub fn init_container(objects: &Objects) -> Option<&Container> {
     let mut containers = objects.pod_spec.init_containers.iter().flatten();
     containers.find(|container| {
@@ -36,6 +37,7 @@ pub fn init_container(objects: &Objects) -> Option<&Container> {
     })
 }
 
+/// Whether the init container named `container` runs `convene init`.
 pub fn is_convenes_init(objects: &Objects, container: &str) -> bool {
     init_container(objects).is_some_and(|init| init.name == container)
 }

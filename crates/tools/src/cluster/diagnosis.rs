@@ -5,9 +5,9 @@ use serde::Deserialize;
 /// A problem from convene's log, or from the output of `convene discover`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Diagnosis {
-    /// Kept as text, because the Pod may run another version of convene.
+    /// Kept as text, because the Pod may run another version of convene, with other reasons.
     pub reason: String,
-    /// Includes the fix.
+    /// Describes the problem and how to fix it.
     pub message: String,
 }
 

@@ -12,7 +12,7 @@ pub enum Known<T> {
 impl<T> Known<T> {
     pub fn get(&self) -> Option<&T> {
         match self {
-            Self::Is(fact) => Some(fact),
+            Self::Is(value) => Some(value),
             Self::Unknown(_) => None,
         }
     }

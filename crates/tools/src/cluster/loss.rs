@@ -21,7 +21,7 @@ pub enum ServerData {
     /// The server is running and reachable, and has its data.
     Present,
     Lost,
-    /// The data may still exist, so no step may overwrite it.
+    /// The data may still exist, so no rescue step may overwrite it.
     Unknown,
 }
 
@@ -63,33 +63,34 @@ impl ClusterState {
         }
     }
 
-    /// Determines what happened to the volume that held the server's data before.
+    /// Determines what happened to the volume that held the server's data before. If a rescue has
+    /// moved data aside on the current volume, that is the same volume.
     pub fn old_volume(&self, server: &Server) -> OldVolume {
         if server.disk.get().is_some_and(|disk| disk.has_set_aside) {
             return OldVolume::Mounted;
         }
         match &server.storage {
             Storage::ClaimGone if server.starts == 0 => OldVolume::Deleted,
-            // With claim templates, the data may still be on a PVC and only the data directory has
-            // changed.
+            // This arm excludes StatefulSets with claim templates. There, the data may still be on
+            // a PVC that the data directory no longer points to.
             Storage::Pod | Storage::Container if !self.has_claim_templates => match server.starts {
                 0 => OldVolume::Deleted,
                 _ => OldVolume::Mounted,
             },
-            Storage::Claim(claim) => self.old_volume_on(claim, server),
+            Storage::Claim(claim) => self.old_volume_of_claim(claim, server),
             _ => OldVolume::Unknown,
         }
     }
 
     /// Determines what happened to the previous disk of a server with a PVC. Only a newly created
     /// PVC proves that the disk is gone.
-    fn old_volume_on(&self, claim: &Claim, server: &Server) -> OldVolume {
-        let is_first_pod = server
+    fn old_volume_of_claim(&self, claim: &Claim, server: &Server) -> OldVolume {
+        let is_claims_first_pod = server
             .created
-            .is_some_and(|pod| pod.duration_since(claim.created) <= MAX_CLAIM_TO_POD_DELAY);
+            .is_some_and(|created| created.duration_since(claim.created) <= MAX_CLAIM_TO_POD_DELAY);
         match server.starts {
-            0 if is_first_pod && !claim.has_source => OldVolume::Deleted,
-            1 if is_first_pod => OldVolume::Mounted,
+            0 if is_claims_first_pod && !claim.has_source => OldVolume::Deleted,
+            1 if is_claims_first_pod => OldVolume::Mounted,
             _ if self.is_node_id_from_first_start(claim, server) == Some(true) => {
                 OldVolume::Mounted
             }

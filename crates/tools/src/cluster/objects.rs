@@ -31,7 +31,7 @@ const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
 /// The servers' StatefulSet, and the related objects that checks and commands need.
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
-    /// The StatefulSet, split into this field and the next three.
+    /// The StatefulSet's metadata. The next three fields are parts of the StatefulSet too.
     pub metadata: ObjectMeta,
     pub stateful_set: StatefulSetSpec,
     pub pod_spec: PodSpec,
@@ -48,7 +48,7 @@ pub struct Objects {
     pub storage_classes: Known<Vec<StorageClass>>,
     /// The Pod of deploy/components/secure, which creates the cluster's tokens and certificates.
     pub secure_pod: Option<Pod>,
-    /// The last ten minutes of that Pod's log.
+    /// The last ten minutes of the log of `secure_pod`.
     pub secure_log: Vec<LogLine>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
     pub has_limit_range: Option<bool>,
@@ -110,6 +110,7 @@ impl Objects {
             .join(",")
     }
 
+    /// Returns the names of the StatefulSet's `volumeClaimTemplates`.
     pub fn claim_templates(&self) -> impl Iterator<Item = String> {
         let templates = self.stateful_set.volume_claim_templates.iter().flatten();
         templates.map(ResourceExt::name_any)
@@ -117,8 +118,8 @@ impl Objects {
 
     /// Returns the value of a flag in the container's command, which may be a script.
     pub fn flag(&self, name: &str) -> Option<String> {
-        let words = joined_command(&self.container);
-        let (_, after) = words.split_once(name)?;
+        let command = joined_command(&self.container);
+        let (_, after) = command.split_once(name)?;
         after
             .trim_start_matches(['=', ' '])
             .trim_start_matches(['"', '\''])
@@ -129,20 +130,21 @@ impl Objects {
 
     /// Returns Consul's data directory, from a running agent or else from the manifest.
     pub fn data_directory(&self) -> Option<String> {
-        // The entrypoint of Consul's image adds `-data-dir` with this directory.
-        let is_default = has_official_image(&self.container)
+        // The entrypoint of Consul's image adds `-data-dir` with `DEFAULT_DATA_DIR`. A command that
+        // runs `consul agent` itself bypasses that entrypoint.
+        let uses_image_entrypoint = has_official_image(&self.container)
             && !joined_command(&self.container).contains("consul agent");
         let container = &self.container;
         let words = container.command.iter().chain(&container.args).flatten();
-        // `-hcl` overrides the flag.
-        let by_hcl = data_dir_of_hcl(words.map(String::as_str));
+        // `-hcl` overrides `-data-dir`.
+        let hcl_data_dir = data_dir_of_hcl(words.map(String::as_str));
         self.data_dir
             .clone()
-            .or(by_hcl)
+            .or(hcl_data_dir)
             .or(match self.flag("-data-dir") {
-                // The value may be a variable.
+                // Accept only an absolute path, because the value may be an unexpanded variable.
                 Some(directory) => directory.starts_with('/').then_some(directory),
-                None => is_default.then(|| DEFAULT_DATA_DIR.to_owned()),
+                None => uses_image_entrypoint.then(|| DEFAULT_DATA_DIR.to_owned()),
             })
     }
 
@@ -201,6 +203,7 @@ impl Objects {
             .unwrap_or(DEFAULT_DATA_DIR.to_owned())
     }
 
+    /// Whether the agent runs with `-dev`, and so writes nothing to disk.
     pub fn is_in_memory(&self) -> bool {
         joined_command(&self.container)
             .split_whitespace()
@@ -245,14 +248,14 @@ pub fn consul_container(pod: &PodSpec, claims: &[String]) -> Container {
 
 /// Counts the hints that a container runs the agent.
 fn agent_score(container: &Container, claims: &[String]) -> usize {
-    let words = joined_command(container);
-    let starts_agent =
-        words.split_whitespace().any(|word| word == "agent") && !words.contains("snapshot agent");
+    let command = joined_command(container);
+    let starts_agent = command.split_whitespace().any(|word| word == "agent")
+        && !command.contains("snapshot agent");
     let mut mounts = container.volume_mounts.iter().flatten();
     let mut ports = container.ports.iter().flatten();
     let hints = [
         // Without a command, the image starts an agent.
-        starts_agent || words.is_empty(),
+        starts_agent || command.is_empty(),
         mounts.any(|mount| claims.contains(&mount.name) || mount.mount_path == DEFAULT_DATA_DIR),
         ports.any(|port| port.container_port == i32::from(SERVER_PORT)),
         container.name == "consul",
@@ -262,10 +265,10 @@ fn agent_score(container: &Container, claims: &[String]) -> usize {
 
 /// Whether a container uses Consul's image or appears to start an agent.
 pub fn runs_consul(container: &Container) -> bool {
-    let words = joined_command(container);
+    let command = joined_command(container);
     let image = container.image.as_deref().unwrap_or_default();
     has_consul_image_name(container)
-        || words.contains("agent") && (words.contains("consul") || image.contains("consul"))
+        || command.contains("agent") && (command.contains("consul") || image.contains("consul"))
 }
 
 /// Whether the container uses the official Consul image or a mirror of it. Bitnami's image has the

@@ -44,7 +44,8 @@ pub struct Voter {
 }
 
 impl Voter {
-    /// Whether a vote request for this voter may reach `server`, regardless of its data.
+    /// Whether a vote request for this voter may reach `server`, even if the server has lost its
+    /// data. Always true if the voter's node ID is unknown.
     pub fn reaches(&self, server: &Server) -> bool {
         self.id.is_none() || self.id == server.node_id || server.addresses.contains(&self.address)
     }
@@ -54,7 +55,7 @@ impl Voter {
     pub fn is(&self, server: &Server) -> bool {
         server.has_data()
             && match (&self.id, &server.node_id) {
-                (Some(id), Some(own)) => id == own,
+                (Some(voter_id), Some(server_id)) => voter_id == server_id,
                 _ => {
                     server.addresses.contains(&self.address)
                         || self.name.as_ref() == Some(&server.node_name)
@@ -70,8 +71,8 @@ impl ClusterState {
             1 => return WriteAvailability::Accepted,
             _ => return WriteAvailability::SeveralLeaders,
         }
-        // If there is a leader, a majority reports it, so a minority of unreachable servers does
-        // not affect the result.
+        // If there is a leader, a majority reports it, so a majority that is down or leaderless
+        // proves that there is none, even if the other servers are unreachable.
         let leaderless = self.servers.iter().filter(|server| {
             server.is_down()
                 || server
@@ -146,15 +147,15 @@ impl ClusterState {
         let mut addresses: BTreeSet<_> = agent.peers.iter().map(SocketAddr::ip).collect();
         for server in self.all() {
             let mut raft = agent.raft.iter().flatten();
-            let listed = raft.find(|peer| Some(&peer.id) == server.node_id.as_ref());
-            let listed = listed.and_then(|peer| peer.ip());
-            addresses.retain(|ip| !server.addresses.contains(ip) && Some(*ip) != listed);
+            let raft_peer = raft.find(|peer| Some(&peer.id) == server.node_id.as_ref());
+            let raft_ip = raft_peer.and_then(|peer| peer.ip());
+            addresses.retain(|ip| !server.addresses.contains(ip) && Some(*ip) != raft_ip);
         }
         addresses
     }
 
     /// Returns the number of Raft peers, including those outside this StatefulSet.
-    pub fn raft_peers(&self) -> Option<usize> {
+    pub fn raft_peer_count(&self) -> Option<usize> {
         Some(self.most_current()?.1.peers.len())
     }
 
@@ -164,7 +165,7 @@ impl ClusterState {
         let Some(agent) = server.agent.get() else {
             return Vec::new();
         };
-        let listed: BTreeSet<_> = match &agent.raft {
+        let ids_and_addresses: BTreeSet<_> = match &agent.raft {
             Some(raft) => raft
                 .iter()
                 .filter(|peer| peer.voter)
@@ -172,7 +173,7 @@ impl ClusterState {
                 .collect(),
             None => agent.peers.iter().map(|peer| (None, peer.ip())).collect(),
         };
-        listed
+        ids_and_addresses
             .into_iter()
             .map(|(id, address)| Voter {
                 name: self.name_of(id.as_deref(), address),
@@ -260,7 +261,8 @@ impl ClusterState {
     }
 
     /// Whether a server has data that the leader lacks: its log is longer, or equally long with
-    /// different voters. This happens only after a recovery that did not fence the server.
+    /// different voters. This happens only after a recovery that left the server out, but did not
+    /// stop it from returning with its old data.
     pub fn has_diverged(&self, server: &Server) -> bool {
         let Some(leader) = self.leader() else {
             return false;
@@ -272,6 +274,7 @@ impl ClusterState {
         let is_longer = server_log.1 > leader_log.1
             || server_log.1 == leader_log.1 && voter_count(server) != voter_count(leader);
         // A partitioned former leader can have a longer log, but the extra entries are uncommitted.
+        // A longer log therefore counts only if the server reports a leader.
         server_log > leader_log || is_longer && server.reports_leader()
     }
 }

@@ -54,7 +54,7 @@ pub struct Server {
     pub agent: Known<AgentState>,
     /// Counts of the user data in this server's cluster. Collected only from leaders, and only if
     /// there are several clusters.
-    pub stored: Option<DataCounts>,
+    pub data_counts: Option<DataCounts>,
     /// The last ten minutes of the Consul container's log.
     pub log: Known<Vec<LogLine>>,
     /// The init container that is blocking the Pod.
@@ -67,7 +67,7 @@ pub struct Server {
     /// unchanged. Taken from convene's metrics.
     pub is_unprotected: Option<bool>,
     /// How many seconds the current disk write has been pending, according to convene's metrics.
-    pub disk_wait: Option<u64>,
+    pub disk_wait_seconds: Option<u64>,
     /// Whether the Raft log is stalled behind the leader's. Only `doctor` checks this.
     pub is_stalled: bool,
 
@@ -134,7 +134,7 @@ pub struct DiskState {
     pub has_raft: bool,
     /// The size of the directory `raft`, in bytes.
     pub raft_size: Option<u64>,
-    /// The size of each snapshot in that directory.
+    /// The size of each snapshot in `raft/snapshots`, in bytes.
     pub snapshot_sizes: Vec<u64>,
     /// The last log index in the newest snapshot.
     pub snapshot_index: Option<u64>,
@@ -143,7 +143,7 @@ pub struct DiskState {
     /// The persisted gossip keyring. The agent encrypts with the first key, regardless of the
     /// `encrypt` setting.
     pub keyring: Vec<KeyId>,
-    /// Whether a rescue has moved earlier data aside.
+    /// Whether a rescue has moved earlier Raft data aside, to a directory `raft.before-rescue-*`.
     pub has_set_aside: bool,
     pub has_peers_json: bool,
     /// Whether convene starts this server.
@@ -154,11 +154,12 @@ pub struct DiskState {
     /// The gossip members that the agent has persisted in its Serf snapshot.
     pub members: KnownMembers,
     /// Disk usage in percent.
-    pub used: Option<u8>,
+    pub used_percent: Option<u8>,
     /// Free space in bytes.
     pub free: Option<u64>,
-    /// The expiry of the server's RPC certificate. `ca_expiry` is that of the longest-lived CA.
+    /// The expiry of the server's RPC certificate.
     pub certificate_expiry: Option<Timestamp>,
+    /// The latest expiry among the certificates in the server's CA file.
     pub ca_expiry: Option<Timestamp>,
     /// The total validity period of the RPC certificate.
     pub certificate_lifetime: Option<SignedDuration>,
@@ -223,7 +224,8 @@ impl Server {
     pub fn is_down(&self) -> bool {
         self.agent.get().is_none()
             && match self.state {
-                // convene serves the probe even while it is waiting to start the agent.
+                // convene serves the probe even while it is waiting to start the agent. A failing
+                // probe therefore shows that the Pod is reachable, and that only the agent is not.
                 PodState::Running => {
                     self.lacks_agent
                         || self.probe.is_some()
@@ -242,7 +244,7 @@ impl Server {
     }
 
     pub fn is_disk_hung(&self) -> bool {
-        self.disk_wait >= Some(HUNG_DISK_SECONDS)
+        self.disk_wait_seconds >= Some(HUNG_DISK_SECONDS)
     }
 
     /// Whether the server is known not to persist writes, even if it reports a leader.
@@ -285,6 +287,7 @@ impl Server {
         parts.next().unwrap_or_default()
     }
 
+    /// Whether [`Self::unresolved_log`] has a line of this kind.
     pub fn has_logged(&self, kind: LogPattern) -> bool {
         self.unresolved_log()
             .iter()
@@ -301,8 +304,10 @@ impl Server {
     /// Returns one of the server's gossip tags.
     pub fn tag(&self, name: &str) -> Option<&str> {
         let members = self.agent.get()?.members.as_ref()?;
-        let own = members.iter().find(|one| one.name == self.node_name)?;
-        own.tags.get(name).map(String::as_str)
+        let own_member = members
+            .iter()
+            .find(|member| member.name == self.node_name)?;
+        own_member.tags.get(name).map(String::as_str)
     }
 }
 

@@ -46,14 +46,15 @@ impl ClusterState {
                 // `convene init` deliberately blocks a server whose disk is empty.
                 let is_blocked_by_convene =
                     server.init.as_ref().is_some_and(|init| init.runs_convene);
-                let missing = server.last_event().and_then(missing_object);
+                let missing_name = server.last_event().and_then(missing_object);
                 server.starts == 0
                     && !is_blocked_by_convene
-                    && missing.is_none_or(|name| self.is_created_by_secure(name))
+                    && missing_name.is_none_or(|name| self.is_created_by_secure(name))
             }
         }
     }
 
+    /// Returns the servers whose Pods Kubernetes is still starting: see [`Self::is_slow`].
     pub fn slow(&self) -> Vec<&Server> {
         self.servers
             .iter()
@@ -98,14 +99,14 @@ impl Server {
 
     /// Whether convene is delaying the agent's start for `reason`, according to its latest Event.
     pub fn is_waiting_for(&self, reason: Reason) -> bool {
-        let last = self.events.items_or_empty().iter().rfind(|event| {
+        let last_convene_event = self.events.items_or_empty().iter().rfind(|event| {
             event
                 .source
                 .iter()
                 .any(|source| source.component.as_deref() == Some("convene"))
         });
         self.agent.get().is_none()
-            && last.is_some_and(|event| event.reason == Some(reason.to_string()))
+            && last_convene_event.is_some_and(|event| event.reason == Some(reason.to_string()))
     }
 }
 

@@ -6,8 +6,8 @@ use convene_consul::quorum::is_majority;
 use convene_consul::survivors::Membership;
 
 impl ClusterState {
-    /// Groups the servers that have data by cluster. The error is a server whose cluster is
-    /// unknown.
+    /// Groups the servers that have data by cluster. If a server's cluster cannot be determined,
+    /// returns that server as the error.
     pub fn clusters(&self) -> Result<Vec<Vec<&Server>>, &Server> {
         let mut clusters: Vec<Vec<&Server>> = Vec::new();
         'servers: for server in self.with_data() {
@@ -36,32 +36,37 @@ impl ClusterState {
 
     /// Whether two servers hold data of the same cluster. `None` if that cannot be determined.
     fn in_same_cluster(&self, one: &Server, other: &Server) -> Option<bool> {
-        let (first, second) = one.agent.get().zip(other.agent.get())?;
-        let [own, others] = [first, second].map(|agent| Membership {
+        let (one_agent, other_agent) = one.agent.get().zip(other.agent.get())?;
+        let [one_membership, other_membership] = [one_agent, other_agent].map(|agent| Membership {
             cluster_id: agent.cluster_id.as_deref(),
             node_ids: agent.raft.iter().flatten().map(|peer| &*peer.id).collect(),
         });
-        let by_ids = own.is_same_cluster(&others);
-        if by_ids != Some(false) && first.leader.is_some() && first.leader == second.leader {
+        let is_same_by_ids = one_membership.is_same_cluster(&other_membership);
+        if is_same_by_ids != Some(false)
+            && one_agent.leader.is_some()
+            && one_agent.leader == other_agent.leader
+        {
             return Some(true);
         }
-        // After a forced recovery, stale disks have the same IDs as the recovered cluster.
+        // After a forced recovery, stale disks have the same IDs as the recovered cluster, so
+        // matching IDs are not enough. Two voter sets that can each elect a leader are two
+        // clusters.
         if self.voters_of(one) != self.voters_of(other)
             && self.can_elect(one)
             && self.can_elect(other)
         {
             return Some(false);
         }
-        by_ids.or((first.peers == second.peers).then_some(true))
+        is_same_by_ids.or((one_agent.peers == other_agent.peers).then_some(true))
     }
 
     /// Whether a majority of a server's voters have exactly the same voter set. Within one Raft
     /// cluster, this never holds for two different sets.
     fn can_elect(&self, server: &Server) -> bool {
         let voters = self.voters_of(server);
-        let agree = self.with_data().filter(|other| {
+        let agreeing_voters = self.with_data().filter(|other| {
             voters.iter().any(|voter| voter.is(other)) && self.voters_of(other) == voters
         });
-        is_majority(agree.count(), voters.len())
+        is_majority(agreeing_voters.count(), voters.len())
     }
 }

@@ -24,7 +24,8 @@ pub struct ClusterState {
     pub extra: Vec<Server>,
     pub first_ordinal: u32,
     pub has_claim_templates: bool,
-    /// Whether convene's cluster marker exists. `None` if that is unknown.
+    /// Whether the cluster marker exists: the ConfigMap in which convene records that a cluster has
+    /// formed. `None` if that is unknown.
     pub has_marker: Option<bool>,
     pub rollout: Rollout,
     /// The record of a rescue that is in progress or did not finish.
@@ -39,7 +40,7 @@ pub struct Rollout {
     pub current: Option<String>,
     /// The revision of the current Pod template (`status.updateRevision`).
     pub newest: Option<String>,
-    /// The sequence number of each known ControllerRevision.
+    /// The sequence number of each known ControllerRevision, by its name.
     pub numbers: BTreeMap<String, i64>,
     /// Whether the update strategy is `OnDelete`.
     pub is_manual: bool,
@@ -55,7 +56,8 @@ pub struct RescueRecord {
     pub by: String,
     /// When the rescue began its latest step.
     pub at: Timestamp,
-    /// The stored names of the milestones that the rescue has reached.
+    /// The milestones that the rescue has reached, meaning the completed steps that it must
+    /// remember if it is interrupted.
     pub done: BTreeSet<String>,
     /// The StatefulSet's update strategy before the rescue.
     pub strategy: Value,

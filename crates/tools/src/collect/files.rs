@@ -16,12 +16,12 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of attempts, because `kubectl exec` can silently truncate its output.
 const MAX_ATTEMPTS: usize = 3;
-/// In the output of a script, follows each command's stdout and each exit code.
+/// The character that a script prints after each command's stdout and after each exit code.
 const OUTPUT_TERMINATOR: char = '\x1e';
-/// In the output of a command that prints several files, follows each file.
+/// The character that [`PRINT_CONFIG_FILES`] prints after each file.
 const FILE_TERMINATOR: char = '\x0c';
 /// Sets `p` to the agent's directory in /proc and prints its PID. Without an agent, it fails and
-/// sets `p` to that of PID 1, whose arguments may include the agent's command.
+/// sets `p` to the directory of PID 1, whose arguments may include the agent's command.
 const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
   p=${p%/comm}; tr '\0' '\n' <$p/cmdline | grep -qx agent && break; p=
 done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
@@ -71,14 +71,14 @@ impl Shell<'_> {
 
     /// Returns the agent's config, and its PID if it is running.
     pub async fn settings(&self) -> io::Result<(Settings, Option<String>)> {
-        let [process, Some(command), Some(files)] = self
+        let [agent_pid, Some(command), Some(files)] = self
             .run([FIND_AGENT, "cat $p/cmdline", PRINT_CONFIG_FILES])
             .await?
         else {
             return Err(io::Error::other("cannot read the agent's command"));
         };
         let settings = Settings::read(command.split('\0'), files.split(FILE_TERMINATOR));
-        Ok((settings, process))
+        Ok((settings, agent_pid))
     }
 
     /// Returns the agent's certificate and private key as PEM. They are never written to disk.
@@ -116,15 +116,15 @@ impl Shell<'_> {
             certificate,
             ca,
             Some(entries),
-            raft,
+            raft_entries,
             node_id,
             node_id_mtime,
             serf_snapshot,
             df_output,
-            size,
-            snapshots,
+            raft_du_output,
+            snapshots_du_output,
             keyring,
-            convene,
+            convene_lookup,
             memory,
         ] = self
             .run([
@@ -152,23 +152,25 @@ impl Shell<'_> {
         };
         Ok(DiskState {
             has_raft: entries.lines().any(|name| name == "raft"),
-            raft_size: size.as_deref().and_then(kibibytes),
-            snapshot_sizes: (snapshots.iter().flat_map(|text| text.lines()))
+            raft_size: raft_du_output.as_deref().and_then(kibibytes),
+            snapshot_sizes: (snapshots_du_output.iter().flat_map(|text| text.lines()))
                 .filter_map(kibibytes)
                 .collect(),
-            snapshot_index: snapshots.as_deref().and_then(newest_snapshot_index),
+            snapshot_index: snapshots_du_output
+                .as_deref()
+                .and_then(newest_snapshot_index),
             memory: memory.as_deref().and_then(ContainerMemory::parse),
             keyring: keyring.as_deref().map(key_ids).unwrap_or_default(),
             members: parse_serf_snapshot(&serf_snapshot.unwrap_or_default()),
             free: df_output.as_deref().and_then(free_bytes),
             has_set_aside: entries.contains("raft.before-rescue-"),
-            has_peers_json: raft
+            has_peers_json: raft_entries
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
-            has_convene: convene.is_some() && entries.lines().any(|name| name == "convene"),
+            has_convene: convene_lookup.is_some() && entries.lines().any(|name| name == "convene"),
             node_id: node_id.filter(|id| !id.is_empty()),
             first_start: node_id_mtime
                 .and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok()),
-            used: df_output.and_then(|text| {
+            used_percent: df_output.and_then(|text| {
                 let mut words = text.split_whitespace();
                 words.find_map(|word| word.strip_suffix('%')?.parse().ok())
             }),

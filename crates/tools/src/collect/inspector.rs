@@ -1,8 +1,8 @@
 //! Collects state from inside a server's Pod: its files, its agent and convene.
 //!
 //! There are three transports to an agent: `kubectl port-forward`, a pipe through `kubectl exec`
-//! for ports that are bound only to the Pod IP, and the API server proxy for users with RBAC
-//! permission for neither.
+//! for ports that are bound only to the Pod IP, and the API server proxy for users whose RBAC
+//! permissions allow neither of those.
 
 use super::files::Shell;
 use super::pod::unfinished_init;
@@ -36,7 +36,7 @@ pub struct PodSession {
     is_pid_1: bool,
     /// The agent's certificate and private key, for use as a client certificate on the HTTP API.
     api_identity: Option<Secret>,
-    /// The same for the server RPC port.
+    /// Like `api_identity`, for the server RPC port.
     rpc_identity: Option<Secret>,
     api: Option<Tunnel>,
     rpc: Option<Tunnel>,
@@ -83,7 +83,7 @@ impl Inspector {
                 .query_container(&shell, server, container, session)
                 .await;
             self.query_convene(server, container).await;
-            identify(server);
+            record_identity(server);
         }
         server.log = match server.state {
             PodState::Running | PodState::Down(_) if is_running || server.starts > 0 => {
@@ -121,10 +121,10 @@ impl Inspector {
         if session.started.is_none() || session.started != server.started {
             session = PodSession::default();
             match shell.settings().await {
-                Ok((settings, process)) => {
+                Ok((settings, agent_pid)) => {
                     session.settings = settings;
-                    session.is_pid_1 = process.as_deref() == Some("1");
-                    server.lacks_agent = process.is_none();
+                    session.is_pid_1 = agent_pid.as_deref() == Some("1");
+                    server.lacks_agent = agent_pid.is_none();
                 }
                 Err(error) => {
                     (session.settings, shell_error) =
@@ -145,6 +145,7 @@ impl Inspector {
             },
             self.query_agent(shell, server, container, &mut session),
         );
+        // After a failure, leave `started` empty, so that the next query rebuilds the cache.
         session.started = server.started.filter(|_| agent.is_ok() && has_shell);
         (server.disk, server.agent) = (disk.into(), agent.into());
         session
@@ -164,7 +165,7 @@ impl Inspector {
         }
         let (settings, ip) = (&session.settings, server.addresses.first().copied());
         let is_tls = settings.api_tls.is_some();
-        let mut by_http = query_through_tunnel(
+        let mut http_result = query_through_tunnel(
             shell,
             ip,
             settings.api_port,
@@ -176,7 +177,8 @@ impl Inspector {
             },
         )
         .await;
-        // If Consul's API is bound to loopback, convene's probe port still proxies two endpoints.
+        // If Consul's API is bound to loopback, convene's probe port still proxies the leader and
+        // peers endpoints, so try that port second.
         let scheme = if is_tls { "https:" } else { "" };
         let api = format!("{scheme}{}:{}", server.name, settings.api_port);
         for pod in [Some(api), convene_port(server, container)]
@@ -184,20 +186,23 @@ impl Inspector {
             .flatten()
         {
             let kube = self.kube.clone();
-            if by_http.is_err()
+            if http_result.is_err()
                 && let Ok(agent) = AgentState::query(&Remote::Proxy { kube, pod }).await
             {
-                by_http = Ok(agent);
+                http_result = Ok(agent);
             }
         }
-        if by_http.as_ref().is_ok_and(|agent| agent.last_log.is_some()) {
-            return by_http;
+        if http_result
+            .as_ref()
+            .is_ok_and(|agent| agent.last_log.is_some())
+        {
+            return http_result;
         }
         // The RPC port reports the last log index without a token.
         if session.rpc_identity.is_none() {
             session.rpc_identity = shell.identity(settings.servers_tls.as_ref()).await;
         }
-        let by_rpc = query_through_tunnel(
+        let rpc_result = query_through_tunnel(
             shell,
             ip,
             settings.server_port,
@@ -208,7 +213,7 @@ impl Inspector {
                 AgentState::query_rpc(server.await?).await
             },
         );
-        match (by_http, by_rpc.await) {
+        match (http_result, rpc_result.await) {
             (
                 Ok(agent),
                 Ok(AgentState {
@@ -230,7 +235,7 @@ impl Inspector {
             return;
         };
         let metrics = self.kube.get_from_pod(&pod, "/metrics").await.ok();
-        server.disk_wait = metrics.as_ref().and_then(|text| {
+        server.disk_wait_seconds = metrics.as_ref().and_then(|text| {
             let mut lines = text.lines();
             let value = lines.find_map(|line| line.strip_prefix("convene_disk_wait_seconds "));
             value?.parse().ok()
@@ -297,7 +302,7 @@ async fn query_through_tunnel(
 }
 
 /// Records the node name, node ID and address by which peers identify this server.
-fn identify(server: &mut Server) {
+fn record_identity(server: &mut Server) {
     let (settings, agent) = (&server.settings, server.agent.get());
     server.node_id = agent
         .and_then(|agent| agent.node_id.clone())
@@ -306,12 +311,16 @@ fn identify(server: &mut Server) {
     let mut members = agent
         .into_iter()
         .flat_map(|agent| agent.members.iter().flatten());
-    let own = members.find(|one| one.is_alive() && one.tags.get("id") == server.node_id.as_ref());
-    if let Some(name) = own.map(|own| &own.name).or(settings.node_name.as_ref()) {
+    let own_member = members
+        .find(|member| member.is_alive() && member.tags.get("id") == server.node_id.as_ref());
+    if let Some(name) = own_member
+        .map(|member| &member.name)
+        .or(settings.node_name.as_ref())
+    {
         server.node_name.clone_from(name);
     }
-    if let Some(address) = own
-        .and_then(|own| own.addr.parse().ok())
+    if let Some(address) = own_member
+        .and_then(|member| member.addr.parse().ok())
         .or(settings.advertise)
     {
         server.addresses.insert(0, address);
@@ -320,20 +329,23 @@ fn identify(server: &mut Server) {
 
 /// Infers the config from the container's flags and named ports, for when `kubectl exec` fails.
 fn settings_from_manifest(container: &Container) -> Settings {
-    let words = joined_command(container);
-    let mut settings = Settings::read(words.split_whitespace(), []);
+    let command = joined_command(container);
+    let mut settings = Settings::read(command.split_whitespace(), []);
     // The manifest's value may be an unexpanded variable.
     settings.node_name = None;
-    match (port(container, "http"), port(container, "https")) {
+    match (
+        named_port(container, "http"),
+        named_port(container, "https"),
+    ) {
         (Some(port), _) => settings.api_port = port,
         (None, Some(port)) => (settings.api_port, settings.api_tls) = (port, Some(Tls::default())),
         (None, None) => {}
     }
-    settings.server_port = port(container, "server").unwrap_or(settings.server_port);
+    settings.server_port = named_port(container, "server").unwrap_or(settings.server_port);
     settings
 }
 
-fn port(container: &Container, name: &str) -> Option<u16> {
+fn named_port(container: &Container, name: &str) -> Option<u16> {
     let mut ports = container.ports.iter().flatten();
     let port = ports.find(|port| port.name.as_deref() == Some(name))?;
     port.container_port.try_into().ok()
@@ -342,10 +354,10 @@ fn port(container: &Container, name: &str) -> Option<u16> {
 /// Returns convene's `POD:PORT` for the API server proxy. Earlier versions of `convene inject`
 /// declare no container port and only set `CONVENE_PROBE_PORT`, which may include an address.
 fn convene_port(server: &Server, container: &Container) -> Option<String> {
-    let port = port(container, "convene").or_else(|| {
+    let port = named_port(container, "convene").or_else(|| {
         let mut variables = container.env.iter().flatten();
-        let given = variables.find(|variable| variable.name == "CONVENE_PROBE_PORT")?;
-        given.value.as_ref()?.rsplit(':').next()?.parse().ok()
+        let variable = variables.find(|variable| variable.name == "CONVENE_PROBE_PORT")?;
+        variable.value.as_ref()?.rsplit(':').next()?.parse().ok()
     })?;
     Some(format!("{}:{port}", server.name))
 }

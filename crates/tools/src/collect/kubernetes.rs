@@ -1,6 +1,7 @@
 //! Reads the Kubernetes objects of a view.
 //!
-//! Objects whose absence can mark a disk as lost are read by name, because a list can be truncated.
+//! A missing Pod or PVC can count as evidence that a disk is lost. These objects are therefore read
+//! by name, because a list can be truncated.
 
 use super::pod;
 use crate::cluster::objects::{Objects, dedicated_claim, is_temporary};
@@ -21,7 +22,7 @@ const BACKUP_LABELS: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/com
 /// The label selector and the container of the Pod of deploy/components/secure.
 const SECURE_LABEL: &str = "app.kubernetes.io/component=secure";
 const SECURE_CONTAINER: &str = "secure";
-/// The label that marks the backup PVC as one to keep.
+/// The label that marks the backup PVC as one that should not be deleted.
 const KEEP_LABEL: &str = "convene.dev/keep";
 /// The label by which `kubectl apply --prune --applyset` tracks its objects.
 const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
@@ -30,7 +31,7 @@ const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// Builds a view from the StatefulSet alone.
 pub fn view_of(object: StatefulSet) -> ClusterState {
-    let (name, (first, replicas)) = (object.name_any(), start_and_replicas(&object));
+    let (name, (first_ordinal, replicas)) = (object.name_any(), start_and_replicas(&object));
     let status = object.status.clone().unwrap_or_default();
     let objects = Objects::of(object);
     let strategy = objects.stateful_set.update_strategy.clone();
@@ -38,10 +39,10 @@ pub fn view_of(object: StatefulSet) -> ClusterState {
     let has_claim_templates = objects.claim_templates().next().is_some();
     ClusterState {
         now: Timestamp::now(),
-        servers: (first..first.saturating_add(replicas))
-            .map(|ordinal| server(&name, ordinal))
+        servers: (first_ordinal..first_ordinal.saturating_add(replicas))
+            .map(|ordinal| new_server(&name, ordinal))
             .collect(),
-        first_ordinal: first,
+        first_ordinal,
         has_claim_templates,
         rollout: Rollout {
             current: status.current_revision,
@@ -59,7 +60,7 @@ pub fn view_of(object: StatefulSet) -> ClusterState {
     }
 }
 
-fn server(stateful_set: &str, ordinal: u32) -> Server {
+fn new_server(stateful_set: &str, ordinal: u32) -> Server {
     let name = format!("{stateful_set}-{ordinal}");
     Server {
         node_name: name.clone(),
@@ -89,7 +90,8 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         kube.list("", ""),
         kube.list_all_namespaces(),
     );
-    // Without these lists, a server removed by a scale-down would look as if it never existed.
+    // Without these lists, a server removed by a scale-down would look as if it never existed, so
+    // fail on any error except missing permissions.
     for error in [pods.as_ref().err(), claims.as_ref().err()]
         .into_iter()
         .flatten()
@@ -156,7 +158,7 @@ fn extra_servers(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
         .collect();
     ordinals
         .into_iter()
-        .map(|ordinal| server(&view.name, ordinal))
+        .map(|ordinal| new_server(&view.name, ordinal))
         .collect()
 }
 
@@ -211,16 +213,16 @@ pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
 
 /// Determines, for each empty server, whether a replacement PVC would get a volume.
 async fn read_replaceable(kube: &Kube, view: &mut ClusterState) {
-    let mut empty: Vec<_> = view
+    let mut empty_servers: Vec<_> = view
         .servers
         .iter_mut()
         .filter(|server| server.is_empty())
         .collect();
-    let needed = empty.len();
-    for server in &mut empty {
+    let needed = empty_servers.len();
+    for server in &mut empty_servers {
         if let Storage::Claim(claim) = &mut server.storage {
-            let offered = offers_volumes(kube, &view.objects, &claim.name, needed).await;
-            claim.is_replaceable = offered == Some(true);
+            let has_volumes = offers_volumes(kube, &view.objects, &claim.name, needed).await;
+            claim.is_replaceable = has_volumes == Some(true);
         }
     }
 }
@@ -234,17 +236,23 @@ async fn offers_volumes(
     needed: usize,
 ) -> Option<bool> {
     let mut claims = objects.claims.items_or_empty().iter();
-    let claim = claims.find(|one| one.name_any() == claim)?;
-    let name = claim.spec.as_ref()?.storage_class_name.as_ref()?;
+    let claim = claims.find(|candidate| candidate.name_any() == claim)?;
+    let class_name = claim.spec.as_ref()?.storage_class_name.as_ref()?;
     let mut classes = objects.storage_classes.items_or_empty().iter();
-    if classes.find(|class| class.name_any() == *name)?.provisioner != NO_PROVISIONER {
+    if classes
+        .find(|class| class.name_any() == *class_name)?
+        .provisioner
+        != NO_PROVISIONER
+    {
         return Some(true);
     }
     let volumes: Vec<PersistentVolume> = kube.list_all_namespaces().await.ok()?;
     let available = volumes
         .into_iter()
         .filter_map(|volume| volume.spec)
-        .filter(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_ref() == Some(name));
+        .filter(|spec| {
+            spec.claim_ref.is_none() && spec.storage_class_name.as_ref() == Some(class_name)
+        });
     Some(available.count() >= needed)
 }
 

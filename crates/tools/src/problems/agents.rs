@@ -28,9 +28,9 @@ pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
         .filter(|(server, _)| !server.reports_leader())?;
     let (reachable, voters) = (view.with_data().count(), view.voters().len());
     // An unreachable server may still be running.
-    let unknown =
+    let maybe_running =
         view.server_names_where(|server| server.agent.get().is_none() && !server.is_down());
-    if is_majority(reachable + unknown.len(), voters) {
+    if is_majority(reachable + maybe_running.len(), voters) {
         return None;
     }
     let needed = quorum_size(voters);
@@ -50,7 +50,7 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
         // If no server is reachable, there may still be a leader.
         WriteAvailability::Unknown => view.agents().next().is_none(),
     };
-    // These findings are more specific.
+    // Report nothing if one of these more specific checks explains the missing leader.
     let more_specific = [
         two_clusters,
         quorum_lost,
@@ -61,7 +61,7 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
     ];
     if may_have_leader
         || view.servers.is_empty()
-        || more_specific.iter().any(|other| other(view).is_some())
+        || more_specific.iter().any(|check| check(view).is_some())
     {
         return None;
     }
@@ -87,7 +87,8 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
 pub fn servers_not_tracking_leader(view: &ClusterState) -> Vec<&Server> {
-    // After a restart, a server can hear from the leader before learning about it through gossip.
+    // Skip servers that have just started: they can hear from the leader through Raft before they
+    // learn about it through gossip.
     (view.servers.iter())
         .filter(|server| server.is_leader_untracked())
         .filter(|server| server.started.is_none_or(|time| !view.is_recent(time)))
@@ -101,8 +102,8 @@ pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
     let objects: Vec<_> = (servers.iter())
         .map(|server| format!("pod/{}", server.name))
         .collect();
-    let misses_leader_in_gossip = |server: &&Server| server.lists_as_alive(leader) == Some(false);
-    let (details, fix) = if servers.iter().any(misses_leader_in_gossip) {
+    let lacks_leader_in_gossip = |server: &&Server| server.lists_as_alive(leader) == Some(false);
+    let (details, fix) = if servers.iter().any(lacks_leader_in_gossip) {
         (
             format!(
                 "gossip does not list {} at its current address",
@@ -130,7 +131,7 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
     }
     let replicas = view.servers.len();
     // convene's flag takes precedence over Consul's.
-    let expect = setup::option(&view.objects, "expect").pop();
+    let expect = setup::convene_option(&view.objects, "expect").pop();
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
     {
@@ -156,14 +157,14 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
         ));
     }
     let error = view.server_join_error(|line| LogPattern::JoinFailed.matches(line));
-    let (count, error) = (view.agents().count(), error.unwrap_or_default());
-    let hint = if count < replicas {
+    let (reachable, error) = (view.agents().count(), error.unwrap_or_default());
+    let hint = if reachable < replicas {
         "a new cluster forms only when all servers run"
     } else {
         "all servers run, but they have not bootstrapped. Fix any findings above first"
     };
     Some(view.finding(
-        format!("{count} of {replicas} servers are reachable. {error}"),
+        format!("{reachable} of {replicas} servers are reachable. {error}"),
         format!("# {hint}\n{}", view.logs_command(&server.name)),
     ))
 }
@@ -190,8 +191,8 @@ pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
                 .iter()
                 .all(|member| member.tags.get("id") != voter.id.as_ref())
         })
-        // A voter with an unknown name could be any server, because a restarted agent learns the
-        // names only through gossip.
+        // Skip a voter that could be a stopped server. A voter with an unknown name could be any of
+        // them, because a restarted agent learns the names only through gossip.
         .filter(|voter| {
             voter
                 .name
@@ -253,7 +254,7 @@ pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
     let voters = view.voters().len();
     let slow = view.slow();
     let fix = if voters + slow.len() >= view.servers.len() {
-        view.wait_for(&slow)
+        view.wait_for_pods_fix(&slow)
     } else {
         format!(
             "# check again in 25 s: a server that has just joined is not promoted to voter \
@@ -296,14 +297,19 @@ pub fn writes_fail(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(details, fix))
 }
 
-/// Finds servers with a raised `suspicion_mult` in a gossip pool that also has clients. Any member
-/// can declare a server failed for the whole pool, so the shortest timeout wins.
+/// Finds servers with a raised `suspicion_mult` in a gossip pool that also has clients. The setting
+/// is meant to preserve the applications' locks while a server restarts. But any member can declare
+/// a server failed for the whole pool, so the clients' shorter timeout applies.
 pub fn locks_with_clients(view: &ClusterState) -> Option<Finding> {
     let clients = view
         .agents()
         .flat_map(|(_, agent)| &agent.runtime_config)
         .filter(|runtime_config| runtime_config.suspicion_mult > Some(DEFAULT_SUSPICION_MULT))
-        .filter_map(|runtime_config| runtime_config.alive?.checked_sub(view.servers.len()))
+        .filter_map(|runtime_config| {
+            runtime_config
+                .alive_members?
+                .checked_sub(view.servers.len())
+        })
         .find(|clients| *clients > 0)?;
     let fix = "create the sessions of these locks without a node check: \"NodeChecks\": []. Then \
                remove suspicion_mult, or components/locks";

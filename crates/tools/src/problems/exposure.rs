@@ -54,7 +54,8 @@ fn open_service(view: &ClusterState, is_relevant: fn(&ServiceSpec) -> bool) -> O
             })
         })?;
     let object = format!("service/{}", service.name_any());
-    // A server may advertise the address of its per-Pod load balancer.
+    // A Service named after a server is its per-Pod load balancer. The server may advertise that
+    // address, so do not suggest making the Service internal.
     let restrict = if view.server(&service.name_any()).is_some() {
         "# the servers may need this load balancer, so restrict it to your own networks".to_owned()
     } else {
@@ -77,12 +78,12 @@ fn open_ingress(view: &ClusterState) -> Option<Finding> {
         .iter()
         .find(|ingress| {
             let mut annotations = ingress.annotations().keys();
-            let is_guarded = annotations.any(|key| {
+            let has_access_control = annotations.any(|key| {
                 ACCESS_CONTROL_ANNOTATIONS
                     .iter()
-                    .any(|guard| key.contains(guard))
+                    .any(|keyword| key.contains(keyword))
             });
-            !is_guarded && backends(ingress).any(|backend| is_open(view, backend))
+            !has_access_control && backends(ingress).any(|backend| is_open_backend(view, backend))
         })?;
     let fix = format!(
         "# require authentication on this Ingress, or remove its rule for Consul\n\
@@ -102,14 +103,15 @@ fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressServiceBackend> {
         .flat_map(|backend| &backend.service)
 }
 
-fn is_open(view: &ClusterState, backend: &IngressServiceBackend) -> bool {
-    let wanted = backend.port.clone().unwrap_or_default();
+fn is_open_backend(view: &ClusterState, backend: &IngressServiceBackend) -> bool {
+    let backend_port = backend.port.clone().unwrap_or_default();
     let services = view.objects.services.items_or_empty().iter();
     services
         .filter(|service| service.name_any() == backend.name)
         .flat_map(|service| open_ports(view, service))
         .any(|port| {
-            wanted.number == Some(port.port) || wanted.name.is_some() && wanted.name == port.name
+            backend_port.number == Some(port.port)
+                || backend_port.name.is_some() && backend_port.name == port.name
         })
 }
 
@@ -119,7 +121,7 @@ fn open_ports<'a>(
     service: &'a Service,
 ) -> impl Iterator<Item = &'a ServicePort> {
     let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
-    let runtime_config = configs.find(|runtime_config| runtime_config.is_open);
+    let runtime_config = configs.find(|runtime_config| runtime_config.allows_anonymous_access);
     let ports = service
         .spec
         .iter()
@@ -131,7 +133,8 @@ fn open_ports<'a>(
         if selects_servers(view, service) {
             runtime_config.ports_without_certificate.contains(&target)
         } else {
-            // This port is specific to Consul, and client agents forward requests to the servers.
+            // The Service may select client agents, which forward requests to the servers. Their
+            // config is unknown, so match only Consul's default HTTP port.
             target == HTTP_PORT
         }
     })
@@ -145,10 +148,10 @@ fn selects_servers(view: &ClusterState, service: &Service) -> bool {
 
 /// Resolves a Service port to its container port.
 pub(super) fn target_port(view: &ClusterState, port: &ServicePort) -> Option<u16> {
-    let mut declared = view.objects.container.ports.iter().flatten();
+    let mut container_ports = view.objects.container.ports.iter().flatten();
     let number = match &port.target_port {
         Some(IntOrString::Int(number)) => *number,
-        Some(IntOrString::String(name)) => declared
+        Some(IntOrString::String(name)) => container_ports
             .find(|declared| declared.name.as_ref() == Some(name))
             .map_or(port.port, |declared| declared.container_port),
         None => port.port,

@@ -40,11 +40,11 @@ pub fn disk_full(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the evidence that a server's disk is full, if there is any.
 fn why_full(view: &ClusterState, server: &Server) -> Option<String> {
-    // The Raft log tries to create its next segment only once, so the error may be stale. Check the
-    // current free space.
+    // The Raft log tries to create its next segment only once, and stays sealed if that fails. So
+    // its error may be stale: ignore it if the disk now has room.
     let line = view.recent_log_line(server, LogPattern::NoSpace);
     let is_resolved = |line: &&LogLine| {
-        LogPattern::WalSealed.matches(&line.text) && has_room(server) == Some(true)
+        LogPattern::WalSealed.matches(&line.text) && has_room_for_segment(server) == Some(true)
     };
     if let Some(line) = line.filter(|line| !is_resolved(line)) {
         return Some(line.text.clone());
@@ -52,7 +52,8 @@ fn why_full(view: &ClusterState, server: &Server) -> Option<String> {
     if used_percent(server) == Some(100) {
         return Some("the disk is 100% full".to_owned());
     }
-    let lacks_room = why_sealed(view, server).is_some() && has_room(server) == Some(false);
+    let lacks_room =
+        sealed_log_line(view, server).is_some() && has_room_for_segment(server) == Some(false);
     lacks_room.then(|| {
         format!(
             "the next Raft log segment needs {} MiB",
@@ -61,31 +62,34 @@ fn why_full(view: &ClusterState, server: &Server) -> Option<String> {
     })
 }
 
-fn has_room(server: &Server) -> Option<bool> {
+fn has_room_for_segment(server: &Server) -> Option<bool> {
     server.disk.get()?.has_room()
 }
 
 /// Returns the log line showing that the running agent's Raft log is sealed and rejects writes.
-fn why_sealed<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a LogLine> {
+fn sealed_log_line<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a LogLine> {
     server.agent.get()?;
     let lines = server.log.items_or_empty().iter().rev();
     lines
         .take_while(|line| !LogPattern::Started.matches(&line.text))
         .find(|line| LogPattern::WalSealed.matches(&line.text))
-        // Without a leader, a server attempts a write only after it wins an election.
+        // Accept an old line during an outage: without a leader, a server attempts a write only
+        // after it wins an election, so the error is rarely repeated.
         .filter(|line| view.is_recent(line.time) || !view.accepts_writes())
 }
 
 /// Returns the servers whose disks were full, and that need a restart before they can write again.
 pub fn servers_with_sealed_log(view: &ClusterState) -> Vec<&Server> {
     (view.servers.iter())
-        .filter(|server| why_sealed(view, server).is_some() && why_full(view, server).is_none())
+        .filter(|server| {
+            sealed_log_line(view, server).is_some() && why_full(view, server).is_none()
+        })
         .collect()
 }
 
 pub fn log_sealed(view: &ClusterState) -> Option<Finding> {
     let servers = servers_with_sealed_log(view);
-    let line = why_sealed(view, servers.first()?)?;
+    let line = sealed_log_line(view, servers.first()?)?;
     let fix = format!(
         "# this backs up the data and restarts the agents. Under convene run, they restart \
          automatically\n{}",
@@ -96,10 +100,12 @@ pub fn log_sealed(view: &ClusterState) -> Option<Finding> {
 
 pub fn not_storing(view: &ClusterState) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
-        // After a server restarts, the leader's backoff can delay replication by 10 s.
+        // Ignore a stall just after a restart, when the leader's backoff can delay replication by
+        // 10 s.
         let has_just_started = server.started.is_some_and(|time| view.is_recent(time));
-        let is_explained = why_full(view, server).is_some() || why_sealed(view, server).is_some();
-        let details = match server.disk_wait {
+        let is_explained =
+            why_full(view, server).is_some() || sealed_log_line(view, server).is_some();
+        let details = match server.disk_wait_seconds {
             Some(seconds) if server.is_disk_hung() => {
                 format!("a disk write has been pending for {seconds} s")
             }
@@ -118,7 +124,7 @@ pub fn not_storing(view: &ClusterState) -> Option<Finding> {
 }
 
 fn used_percent(server: &Server) -> Option<u8> {
-    server.disk.get()?.used
+    server.disk.get()?.used_percent
 }
 
 pub fn disk_nearly_full(view: &ClusterState) -> Option<Finding> {
@@ -146,10 +152,10 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
         view.exec(name, &format!("tar c -h -C {data} raft")),
     );
     let mut claims = view.objects.claims.items_or_empty().iter();
-    let claim = claims.find(|listed| {
+    let claim = claims.find(|pvc| {
         server
             .claim()
-            .is_some_and(|own| own.name == listed.name_any())
+            .is_some_and(|server_claim| server_claim.name == pvc.name_any())
     });
     let size = claim.and_then(|claim| {
         claim
@@ -176,11 +182,13 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
 }
 
 pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
-    // Certificates contain the name of the datacenter.
+    // Certificates contain the datacenter's name, so a wrong datacenter causes certificate errors
+    // too. Report only that root cause.
     if wrong_datacenter(view).is_some() {
         return None;
     }
-    // A healthy cluster can log this briefly during certificate rotation.
+    // A healthy cluster can log certificate errors briefly during a rotation. So while writes
+    // succeed, require the error to repeat.
     let line = match view.writes() {
         WriteAvailability::Accepted => {
             view.repeated_log_line(|line| LogPattern::CertificateRejected.matches(line))
@@ -251,14 +259,14 @@ fn servers_with_suspect_certificate(view: &ClusterState) -> Vec<&Server> {
 }
 
 fn certificate_locations(view: &ClusterState, servers: &[&Server]) -> String {
-    let places: BTreeSet<_> = servers
+    let locations: BTreeSet<_> = servers
         .iter()
         .filter_map(|server| certificate_location(view, server))
         .collect();
-    if places.is_empty() {
+    if locations.is_empty() {
         return format!("the files of {}", names(servers.iter().copied()));
     }
-    Vec::from_iter(places).join(", ")
+    Vec::from_iter(locations).join(", ")
 }
 
 /// Describes where a server's certificate is stored: its file, and its Secret if any.
@@ -295,13 +303,14 @@ pub fn certificate_expiring(view: &ClusterState) -> Option<Finding> {
         let expiry = disk
             .certificate_expiry
             .filter(|expiry| *expiry >= view.now)?;
-        let quarter = disk.certificate_lifetime? / 4;
-        let warning = quarter.clamp(MIN_CERTIFICATE_WARNING, MAX_CERTIFICATE_WARNING);
+        let quarter_lifetime = disk.certificate_lifetime? / 4;
+        let warning_period =
+            quarter_lifetime.clamp(MIN_CERTIFICATE_WARNING, MAX_CERTIFICATE_WARNING);
         let fix = format!(
             "renew {}: docs/security.md#a-new-certificate-or-agents-token",
             certificate_locations(view, &[server])
         );
-        (expiry.duration_since(view.now) < warning)
+        (expiry.duration_since(view.now) < warning_period)
             .then(|| (format!("it expires at {expiry}"), fix))
     })
 }
@@ -377,7 +386,8 @@ pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
 fn allow_servers(view: &ClusterState, policy: &NetworkPolicy) -> String {
     let spec = json!(policy.spec);
     let mut change = serde_json::Map::new();
-    // Rules for a direction that the policy does not list have no effect.
+    // Add a rule for both directions. That is harmless, because rules for a direction that is not
+    // in `policyTypes` have no effect.
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
         let rules = spec
             .get(direction)
@@ -441,7 +451,8 @@ pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
-    // A probe that needs a leader fails during every outage, so it is a symptom and not the cause.
+    // A probe that needs a leader fails during every outage, so its failure is a symptom. It counts
+    // as the cause only if ACLs deny the probe.
     let needs_leader = needs_leader(&view.objects.container.liveness_probe);
     let liveness = view.objects.container.liveness_probe.as_ref()?;
     let threshold = liveness
@@ -461,16 +472,17 @@ pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
                 .find_map(|event| {
                     let (message, time) =
                         (event.message.as_ref()?, event.last_timestamp.as_ref()?.0);
-                    // Restarting a hung server is correct. The probe is at fault only if it fails while
-                    // the agent responds.
-                    let fails_again = server.agent.get().is_some()
+                    // Restarting a hung server is correct. The probe is at fault only if it fails
+                    // while the agent responds, or if no server is ready.
+                    let fails_while_responsive = server.agent.get().is_some()
                         && Some(time) > server.started
                         && view.is_recent(time);
-                    // A probe can fail once or twice during any restart.
+                    // A probe can fail once or twice during any restart, so require
+                    // `failureThreshold` failures.
                     let is_cause = message.starts_with("Liveness probe failed")
                         && event.count.unwrap_or(1) >= threshold
                         && (LogPattern::Denied.matches(message) || !needs_leader)
-                        && (fails_again
+                        && (fails_while_responsive
                             || none_is_ready && view.is_within(PROBE_FAILURE_WINDOW, time));
                     is_cause.then_some(message)
                 })
@@ -497,15 +509,18 @@ pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the node affinity of an unscheduled Pod's volume, if another server's volume has the
 /// same affinity and Pod anti-affinity blocks scheduling.
-pub fn shared_nodes<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a String> {
+pub fn conflicting_volume_affinity<'a>(
+    view: &ClusterState,
+    server: &'a Server,
+) -> Option<&'a String> {
     let PodState::Unscheduled(why) = &server.state else {
         return None;
     };
-    let own = server.claim()?.nodes.get()?.as_ref()?;
+    let affinity = server.claim()?.nodes.get()?.as_ref()?;
     let mut others = view.servers.iter().filter(|other| other.node.is_some());
     let is_shared = others
-        .any(|other| other.claim().and_then(|claim| claim.nodes.get()?.as_ref()) == Some(own));
-    (is_shared && why.contains("anti-affinity")).then_some(own)
+        .any(|other| other.claim().and_then(|claim| claim.nodes.get()?.as_ref()) == Some(affinity));
+    (is_shared && why.contains("anti-affinity")).then_some(affinity)
 }
 
 pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
@@ -517,9 +532,9 @@ pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
          {patch}"
     );
     view.per_server_finding("pod", |server| {
-        let nodes = shared_nodes(view, server)?;
+        let affinity = conflicting_volume_affinity(view, server)?;
         Some((
-            format!("its volume requires a node with {nodes}"),
+            format!("its volume requires a node with {affinity}"),
             fix.clone(),
         ))
     })

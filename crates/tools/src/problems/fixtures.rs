@@ -32,7 +32,7 @@ pub const RESCUE: &str = "convene rescue --namespace=default consul-server";
 pub const ATTACH_FAILED: &str = "AttachVolume.Attach failed for volume \"pv-1\"";
 
 /// Builds the view of a healthy cluster from its Kubernetes objects.
-pub fn running(
+pub fn healthy_cluster(
     stateful_set: Value,
     services: Vec<Service>,
     budgets: Vec<PodDisruptionBudget>,
@@ -42,9 +42,10 @@ pub fn running(
     view.now = NOW.parse().unwrap();
     (view.kubectl.namespace, view.has_marker) = ("default".to_owned(), Some(false));
     let service = |name: &str| {
-        let mut all = services.iter();
+        let mut candidates = services.iter();
         Known::Is(
-            all.find(|one| one.metadata.name.as_deref() == Some(name))
+            candidates
+                .find(|service| service.metadata.name.as_deref() == Some(name))
                 .cloned(),
         )
     };
@@ -73,9 +74,9 @@ pub fn running(
         raft: Some(raft.collect()),
         members: Some(members.collect()),
         runtime_config: Some(RuntimeConfig {
-            is_open: true,
+            allows_anonymous_access: true,
             ports_without_certificate: vec![8500],
-            alive: Some(names.len()),
+            alive_members: Some(names.len()),
             ..RuntimeConfig::default()
         }),
         ..AgentState::default()
@@ -143,7 +144,7 @@ pub fn deploy_server(replicas: u32) -> ClusterState {
         manifests(include_str!("../../../../deploy/server/statefulset.yaml")).remove(0);
     stateful_set["spec"]["replicas"] = json!(replicas);
     let services = manifests(include_str!("../../../../deploy/server/services.yaml"));
-    running(
+    healthy_cluster(
         stateful_set,
         services,
         manifests(include_str!(
@@ -182,8 +183,8 @@ pub fn change_pod(server: &mut Server, change: &Value) {
     collect::pod::read(server, "consul", None, NOW.parse().unwrap());
 }
 
-pub fn service(found: &mut Known<Option<Service>>, change: Value) {
-    merge(known(found).as_mut().unwrap(), &change);
+pub fn service(service: &mut Known<Option<Service>>, change: Value) {
+    merge(known(service).as_mut().unwrap(), &change);
 }
 
 pub fn lose_leader(view: &mut ClusterState) {
@@ -191,7 +192,7 @@ pub fn lose_leader(view: &mut ClusterState) {
 }
 
 /// Marks a Pod as not ready, with the warning Event that convene emits while waiting.
-pub fn waiting(server: &mut Server, since: &str, reason: Reason) {
+pub fn set_waiting(server: &mut Server, since: &str, reason: Reason) {
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": since});
     change_pod(server, &json!({"status": {"conditions": [condition]}}));
     server.events = Known::Is(vec![convene_warning(reason)]);
@@ -206,8 +207,14 @@ pub fn convene_warning(reason: Reason) -> Event {
 }
 
 /// Enables ACLs with a default-deny policy.
-pub fn acls(view: &mut ClusterState) {
-    agents(view).for_each(|agent| agent.runtime_config.as_mut().unwrap().is_open = false);
+pub fn enable_acls(view: &mut ClusterState) {
+    agents(view).for_each(|agent| {
+        agent
+            .runtime_config
+            .as_mut()
+            .unwrap()
+            .allows_anonymous_access = false
+    });
 }
 
 pub fn set_variable(view: &mut ClusterState, name: &str, value: &str) {
@@ -215,8 +222,8 @@ pub fn set_variable(view: &mut ClusterState, name: &str, value: &str) {
     variables.push(typed(json!({"name": name, "value": value})));
 }
 
-/// Adds the PersistentVolumeClaim of the first server, with more metadata.
-pub fn claim(view: &mut ClusterState, mut metadata: Value) {
+/// Adds the PVC of server 0. `metadata` holds its metadata other than the name.
+pub fn add_claim(view: &mut ClusterState, mut metadata: Value) {
     let name = format!("data-{}", view.servers[0].name);
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
     pod(view, 0, json!({"spec": {"volumes": [volume]}}));
@@ -225,7 +232,7 @@ pub fn claim(view: &mut ClusterState, mut metadata: Value) {
     known(&mut view.objects.claims).push(typed(claim));
 }
 
-pub fn args(view: &mut ClusterState, args: &[&str]) {
+pub fn set_args(view: &mut ClusterState, args: &[&str]) {
     (view.objects.container.command, view.objects.container.args) =
         (None, Some(args.iter().map(ToString::to_string).collect()));
 }
@@ -237,19 +244,19 @@ pub fn warning(message: &str) -> Event {
 /// Puts server 1 into CrashLoopBackOff, with `message` as its log.
 pub fn crash(view: &mut ClusterState, message: &str) {
     let state = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 5m0s"}});
-    container(view, state, json!({"terminated": {"exitCode": 1}}));
+    set_container_state(view, state, json!({"terminated": {"exitCode": 1}}));
     view.servers[1].agent = Known::default();
     log(view, message);
 }
 
 /// Makes server 1 unschedulable.
-pub fn unscheduled(view: &mut ClusterState, message: &str) {
+pub fn make_unschedulable(view: &mut ClusterState, message: &str) {
     let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
     pod(view, 1, json!({"status": {"conditions": [condition]}}));
 }
 
 /// Adds deploy/components/secure, which creates the Secrets and tokens.
-pub fn secure(view: &mut ClusterState) {
+pub fn add_secure_component(view: &mut ClusterState) {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     view.objects.secure_pod = Some(typed(ready));
     let secret = json!({"secret": {"name": "consul-gossip"}});
@@ -258,7 +265,7 @@ pub fn secure(view: &mut ClusterState) {
 }
 
 /// Sets the CPU limit of server 1.
-pub fn cpu(view: &mut ClusterState, limit: &str) {
+pub fn set_cpu_limit(view: &mut ClusterState, limit: &str) {
     let container = json!({"name": "consul", "resources": {"limits": {"cpu": limit}}});
     pod(view, 1, json!({"spec": {"containers": [container]}}));
 }
@@ -278,25 +285,25 @@ pub fn log_at(view: &mut ClusterState, times: &[&str], message: &str) {
 }
 
 /// Enables autopilot's dead server cleanup.
-pub fn cleanup(view: &mut ClusterState, convene_can_remove_peers: bool) {
+pub fn enable_autopilot_cleanup(view: &mut ClusterState, convene_can_remove_peers: bool) {
     agent(view, 0).cleanup_dead_servers = Some(true);
     runtime_config(view, 0).convene_can_remove_peers = convene_can_remove_peers;
 }
 
 /// Sets the current and last state of server 1's container.
-pub fn container(view: &mut ClusterState, state: Value, last: Value) {
-    let status = json!({"name": "consul", "state": state, "lastState": last});
+pub fn set_container_state(view: &mut ClusterState, state: Value, last_state: Value) {
+    let status = json!({"name": "consul", "state": state, "lastState": last_state});
     pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
 }
 
-pub fn liveness(view: &mut ClusterState, command: &[&str]) {
+pub fn set_liveness_command(view: &mut ClusterState, command: &[&str]) {
     merge(
         view.objects.container.liveness_probe.as_mut().unwrap(),
         &json!({"exec": {"command": command}}),
     );
 }
 
-pub fn retention(view: &mut ClusterState, policy: &str) {
+pub fn set_pvc_retention(view: &mut ClusterState, policy: &str) {
     view.objects
         .stateful_set
         .persistent_volume_claim_retention_policy = Some(typed(json!({ "whenScaled": policy })));
@@ -311,7 +318,7 @@ pub fn volume_on(view: &mut ClusterState, node: &str) {
             ..Claim::default()
         });
     }
-    unscheduled(view, "1 node(s) didn't match pod anti-affinity rules");
+    make_unschedulable(view, "1 node(s) didn't match pod anti-affinity rules");
     view.servers[1].node = None;
 }
 
@@ -323,20 +330,27 @@ pub fn make_all_unreachable(view: &mut ClusterState) {
 
 pub fn all_waiting(view: &mut ClusterState, reason: Reason) {
     for server in &mut view.servers {
-        waiting(server, JUST_NOW, reason);
+        set_waiting(server, JUST_NOW, reason);
     }
 }
 
+/// Returns the severities of all findings, and asserts that they all come from the check `reason`.
 pub fn severities(view: &ClusterState, reason: &str) -> Vec<Severity> {
-    let found = findings(view).into_iter();
-    found
+    let all_findings = findings(view).into_iter();
+    all_findings
         .inspect(|(check, _)| assert_eq!(check.reason, reason))
         .map(|(check, _)| check.severity)
         .collect()
 }
 
 /// Replaces a server's Pod with one created at `created`, whose container is waiting.
-pub fn replace(view: &mut ClusterState, number: usize, created: &str, reason: &str, message: &str) {
+pub fn replace_pod(
+    view: &mut ClusterState,
+    number: usize,
+    created: &str,
+    reason: &str,
+    message: &str,
+) {
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     let container = json!({"name": "consul", "state": {"waiting": {"reason": reason}}});
     let change = json!({

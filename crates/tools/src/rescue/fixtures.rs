@@ -66,9 +66,10 @@ pub fn healthy(size: usize) -> ClusterState {
     view
 }
 
+/// A healthy server of the cluster in `view`, with the first server as its leader.
 pub fn server(view: &ClusterState, number: usize) -> Server {
-    let all = 0..view.servers.len();
-    let members: Vec<Value> = all.clone()
+    let ordinals = 0..view.servers.len();
+    let members: Vec<Value> = ordinals.clone()
         .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number), "build": "1.21.5:a"}}))
         .collect();
     let mut agent = AgentState {
@@ -80,7 +81,7 @@ pub fn server(view: &ClusterState, number: usize) -> Server {
         cluster_id: Some("c1".into()),
         ..AgentState::default()
     };
-    set_voters(&mut agent, &all.clone().collect::<Vec<_>>());
+    set_voters(&mut agent, &ordinals.clone().collect::<Vec<_>>());
     let pod = json!({"metadata": {"uid": "p"}, "spec": view.objects.pod_spec_of(&name(number))});
     Server {
         name: name(number),
@@ -106,7 +107,9 @@ pub fn server(view: &ClusterState, number: usize) -> Server {
         disk: Known::Is(DiskState {
             has_raft: true,
             first_start: Some(ago(100 * DAY)),
-            members: all.map(|number| (name(number), vec![ip(number)])).collect(),
+            members: ordinals
+                .map(|number| (name(number), vec![ip(number)]))
+                .collect(),
             ..DiskState::default()
         }),
         agent: Known::Is(agent),
@@ -170,6 +173,7 @@ pub fn lose(view: &mut ClusterState, number: usize) {
     claim(&mut view.servers[number]).created = ago(100);
 }
 
+/// Stops a server, so that its agent and disk cannot be queried, and puts its Pod in `state`.
 pub fn stop(view: &mut ClusterState, number: usize, state: PodState) {
     let server = &mut view.servers[number];
     (server.agent, server.disk, server.node_id) = (Known::default(), Known::default(), None);
@@ -198,15 +202,15 @@ pub fn scale(view: &mut ClusterState, replicas: usize) {
     view.extra = view.servers.split_off(replicas);
     view.extra
         .iter_mut()
-        .for_each(|number| number.created = None);
+        .for_each(|server| server.created = None);
 }
 
 /// Leaves each of these servers alone in its gossip pool.
 pub fn isolate(view: &mut ClusterState, numbers: &[usize]) {
     for &number in numbers {
-        let own =
+        let only_itself =
             json!([{"Name": name(number), "Addr": view.servers[number].addresses[0], "Status": 1}]);
-        agent(view, number).members = typed(own);
+        agent(view, number).members = typed(only_itself);
     }
 }
 
@@ -222,14 +226,15 @@ pub fn two_disks_lost() -> ClusterState {
 pub fn two_clusters() -> ClusterState {
     let mut view = healthy(3);
     (agent(&mut view, 1).leader, agent(&mut view, 2).leader) = (Some(socket(1)), Some(socket(1)));
-    let first = agent(&mut view, 0);
-    (first.keys, first.cluster_id) = (Some(0), Some("c2".into()));
-    set_voters(first, &[0]);
-    view.servers[0].stored = Some(DataCounts::default());
-    view.servers[1].stored = stored(50, 0);
+    let first_agent = agent(&mut view, 0);
+    (first_agent.keys, first_agent.cluster_id) = (Some(0), Some("c2".into()));
+    set_voters(first_agent, &[0]);
+    view.servers[0].data_counts = Some(DataCounts::default());
+    view.servers[1].data_counts = stored(50, 0);
     view
 }
 
+/// The data counts of a cluster with this many KV entries and services.
 pub fn stored(keys: usize, services: usize) -> Option<DataCounts> {
     Some(DataCounts {
         keys,
@@ -238,6 +243,7 @@ pub fn stored(keys: usize, services: usize) -> Option<DataCounts> {
     })
 }
 
+/// A request that lists these servers in `--lost`.
 pub fn lost(numbers: &[usize]) -> RescueRequest {
     RescueRequest {
         lost: names(numbers).into_iter().collect(),
@@ -245,12 +251,14 @@ pub fn lost(numbers: &[usize]) -> RescueRequest {
     }
 }
 
+/// A plan's actions, or what its blocker needs.
 pub type PlanOutcome = Result<Vec<Action>, Needs>;
 
 pub fn save(numbers: &[usize]) -> Action {
     Action::Save(names(numbers))
 }
 
+/// The action that saves the PVC of a server without a Pod.
 pub fn stopped(number: usize) -> Action {
     Action::SaveStopped(name(number))
 }
@@ -287,7 +295,7 @@ pub fn commands(view: &ClusterState, action: &Action) -> Vec<StepCommand> {
 pub fn kubectl_calls(view: &ClusterState, action: &Action) -> Vec<String> {
     (commands(view, action).into_iter())
         .filter_map(|command| match command {
-            StepCommand::Kubectl { arguments, .. } | StepCommand::Pause(arguments) => {
+            StepCommand::Kubectl { arguments, .. } | StepCommand::PauseGitOps(arguments) => {
                 Some(arguments[2..].join(" "))
             }
             _ => None,
@@ -319,7 +327,7 @@ pub fn force_leader_with_snapshot() -> Action {
     }
 }
 
-/// Every state in which a Pod can be slow.
+/// Every state of a Pod that Kubernetes may still be starting.
 pub fn slow_states() -> [PodState; 3] {
     [
         PodState::Unscheduled("Insufficient cpu".into()),
@@ -384,7 +392,7 @@ impl TestRescue {
     /// Advances the clock until the rescue stops waiting. Returns the elapsed seconds, and the
     /// resulting step or blocker.
     pub fn wait(&mut self) -> (i64, Result<RescueStep, Blocker>) {
-        let end = loop {
+        let result = loop {
             match next(&self.view, &self.request, &self.history) {
                 RescueDecision::Do(step) => break Ok(step),
                 RescueDecision::Stop(blocker) => break Err(blocker),
@@ -393,13 +401,13 @@ impl TestRescue {
             }
             self.view.now += SignedDuration::from_secs(1);
         };
-        (self.view.now.duration_since(ago(0)).as_secs(), end)
+        (self.view.now.duration_since(ago(0)).as_secs(), result)
     }
 
     /// Returns the next action and its loss, asserting that no wait precedes it.
     pub fn next_step(&mut self) -> Result<(Action, Loss), Needs> {
-        let (seconds, end) = self.wait();
-        let step = end.map_err(|blocker| blocker.needs)?;
+        let (seconds, result) = self.wait();
+        let step = result.map_err(|blocker| blocker.needs)?;
         assert_eq!(seconds, 0, "{step:?}");
         Ok((step.action, step.loss))
     }
@@ -422,8 +430,8 @@ pub fn outcome(view: &ClusterState) -> PlanOutcome {
 
 /// Returns the seconds until the rescue gives up without taking a step, and what it needs.
 pub fn gives_up(view: ClusterState) -> (i64, Needs) {
-    let (seconds, end) = TestRescue::of(&view).wait();
-    (seconds, end.unwrap_err().needs)
+    let (seconds, result) = TestRescue::of(&view).wait();
+    (seconds, result.unwrap_err().needs)
 }
 
 /// Returns the advice that is printed when the rescue gives up.
@@ -431,6 +439,7 @@ pub fn advice(view: &ClusterState) -> String {
     TestRescue::of(view).wait().1.unwrap_err().advice
 }
 
+/// A request with the flag for `consent`, if any.
 pub fn allowing(consent: Option<Consent>) -> RescueRequest {
     RescueRequest {
         allowed: consent.into_iter().collect(),

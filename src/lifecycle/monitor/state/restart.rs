@@ -6,7 +6,8 @@ use std::time::Duration;
 /// Holds a task's restart request until the rules evaluate it, and drops requests during backoff.
 #[derive(Default)]
 pub struct RestartGate {
-    /// How long this run must last before a restart that is subject to backoff.
+    /// How long the agent must have been running before it may be restarted. Some restart causes
+    /// ignore the backoff.
     backoff: Duration,
     request: Option<RestartCause>,
 }

@@ -16,10 +16,10 @@ impl Serving {
     }
 
     /// A server starts serving when it becomes ready. It stops after [`UNREADY_AFTER`] without
-    /// readiness, or as soon as it is unready and `must_leave` is set.
-    pub fn update(&mut self, now: Duration, is_ready: bool, must_leave: bool) {
+    /// readiness, or as soon as it is unready and `must_leave_services` is set.
+    pub fn update(&mut self, now: Duration, is_ready: bool, must_leave_services: bool) {
         self.unready.observe(now, !is_ready);
-        let is_tolerated = !must_leave && self.unready.duration() < UNREADY_AFTER;
+        let is_tolerated = !must_leave_services && self.unready.duration() < UNREADY_AFTER;
         self.is_serving = is_ready || self.is_serving && is_tolerated;
     }
 }

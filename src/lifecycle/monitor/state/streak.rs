@@ -26,9 +26,9 @@ impl Streak {
     /// The time from the first to the latest observation. It does not grow between observations,
     /// so no timeout expires while convene is unable to observe.
     pub fn duration(&self) -> Duration {
-        self.0
-            .as_ref()
-            .map_or(Duration::ZERO, |it| it.end.saturating_sub(it.start))
+        self.0.as_ref().map_or(Duration::ZERO, |streak| {
+            streak.end.saturating_sub(streak.start)
+        })
     }
 }
 

@@ -11,16 +11,17 @@ pub struct VoterHealth {
     result: Option<Result<String, Failure>>,
     /// Set if the most recent check was inconclusive.
     check_error: Option<Failure>,
+    /// The voter check was inconclusive.
     inconclusive: Streak,
     forwarding_error: Option<Failure>,
     /// Consul has dropped the leader from its server lookup, although gossip lists it as alive.
     leader_untracked: Streak,
     is_readiness_recorded: bool,
-    is_autopilot_attempted: bool,
+    is_autopilot_attempt_final: bool,
 }
 
 impl VoterHealth {
-    /// The result of the last conclusive check. It stays valid across inconclusive ones.
+    /// The result of the last conclusive check. An inconclusive check leaves it unchanged.
     pub fn result(&self) -> Option<&Result<String, Failure>> {
         self.result.as_ref()
     }
@@ -64,10 +65,10 @@ impl VoterHealth {
         self.is_readiness_recorded
     }
 
-    /// Whether the attempt to disable autopilot's cleanup has had a final result. An unknown ACL
-    /// token is not final, because the token may not have been created yet.
-    pub fn is_autopilot_attempted(&self) -> bool {
-        self.is_autopilot_attempted
+    /// Whether the attempt to disable autopilot's cleanup of dead servers has had a final result.
+    /// An unknown ACL token is not final, because the token may not have been created yet.
+    pub fn is_autopilot_attempt_final(&self) -> bool {
+        self.is_autopilot_attempt_final
     }
 
     pub fn mark_readiness_recorded(&mut self) {
@@ -75,7 +76,7 @@ impl VoterHealth {
     }
 
     pub fn record_autopilot_attempt(&mut self, is_token_unknown: bool) {
-        self.is_autopilot_attempted = !is_token_unknown;
+        self.is_autopilot_attempt_final = !is_token_unknown;
     }
 
     /// Adopts a success that an earlier `convene check` process persisted on the volume.
@@ -102,7 +103,8 @@ impl VoterHealth {
         error: Option<Failure>,
         is_leader_untracked: bool,
     ) {
-        // A failing request takes seconds, so a voter check may have succeeded in the meantime.
+        // A failing request takes seconds, so a voter check may have succeeded in the meantime. The
+        // error is then stale, and is dropped.
         let is_stale = self.is_verified();
         self.forwarding_error = error.filter(|_| !is_stale);
         self.leader_untracked

@@ -24,19 +24,19 @@ impl BlockDevice {
     /// The number of sectors written by completed requests. `None` if the kernel has no counter for
     /// this device, as with NFS, ZFS and btrfs.
     pub fn sectors_written(self) -> Option<u64> {
-        self.find_in(&fs::read_to_string("/proc/diskstats").ok()?)
+        self.parse_sectors_written(&fs::read_to_string("/proc/diskstats").ok()?)
     }
 
     /// See <https://docs.kernel.org/admin-guide/iostats.html> for the format.
-    fn find_in(self, diskstats: &str) -> Option<u64> {
-        const SECTORS_WRITTEN: usize = 9;
+    fn parse_sectors_written(self, diskstats: &str) -> Option<u64> {
+        const SECTORS_WRITTEN_FIELD: usize = 9;
         diskstats.lines().find_map(|line| {
             let field = |index| line.split_whitespace().nth(index)?.parse::<u64>().ok();
             if (field(0)?, field(1)?) != (self.major, self.minor) {
                 return None;
             }
             // The counter stays at zero if I/O accounting is disabled for the device.
-            field(SECTORS_WRITTEN).filter(|sectors| *sectors > 0)
+            field(SECTORS_WRITTEN_FIELD).filter(|sectors| *sectors > 0)
         })
     }
 }
@@ -59,7 +59,11 @@ mod tests {
             (0, 254, None),
         ] {
             let device = BlockDevice { major, minor };
-            assert_eq!(device.find_in(diskstats), expected, "{device:?}");
+            assert_eq!(
+                device.parse_sectors_written(diskstats),
+                expected,
+                "{device:?}"
+            );
         }
     }
 }

@@ -182,12 +182,12 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
         .collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
-        _ if view.can_be_led_by(&with_data) && view.servers.is_none() => Err(
+        _ if view.are_enough_to_elect(&with_data) && view.servers.is_none() => Err(
             "enough Raft peers have data to elect one if all of them are voters, but convene \
              cannot read their voter status. With ACLs, that needs a token"
                 .to_owned(),
         ),
-        _ if view.can_be_led_by(&with_data) => {
+        _ if view.are_enough_to_elect(&with_data) => {
             Err("enough voters have data to elect one".to_owned())
         }
         [first, ref others @ ..]

@@ -2,6 +2,9 @@
 
 use crate::problems::fixtures::*;
 
+/// Serf's member status `failed`.
+const FAILED: u8 = 4;
+
 pub const CASES: &[CheckCase] = &[
     (
         "TwoClusters",
@@ -43,7 +46,7 @@ pub const CASES: &[CheckCase] = &[
             never_bootstrapped(view, 3);
             for server in &mut view.servers {
                 let agent = std::mem::take(&mut server.agent);
-                waiting(server, JUST_NOW, Reason::PeerUnknown);
+                set_waiting(server, JUST_NOW, Reason::PeerUnknown);
                 server.agent = agent;
             }
         },
@@ -62,25 +65,25 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "DeadVoter",
-        |view| replaced_voter(view, "consul-server-1"),
+        |view| add_dead_voter(view, "consul-server-1"),
         |view| {
             // The missing voter may be the stopped server, which can return.
-            replaced_voter(view, "consul-server-1");
-            agents(view).for_each(|agent| agent.members.as_mut().unwrap()[1].status = 4);
+            add_dead_voter(view, "consul-server-1");
+            agents(view).for_each(|agent| agent.members.as_mut().unwrap()[1].status = FAILED);
         },
     ),
     (
         "DeadVoter",
-        |view| replaced_voter(view, "(unknown)"),
+        |view| add_dead_voter(view, "(unknown)"),
         |view| {
-            replaced_voter(view, "(unknown)");
+            add_dead_voter(view, "(unknown)");
             agents(view).for_each(|agent| agent.members.as_mut().unwrap().truncate(2));
         },
     ),
-    ("DeadNonVoter", replaced_non_voter, |view| {
+    ("DeadNonVoter", add_dead_non_voter, |view| {
         // The peer may be the stopped server, which can return.
-        replaced_non_voter(view);
-        agents(view).for_each(|agent| agent.members.as_mut().unwrap()[1].status = 4);
+        add_dead_non_voter(view);
+        agents(view).for_each(|agent| agent.members.as_mut().unwrap()[1].status = FAILED);
     }),
     (
         "VoterMissing",
@@ -90,18 +93,18 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "AutopilotCleanup",
-        |view| cleanup(view, true),
+        |view| enable_autopilot_cleanup(view, true),
         |view| {
-            // Autopilot never removes the leader.
+            // With a single server, cleanup is harmless: autopilot never removes the leader.
             *view = deploy_server(1);
-            cleanup(view, true);
+            enable_autopilot_cleanup(view, true);
         },
     ),
     (
         "AutopilotCleanup",
-        |view| cleanup(view, true),
-        // Only autopilot can remove a server here.
-        |view| cleanup(view, false),
+        |view| enable_autopilot_cleanup(view, true),
+        // convene cannot remove peers here, so autopilot's cleanup is needed.
+        |view| enable_autopilot_cleanup(view, false),
     ),
     (
         "WritesFail",
@@ -117,7 +120,7 @@ pub const CASES: &[CheckCase] = &[
         "LocksWithClients",
         |view| {
             runtime_config(view, 0).suspicion_mult = Some(30);
-            runtime_config(view, 0).alive = Some(4);
+            runtime_config(view, 0).alive_members = Some(4);
         },
         |view| runtime_config(view, 0).suspicion_mult = Some(30),
     ),
@@ -143,7 +146,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            args(view, &["agent", "-bootstrap-expect=5"]);
+            set_args(view, &["agent", "-bootstrap-expect=5"]);
             agents(view).for_each(|agent| *agent = AgentState::default());
         },
         r#"["agent","-bootstrap-expect=3"]"#,
@@ -161,12 +164,12 @@ fn make_pending(view: &mut ClusterState, number: usize) {
     view.servers[number].agent = Known::default();
 }
 
-fn replaced_non_voter(view: &mut ClusterState) {
-    replaced_voter(view, "(unknown)");
+fn add_dead_non_voter(view: &mut ClusterState) {
+    add_dead_voter(view, "(unknown)");
     agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[3].voter = false);
 }
 
-fn replaced_voter(view: &mut ClusterState, node: &str) {
+fn add_dead_voter(view: &mut ClusterState, node: &str) {
     agents(view).for_each(|agent| {
         let mut voter = agent.raft.as_ref().unwrap()[0].clone();
         (voter.id, voter.node) = ("gone".to_owned(), node.to_owned());
@@ -199,7 +202,7 @@ fn reports_unreachable_bootstrap_expect() {
 
 #[test]
 fn slow_pods_show_events_instead_of_suggesting_rescue() {
-    for (created, is_advised) in [
+    for (created, suggests_rescue) in [
         (JUST_NOW, false),
         (TWO_MINUTES_AGO, false),
         (LONG_AGO, true),
@@ -207,7 +210,7 @@ fn slow_pods_show_events_instead_of_suggesting_rescue() {
         let mut view = deploy_server(3);
         lose_leader(&mut view);
         for number in 1..3 {
-            replace(
+            replace_pod(
                 &mut view,
                 number,
                 created,
@@ -216,7 +219,7 @@ fn slow_pods_show_events_instead_of_suggesting_rescue() {
             );
         }
         assert_eq!(reasons(&view)[0], "QuorumLost");
-        assert_eq!(advises(&view, RESCUE), is_advised, "{created}");
+        assert_eq!(advises(&view, RESCUE), suggests_rescue, "{created}");
         assert!(show::report(&view, &examine(&view)).contains("AttachVolume"));
     }
 }

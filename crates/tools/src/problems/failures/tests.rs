@@ -14,10 +14,10 @@ pub const CASES: &[CheckCase] = &[
     (
         "NotStoring",
         |view| {
-            view.servers[0].disk_wait = Some(10);
+            view.servers[0].disk_wait_seconds = Some(10);
             (0..3).for_each(|number| agent(view, number).commits = None);
         },
-        |view| view.servers[0].disk_wait = Some(2),
+        |view| view.servers[0].disk_wait_seconds = Some(2),
     ),
     (
         "CertificateRejected",
@@ -46,8 +46,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "DiskFull",
-        |view| disk(view, 1).used = Some(100),
-        |view| disk(view, 1).used = None,
+        |view| disk(view, 1).used_percent = Some(100),
+        |view| disk(view, 1).used_percent = None,
     ),
     (
         "DiskFull",
@@ -67,8 +67,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "DiskNearlyFull",
-        |view| disk(view, 1).used = Some(90),
-        |view| disk(view, 1).used = Some(89),
+        |view| disk(view, 1).used_percent = Some(90),
+        |view| disk(view, 1).used_percent = Some(89),
     ),
     (
         "CertificateRejected",
@@ -77,13 +77,13 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "CertificateEnds",
-        |view| certificate(view, "312h", "8760h"),
-        |view| certificate(view, "360h", "8760h"),
+        |view| set_certificate(view, "312h", "8760h"),
+        |view| set_certificate(view, "360h", "8760h"),
     ),
     (
         "CertificateEnds",
-        |view| certificate(view, "9m", "10m"),
-        |view| certificate(view, "8h", "24h"),
+        |view| set_certificate(view, "9m", "10m"),
+        |view| set_certificate(view, "8h", "24h"),
     ),
     (
         "AuthorityEnds",
@@ -144,7 +144,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            claim(view, json!({}));
+            add_claim(view, json!({}));
             let size = json!({"spec": {"resources": {"requests": {"storage": "10Gi"}}}});
             merge(&mut known(&mut view.objects.claims)[0], &size);
             let name = "data-consul-server-0".to_owned();
@@ -152,14 +152,14 @@ pub const FIXES: &[FixCase] = &[
                 name,
                 ..Claim::default()
             });
-            disk(view, 0).used = Some(100);
+            disk(view, 0).used_percent = Some(100);
         },
         r#""storage":"20Gi""#,
     ),
 ];
 
-/// Logs a failed vote request to `to`, in a cluster whose servers all started long ago.
-fn vote_fails(view: &mut ClusterState, to: &str) {
+/// Logs a failed vote request to `dialed_ip`, in a cluster whose servers all started long ago.
+fn vote_fails(view: &mut ClusterState, dialed_ip: &str) {
     lose_leader(view);
     view.servers
         .iter_mut()
@@ -167,7 +167,7 @@ fn vote_fails(view: &mut ClusterState, to: &str) {
     let target = address(2);
     let line = format!(
         "[ERROR] agent.server.raft: failed to make requestVote RPC: target=\"{{Voter a {target}}}\" \
-         error=\"dial tcp 10.244.0.1:0->{to}:8300: i/o timeout\""
+         error=\"dial tcp 10.244.0.1:0->{dialed_ip}:8300: i/o timeout\""
     );
     log_at(view, &[JUST_NOW], &line);
 }
@@ -183,7 +183,7 @@ fn probe_fails(view: &mut ClusterState, time: &str) {
 
 #[test]
 fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
-    let deleted = |view: &ClusterState| {
+    let deleted_pods = |view: &ClusterState| {
         let fix = findings(view).remove(0).1.fix;
         fix.split_once("delete pod ").unwrap().1.to_owned()
     };
@@ -192,7 +192,7 @@ fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
         &mut view,
         "error getting server health: x509: unknown authority",
     );
-    assert_eq!(deleted(&view), "consul-server-1");
+    assert_eq!(deleted_pods(&view), "consul-server-1");
     for server in &mut view.servers {
         server.settings.servers_tls = Some(convene_consul::access::Tls {
             cert_file: Some(format!("/{}.pem", server.name).into()),
@@ -200,7 +200,7 @@ fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
         });
     }
     (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
-    assert_eq!(deleted(&view), "consul-server-2");
+    assert_eq!(deleted_pods(&view), "consul-server-2");
     let fix = findings(&view).remove(0).1.fix;
     assert!(fix.contains("/consul-server-2.pem") && !fix.contains("/consul-server-0.pem"));
 }
@@ -209,7 +209,7 @@ fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
 fn server_that_is_not_persisting_reduces_failure_tolerance() {
     let changes: [ViewMutation; 2] = [
         |view| view.servers[2].is_stalled = true,
-        |view| view.servers[2].disk_wait = Some(10),
+        |view| view.servers[2].disk_wait_seconds = Some(10),
     ];
     for change in changes {
         let mut view = deploy_server(3);
@@ -243,7 +243,7 @@ fn closed_port_is_reported_only_for_a_current_address() {
         fix.contains(r#""ingress":[{"ports":[{"port":80}]},{"from":"#),
         "{fix}"
     );
-    // That server had not started yet.
+    // The error is expected if the target server had only just started.
     view.servers[2].started = JUST_NOW.parse().ok();
     assert_eq!(reasons(&view), ["NoLeader"]);
 }
@@ -251,7 +251,7 @@ fn closed_port_is_reported_only_for_a_current_address() {
 #[test]
 fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
     let mut view = deploy_server(3);
-    liveness(&mut view, &["consul", "operator", "raft", "list-peers"]);
+    set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
     probe_fails(&mut view, JUST_NOW);
     assert_eq!(reasons(&view), ["LivenessProbe"]);
     let message = "Liveness probe failed: Unexpected response code: 403 (Permission denied)";
@@ -261,7 +261,7 @@ fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
 }
 
 /// Gives server 1 a certificate that expires after `remaining`, out of a total `lifetime`.
-fn certificate(view: &mut ClusterState, remaining: &str, lifetime: &str) {
+fn set_certificate(view: &mut ClusterState, remaining: &str, lifetime: &str) {
     let remaining: k8s_openapi::jiff::SignedDuration = remaining.parse().unwrap();
     disk(view, 1).certificate_expiry = Some(view.now + remaining);
     disk(view, 1).certificate_lifetime = lifetime.parse().ok();

@@ -57,8 +57,8 @@ pub const CASES: &[CheckCase] = &[
         |view| *view = example(INIT, &[SHORT_GRACE_PERIOD, (SELECTOR, "static:a,b,c")]),
         |view| *view = example(INIT, &[SHORT_GRACE_PERIOD]),
     ),
-    ("TokenMissing", acls, |view| {
-        acls(view);
+    ("TokenMissing", enable_acls, |view| {
+        enable_acls(view);
         set_variable(view, "CONSUL_HTTP_TOKEN", "s3cret");
     }),
     (
@@ -77,7 +77,7 @@ pub const CASES: &[CheckCase] = &[
 fn use_init_with_flag(view: &mut ClusterState, flag: &str) {
     let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
     view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
-    args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
+    set_args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 
 /// Returns the state of a cluster that runs this manifest, after applying `changes` to it.
@@ -92,7 +92,7 @@ pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
         let matching = objects.iter().filter(move |object| object["kind"] == kind);
         matching.cloned()
     };
-    running(
+    healthy_cluster(
         of_kind("StatefulSet").next().unwrap(),
         of_kind("Service").map(typed).collect(),
         of_kind("PodDisruptionBudget").map(typed).collect(),
@@ -302,7 +302,7 @@ fn missing_token_is_reported_with_and_without_a_user_token() {
         (
             |view| {
                 agents(view)
-                    .for_each(|agent| (agent.runtime_config, agent.is_denied) = (None, true))
+                    .for_each(|agent| (agent.runtime_config, agent.is_write_denied) = (None, true))
             },
             true,
         ),
@@ -321,7 +321,7 @@ fn missing_token_is_reported_with_and_without_a_user_token() {
     for (number, (change, expect_finding)) in cases.into_iter().enumerate() {
         for manifest in [RUN, INIT] {
             let mut view = example(manifest, &[]);
-            acls(&mut view);
+            enable_acls(&mut view);
             change(&mut view);
             let has_finding = reasons(&view).contains(&"TokenMissing");
             assert_eq!(has_finding, expect_finding, "case {number}");
@@ -333,7 +333,7 @@ fn missing_token_is_reported_with_and_without_a_user_token() {
 fn without_a_token_a_rollout_needs_min_ready_seconds() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[]);
-        acls(&mut view);
+        enable_acls(&mut view);
         assert_eq!(reasons(&view), ["TokenMissing", "ReadinessProbe"]);
         assert!(findings(&view)[1].1.fix.contains(r#""minReadySeconds":30"#));
         view.objects.stateful_set.min_ready_seconds = Some(30);
@@ -350,7 +350,7 @@ fn token_fix_patches_each_container_and_suggests_run_for_init_and_exec() {
         (INIT, &[], 2, true),
     ] {
         let mut view = example(manifest, changes);
-        acls(&mut view);
+        enable_acls(&mut view);
         let fix = findings(&view).remove(0).1.fix;
         let patch = fix.split('\'').nth(1).unwrap();
         assert_eq!(patch.matches("CONSUL_HTTP_TOKEN_FILE").count(), containers);

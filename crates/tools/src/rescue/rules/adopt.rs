@@ -24,13 +24,13 @@ pub fn adopt(situation: &Situation) -> RuleResult {
     if clusters.len() < 2 {
         return Ok(Vec::new());
     }
-    let groups: Vec<_> = clusters
+    let cluster_names: Vec<_> = clusters
         .iter()
         .map(|cluster| names(cluster.iter().copied()))
         .collect();
     let problem = format!(
         "the servers have data from several clusters ({})",
-        groups.join("; ")
+        cluster_names.join("; ")
     );
     if view.all().any(Server::uses_convene) {
         return Err(Blocker::needs_operator(
@@ -44,8 +44,8 @@ pub fn adopt(situation: &Situation) -> RuleResult {
             .iter()
             .filter(|server| server.agent.get().is_none()),
     )?;
-    // An unresponsive server may lead the servers whose data is replaced, even if it was declared
-    // lost.
+    // Stop if a running server is unresponsive, even if it was declared lost: it may be the leader
+    // of the servers whose data is about to be replaced.
     if let Some(server) = view
         .all()
         .find(|server| server.agent.get().is_none() && !server.is_down())
@@ -54,13 +54,13 @@ pub fn adopt(situation: &Situation) -> RuleResult {
         let advice = "Cannot determine which cluster this server belongs to. Restart it.";
         return Err(Blocker::needs_operator(problem, advice).with_timeout(60, Needs::Operator));
     }
-    let Some(kept) = choose(situation, &clusters) else {
-        return Err(operator_choice(situation, &problem, &clusters));
+    let Some(kept_index) = choose_survivor(situation, &clusters) else {
+        return Err(operator_choice_blocker(situation, &problem, &clusters));
     };
-    let survivor = clusters.remove(kept);
-    let stopped = servers_to_suspend(situation, &problem, &clusters)?;
-    let foreign = clusters.concat();
-    foreign
+    let survivor = clusters.remove(kept_index);
+    let to_suspend = servers_to_suspend(situation, &problem, &clusters)?;
+    let discarded_servers = clusters.concat();
+    discarded_servers
         .iter()
         .try_for_each(|server| require_restartable(server))?;
     let leader = survivor
@@ -69,7 +69,7 @@ pub fn adopt(situation: &Situation) -> RuleResult {
     let source = leader.map_or_else(|| situation.newest(&survivor), |leader| Ok(*leader))?;
     if let Some(size) = source.disk.get().and_then(|disk| disk.raft_size) {
         let why = format!("it receives a copy of the data of {}", source.name);
-        for server in &foreign {
+        for server in &discarded_servers {
             require_space(server, size, &why)?;
         }
     }
@@ -77,12 +77,12 @@ pub fn adopt(situation: &Situation) -> RuleResult {
         "{problem}. The others receive a copy of the data of {}, and their own data is moved aside",
         source.name
     );
-    let (servers, source) = (server_names(foreign), source.name.clone());
+    let (servers, source) = (server_names(discarded_servers), source.name.clone());
     let loss = Loss::Cluster(servers.clone());
     Ok(vec![
         Action::Adopt {
             servers,
-            stopped,
+            to_suspend,
             source,
         }
         .because(reason)
@@ -92,71 +92,76 @@ pub fn adopt(situation: &Situation) -> RuleResult {
 
 /// Returns the index of the cluster to keep, if all others may be discarded. If all are empty,
 /// keeps the one with the most servers.
-fn choose(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
+fn choose_survivor(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
     let is_declared_lost = |cluster: &[&Server]| {
         cluster
             .iter()
             .all(|server| situation.is_declared_lost(server))
     };
-    let (kept, _) = clusters
+    let (kept_index, _) = clusters
         .iter()
         .enumerate()
-        .filter(|(kept, survivor)| {
+        .filter(|(kept_index, survivor)| {
             let mut others = clusters
                 .iter()
                 .enumerate()
-                .filter(|(index, _)| index != kept);
+                .filter(|(index, _)| index != kept_index);
             !is_declared_lost(survivor)
                 && others.all(|(_, other)| {
                     is_declared_lost(other) || may_discard(situation, other, survivor)
                 })
         })
         .min_by_key(|(_, survivor)| Reverse(survivor.len()))?;
-    Some(kept)
+    Some(kept_index)
 }
 
 /// Whether a cluster may be discarded even though `--lost` does not list its servers.
 fn may_discard(situation: &Situation, cluster: &[&Server], survivor: &[&Server]) -> bool {
-    // After a recovery, two clusters share an ID, and the emptier one may be the current one.
-    if id(cluster).is_some() && id(cluster) == id(survivor) {
+    // Two clusters share an ID if old disks came back after a recovery. The one with less data may
+    // then be the current one, so never discard it automatically.
+    if cluster_id(cluster).is_some() && cluster_id(cluster) == cluster_id(survivor) {
         return false;
     }
-    let Some(own) = stored(cluster) else {
+    let Some(counts) = data_counts(cluster) else {
         return false;
     };
-    own.is_empty()
+    counts.is_empty()
         || situation
             .request
             .allowed
             .contains(&Consent::LoseSmallerCluster)
-            && stored(survivor).is_some_and(|survivor| own.is_smaller_than(&survivor))
+            && data_counts(survivor).is_some_and(|survivor| counts.is_smaller_than(&survivor))
 }
 
-fn id<'a>(cluster: &[&'a Server]) -> Option<&'a String> {
+fn cluster_id<'a>(cluster: &[&'a Server]) -> Option<&'a String> {
     cluster
         .iter()
         .find_map(|server| server.agent.get()?.cluster_id.as_ref())
 }
 
-fn stored(cluster: &[&Server]) -> Option<DataCounts> {
-    cluster.iter().find_map(|server| server.stored)
+fn data_counts(cluster: &[&Server]) -> Option<DataCounts> {
+    cluster.iter().find_map(|server| server.data_counts)
 }
 
 /// Returns a blocker that describes each cluster, with the command that keeps it.
-fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server>]) -> Blocker {
+fn operator_choice_blocker(
+    situation: &Situation,
+    problem: &str,
+    clusters: &[Vec<&Server>],
+) -> Blocker {
     let mut advice = "Only you can decide which data to keep. Each command prints a plan that \
                       saves all clusters and then keeps one:"
         .to_owned();
-    for (kept, cluster) in clusters.iter().enumerate() {
-        let content = match stored(cluster) {
-            Some(stored) => stored.to_string(),
+    for (kept_index, cluster) in clusters.iter().enumerate() {
+        let content = match data_counts(cluster) {
+            Some(counts) => counts.to_string(),
             None if cluster.iter().any(|server| server.reports_leader()) => {
                 "contents unknown; with ACLs, reading them needs its management token".to_owned()
             }
             None => "contents unknown, because it has no leader".to_owned(),
         };
         let mut others = clusters.to_vec();
-        others.remove(kept);
+        others.remove(kept_index);
         advice += &format!(
             "\nTo keep {} ({content}):\n   {} --lost={}",
             names(cluster.iter().copied()),
@@ -164,11 +169,14 @@ fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server
             server_names(others.concat()).join(",")
         );
     }
-    // A cluster that has just started needs time to elect a leader that can be queried.
-    let is_counted = clusters.iter().all(|cluster| stored(cluster).is_some());
+    // If a cluster's contents are unknown, wait longer: it may have just started, and can be
+    // queried only once it has elected a leader.
+    let all_counts_known = clusters
+        .iter()
+        .all(|cluster| data_counts(cluster).is_some());
     Blocker::needs_operator(problem, advice)
         // Two seconds are enough to confirm the problem with another view.
-        .with_timeout(if is_counted { 2 } else { 15 }, Needs::Operator)
+        .with_timeout(if all_counts_known { 2 } else { 15 }, Needs::Operator)
 }
 
 /// Returns the servers that must be suspended before any of them receives new data. Otherwise the
@@ -176,10 +184,12 @@ fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server
 fn servers_to_suspend(
     situation: &Situation,
     problem: &str,
-    foreign: &[Vec<&Server>],
+    discarded_clusters: &[Vec<&Server>],
 ) -> Result<Vec<String>, Blocker> {
-    let shared = foreign.iter().filter(|cluster| cluster.len() > 1);
-    let servers: Vec<_> = shared.flatten().copied().collect();
+    let multi_server_clusters = discarded_clusters
+        .iter()
+        .filter(|cluster| cluster.len() > 1);
+    let servers: Vec<_> = multi_server_clusters.flatten().copied().collect();
     if servers.iter().all(|server| !server.is_pid_1) {
         return Ok(server_names(servers));
     }
@@ -204,7 +214,7 @@ pub fn require_restartable(server: &Server) -> Result<(), Blocker> {
             format!("cannot access the files of {}: {why}", server.name),
             "",
         )
-        .with_timeout(30, Needs::Access),
+        .with_timeout(30, Needs::Connectivity),
         None => Blocker::needs_operator(
             format!(
                 "the data of {} would not survive a restart of its container",
@@ -236,10 +246,10 @@ mod tests {
     use crate::cluster::WriteAvailability;
     use crate::rescue::fixtures::*;
 
-    fn adopt(servers: &[usize], stopped: &[usize], source: usize) -> PlanOutcome {
+    fn adopt_plan(servers: &[usize], to_suspend: &[usize], source: usize) -> PlanOutcome {
         let adopt = Action::Adopt {
             servers: names(servers),
-            stopped: names(stopped),
+            to_suspend: names(to_suspend),
             source: name(source),
         };
         Ok(vec![save(&[0, 1, 2]), adopt])
@@ -252,25 +262,25 @@ mod tests {
             (|view| isolate(view, &[0])) as fn(&mut ClusterState),
             |view| agent(view, 0).last_log = Some((9, 999)),
             |view| agent(view, 0).cluster_id = None,
-            |view| view.servers[1].stored = None,
+            |view| view.servers[1].data_counts = None,
             // If both clusters are empty, the one with more servers is kept.
-            |view| view.servers[1].stored = stored(0, 0),
+            |view| view.servers[1].data_counts = stored(0, 0),
         ] {
             assert_eq!(
                 outcome(&changed(two_clusters(), change)),
-                adopt(&[0], &[], 1)
+                adopt_plan(&[0], &[], 1)
             );
         }
         // Old disks came back after a recovery, and all KV entries may have been deleted since.
-        let returned = changed(two_clusters(), |view| {
+        let same_cluster_id = changed(two_clusters(), |view| {
             agent(view, 0).cluster_id = Some("c1".into())
         });
-        assert_eq!(outcome(&returned), Err(Needs::Operator));
+        assert_eq!(outcome(&same_cluster_id), Err(Needs::Operator));
     }
 
     #[test]
     fn operator_chooses_between_two_clusters_with_data() {
-        let smaller = allowing(Some(Consent::LoseSmallerCluster));
+        let allow_smaller = allowing(Some(Consent::LoseSmallerCluster));
         for (stray, main, is_smaller) in [
             (stored(1, 0), stored(50, 0), true),
             (stored(0, 1), stored(50, 1), true),
@@ -281,27 +291,32 @@ mod tests {
             (stored(1, 0), None, false),
         ] {
             let mut view = two_clusters();
-            (view.servers[0].stored, view.servers[1].stored) = (stray, main);
+            (view.servers[0].data_counts, view.servers[1].data_counts) = (stray, main);
             assert_eq!(outcome(&view), Err(Needs::Operator), "{stray:?} {main:?}");
-            let both = ["--lost=consul-0\n", "--lost=consul-1,consul-2\n"];
+            let both_choices = ["--lost=consul-0\n", "--lost=consul-1,consul-2\n"];
             assert!(
-                both.iter()
+                both_choices
+                    .iter()
                     .all(|flag| (advice(&view) + "\n").contains(flag))
             );
-            assert_eq!(outcome_of(&view, &lost(&[0])), adopt(&[0], &[], 1));
+            assert_eq!(outcome_of(&view, &lost(&[0])), adopt_plan(&[0], &[], 1));
             let expected = if is_smaller {
-                adopt(&[0], &[], 1)
+                adopt_plan(&[0], &[], 1)
             } else {
                 Err(Needs::Operator)
             };
-            assert_eq!(outcome_of(&view, &smaller), expected, "{stray:?} {main:?}");
+            assert_eq!(
+                outcome_of(&view, &allow_smaller),
+                expected,
+                "{stray:?} {main:?}"
+            );
         }
     }
 
     #[test]
     fn suspends_all_agents_of_a_cluster_before_replacing_data() {
         let (mut view, request) = (two_clusters(), lost(&[1, 2]));
-        assert_eq!(outcome_of(&view, &request), adopt(&[1, 2], &[1, 2], 0));
+        assert_eq!(outcome_of(&view, &request), adopt_plan(&[1, 2], &[1, 2], 0));
         let calls = kubectl_calls(&view, &outcome_of(&view, &request).unwrap()[1]);
         let last_stop = calls.iter().rposition(|call| call.contains("kill -STOP"));
         let first_move = calls.iter().position(|call| call.contains("mv raft "));
@@ -310,18 +325,19 @@ mod tests {
         assert_eq!(outcome_of(&view, &request), Err(Needs::Operator));
         // A single-server cluster has no peers that must be suspended first.
         view.servers[0].is_pid_1 = true;
-        assert_eq!(outcome(&view), adopt(&[0], &[], 1));
+        assert_eq!(outcome(&view), adopt_plan(&[0], &[], 1));
     }
 
     #[test]
     fn server_that_received_a_copy_is_not_fenced() {
         let mut rescue = TestRescue::with(&leaderless(3), &lost(&[1, 2]));
-        for action in adopt(&[1, 2], &[], 0).unwrap() {
+        for action in adopt_plan(&[1, 2], &[], 0).unwrap() {
             rescue.history.record_attempt(action, None, ago(60));
         }
         for number in 1..3 {
             let server = &mut rescue.view.servers[number];
-            // With equal logs, the lowest node ID would be chosen.
+            // With equal logs, the lowest node ID wins. Give the copies the lowest IDs, to show
+            // that the original is chosen anyway.
             (server.node_id, server.addresses) =
                 (Some(format!("-{number}")), vec![ip(number + 10)]);
             server.settings.bootstraps_alone = true;

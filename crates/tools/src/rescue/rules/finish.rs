@@ -14,7 +14,8 @@ use convene_consul::survivors::OldVolume;
 
 /// The Serf status of a failed member.
 const SERF_FAILED: u8 = 4;
-/// Problems with which Consul may work briefly and then fail again.
+/// Problems that count as unhealthy even while Consul accepts writes, because they will make it
+/// fail again.
 const RECURRING_PROBLEMS: [Problem; 4] = [
     Problem::DiskFull,
     Problem::LogSealed,
@@ -57,8 +58,8 @@ pub fn health_problems(view: &ClusterState, history: &RescueHistory) -> Vec<Stri
     problems.extend(
         RECURRING_PROBLEMS
             .iter()
-            .filter(|cause| is_found(view, **cause))
-            .map(|cause| format!("{cause:?} was detected")),
+            .filter(|problem| is_found(view, **problem))
+            .map(|problem| format!("{problem:?} was detected")),
     );
     problems
 }
@@ -69,8 +70,8 @@ fn is_unscheduled(server: &Server) -> bool {
 
 /// Returns the reason why a server is unhealthy even though Consul accepts writes, if any.
 fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server) -> Option<String> {
-    let never_votes = server.tag("read_replica").or(server.tag("nonvoter"));
-    if !view.votes(server) && never_votes.is_none() {
+    let non_voter_tag = server.tag("read_replica").or(server.tag("nonvoter"));
+    if !view.votes(server) && non_voter_tag.is_none() {
         return Some(view.role_text(server));
     }
     let catalog = view
@@ -78,15 +79,16 @@ fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server)
         .and_then(|leader| leader.agent.get()?.catalog.as_ref());
     let address = server.addresses.first().map(ToString::to_string);
     // After changing the template, wait for Kubernetes to roll out the remaining Pods.
-    let rolls_out = history.has_milestone(Milestone::Expect)
+    let awaits_rollout = history.has_milestone(Milestone::BootstrapExpect)
         && !view.rollout.is_manual
         && !view.rollout.has_partition;
     let text = if server.agent.get()?.commits != Some(true) {
         "cannot commit writes"
     } else if !server.is_ready || server.state != PodState::Running {
         "is not ready"
-    } else if catalog.is_some_and(|all| {
-        all.iter()
+    } else if catalog.is_some_and(|nodes| {
+        nodes
+            .iter()
             .all(|node| Some(&node.address) != address.as_ref())
     }) {
         "is not in Consul's DNS"
@@ -95,7 +97,7 @@ fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server)
         .any(|(_, agent)| lists_as_failed(agent, server))
     {
         "is listed as failed in another server's gossip pool"
-    } else if rolls_out && server.revision != view.rollout.newest {
+    } else if awaits_rollout && server.revision != view.rollout.newest {
         "runs an outdated revision"
     } else {
         return None;
@@ -122,28 +124,29 @@ fn replaced_voters(view: &ClusterState) -> impl Iterator<Item = Voter> {
 fn can_remove_voter(view: &ClusterState, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
-    let responding = voters.iter().filter(|voter| {
+    let responding_voters = voters.iter().filter(|voter| {
         view.all()
             .any(|server| server.reports_leader() && voter.reaches(server))
     });
-    is_majority(responding.count(), voters.len())
+    is_majority(responding_voters.count(), voters.len())
 }
 
 fn has_other_id(server: &Server, id: Option<&String>) -> bool {
     id.zip(server.node_id.as_ref())
-        .is_some_and(|(id, own)| id != own && !id.is_empty())
+        .is_some_and(|(id, node_id)| id != node_id && !id.is_empty())
 }
 
-/// Saves the data and stops if a disk is full. No action fixes that, and most would write to the
-/// disk.
+/// Saves the data and stops the rescue if a disk is full. No action frees space, and most would
+/// write to the disk. Does not apply if Consul accepts writes and a server was declared lost, so
+/// that a later rule can empty that server.
 pub fn full_disk(situation: &Situation) -> RuleResult {
-    let is_declared_lost = situation
+    let is_any_declared_lost = situation
         .view
         .servers
         .iter()
         .any(|server| situation.is_declared_lost(server));
     if !is_found(situation.view, Problem::DiskFull)
-        || is_declared_lost && situation.view.accepts_writes()
+        || is_any_declared_lost && situation.view.accepts_writes()
     {
         return Ok(Vec::new());
     }
@@ -154,9 +157,13 @@ pub fn full_disk(situation: &Situation) -> RuleResult {
             "Free up space as described above. Then run the rescue again: it restarts the agents \
              that need it.",
         );
-        // A logged error counts for a minute, even if space has been freed since. Wait slightly
-        // longer than that.
-        let mut disks = situation.view.servers.iter().map(|it| it.disk.get());
+        // If all disks have room again, the finding comes from a logged error, which is reported
+        // for a minute. Wait slightly longer than that, so that it can expire.
+        let mut disks = situation
+            .view
+            .servers
+            .iter()
+            .map(|server| server.disk.get());
         if disks.all(|disk| disk.and_then(DiskState::has_room) == Some(true)) {
             return Err(blocker.with_timeout(70, Needs::Operator));
         }
@@ -188,7 +195,7 @@ pub fn clean_up(situation: &Situation) -> RuleResult {
         if catalog.any(|node| node.node == server.node_name && has_other_id(server, Some(&node.id)))
         {
             let reason = format!("Consul's DNS returns the lost predecessor of {name}: replace it");
-            steps.push(Action::Register(name).because(reason));
+            steps.push(Action::ReplaceCatalogEntry(name).because(reason));
         }
     }
     for Voter { id, address, .. } in
@@ -212,11 +219,11 @@ pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
     let Some(leader) = view.leader() else {
         return Ok(Vec::new());
     };
-    let found = servers_not_tracking_leader(view)
+    let follower = servers_not_tracking_leader(view)
         .into_iter()
         .filter(|server| server.lists_as_alive(leader) == Some(true) && can_restart(server))
         .find(|server| !view.votes(server) || view.failure_tolerance() > Some(0));
-    Ok(Vec::from_iter(found.map(|server| {
+    Ok(Vec::from_iter(follower.map(|server| {
         Action::Restart(vec![server.name.clone()]).because(format!(
             "{} cannot forward requests to the leader: restart its agent",
             server.name
@@ -231,7 +238,7 @@ pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
 /// keep returning. A leader that runs convene removes those itself, so it is skipped.
 pub fn reset_token(situation: &Situation) -> RuleResult {
     let is_denied = situation.view.leader().is_some_and(|leader| {
-        !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_denied)
+        !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_write_denied)
     });
     let has_token = situation.request.has_token
         || situation

@@ -25,7 +25,7 @@ fn keeps_lost_voter_while_quorum_depends_on_its_replacement() {
 
 #[test]
 fn full_disk_is_saved_but_never_written_to() {
-    let view = changed(two_disks_lost(), |view| disk(view, 0).used = Some(100));
+    let view = changed(two_disks_lost(), |view| disk(view, 0).used_percent = Some(100));
     assert_eq!(outcome(&view), Ok(vec![save(&[0])]));
     let after_save = TestRescue::of(&view).succeeded(save(&[0])).outcome();
     assert_eq!(after_save, Err(Needs::Operator));
@@ -41,7 +41,10 @@ fn cleans_up_after_lost_servers() {
         address: "10.0.0.7".into(),
     };
     let view = changed(healthy(3), |view| agent(view, 0).catalog = Some(vec![node]));
-    assert_eq!(outcome(&view), Ok(vec![Action::Register(name(2))]));
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![Action::ReplaceCatalogEntry(name(2))])
+    );
     let view = changed(healthy(3), |view| view.servers[2].node_id = Some(id(7)));
     assert_eq!(
         outcome(&view),
@@ -66,10 +69,11 @@ fn a_snapshot_is_restored_last_and_only_once() {
     );
     history.record_attempt(save(&[0, 1, 2]), None, ago(90));
     history.record_attempt(force_leader(0, &[1, 2]), None, ago(80));
-    // Applications have written since.
+    // Applications may have written since the disks were saved, so each attempt to restore first
+    // takes a snapshot into a new file.
     let steps = plan(&view, &request, &history);
     assert_eq!(steps.map(actions), Ok(vec![Action::Restore]));
-    let snapshot = |history: &RescueHistory| {
+    let snapshot_file = |history: &RescueHistory| {
         let (view, request, directory) = (&view, &request, "saved".as_ref());
         let commands = CommandBuilder {
             view,
@@ -85,39 +89,45 @@ fn a_snapshot_is_restored_last_and_only_once() {
             other => panic!("{other:?}"),
         }
     };
-    let first = snapshot(&history);
+    let first_file = snapshot_file(&history);
     let timeout = std::io::Error::other("no answer").into();
     history.record_attempt(Action::Restore, Some(timeout), ago(9));
-    assert_ne!(snapshot(&history), first);
+    assert_ne!(snapshot_file(&history), first_file);
     history.record_attempt(Action::Restore, None, ago(0));
     assert_eq!(next(&view, &request, &history), RescueDecision::Healthy);
 }
 
 #[test]
 fn healthy_only_if_applications_can_use_every_server() {
-    let count = |change: fn(&mut ClusterState)| {
+    let problems_after = |change: fn(&mut ClusterState)| {
         health_problems(&changed(healthy(3), change), &RescueHistory::default()).len()
     };
-    assert_eq!(count(|view| view.servers[1].is_ready = false), 1);
-    assert_eq!(count(|view| agent(view, 1).last_log = Some((2, 145))), 1);
-    assert_eq!(count(|view| agent(view, 1).last_log = Some((2, 55))), 0);
-    assert_eq!(count(|view| disk(view, 1).used = Some(100)), 1);
+    assert_eq!(problems_after(|view| view.servers[1].is_ready = false), 1);
     assert_eq!(
-        count(|view| stop(view, 1, PodState::Unscheduled(String::new()))),
+        problems_after(|view| agent(view, 1).last_log = Some((2, 145))),
+        1
+    );
+    assert_eq!(
+        problems_after(|view| agent(view, 1).last_log = Some((2, 55))),
+        0
+    );
+    assert_eq!(problems_after(|view| disk(view, 1).used_percent = Some(100)), 1);
+    assert_eq!(
+        problems_after(|view| stop(view, 1, PodState::Unscheduled(String::new()))),
         0
     );
 }
 
-/// The fixture is the annotation as written by the first release, which must also be able to read
-/// what this version writes.
+/// The fixture is the annotation as the first release wrote it. It must round-trip unchanged, so
+/// that the first release can also read what this version writes.
 #[test]
 fn resumes_a_rescue_started_by_an_earlier_version() {
-    let note = include_str!("tests/annotation.json");
+    let annotation = include_str!("tests/annotation.json");
     let mut view = healthy(3);
-    (view.rescue, view.rollout.is_manual) = (Some(serde_json::from_str(note).unwrap()), true);
+    (view.rescue, view.rollout.is_manual) = (Some(serde_json::from_str(annotation).unwrap()), true);
     assert_eq!(
         json!(view.rescue),
-        serde_json::from_str::<Value>(note).unwrap()
+        serde_json::from_str::<Value>(annotation).unwrap()
     );
     assert_eq!(
         outcome(&view),
@@ -125,8 +135,9 @@ fn resumes_a_rescue_started_by_an_earlier_version() {
     );
     let resume = kubectl_calls(&view, &Action::ResumeRollouts).remove(0);
     assert!(resume.contains(r#""type":"RollingUpdate""#) && resume.contains(r#""partition":0"#));
-    // That run had forced a leader, and was then blocked by ACLs.
-    agent(&mut view, 0).is_denied = true;
+    // The annotation records a forced leader, so a denied request makes the rescue plan a new
+    // token.
+    agent(&mut view, 0).is_write_denied = true;
     assert_eq!(outcome(&view), Ok(vec![Action::NewToken]));
     assert_eq!(gives_up(view), (2, Needs::Operator));
 }
@@ -138,8 +149,8 @@ fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
         let agent = agent(&mut view, number);
         (agent.is_leader_untracked, agent.commits) = (true, None);
     }
-    let restarted = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
-    assert_eq!(outcome(&view), Ok(restarted));
+    let expected = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
+    assert_eq!(outcome(&view), Ok(expected));
     // The quorum needs the second follower until the first is back.
     make_unresponsive(&mut view, 1);
     assert_eq!(outcome(&view), Ok(vec![]));
