@@ -18,22 +18,25 @@ pub fn not_synced(view: &ClusterState) -> Option<Finding> {
             .iter()
             .filter(|pod| !has_terminated(pod))
     };
-    let synced: BTreeSet<_> = pods()
+    let nodes_with_sync: BTreeSet<_> = pods()
         .filter(|pod| runs_sync(pod))
         .filter_map(node)
         .collect();
-    let missing: Vec<_> = pods()
-        .filter(|pod| is_annotated(pod) && node(pod).is_some_and(|node| !synced.contains(&node)))
+    let unsynced_pods: Vec<_> = pods()
+        .filter(|pod| {
+            has_service_annotation(pod)
+                && node(pod).is_some_and(|node| !nodes_with_sync.contains(&node))
+        })
         .collect();
-    let first = missing.first()?;
-    let nodes: BTreeSet<_> = missing
+    let example = unsynced_pods.first()?;
+    let nodes: BTreeSet<_> = unsynced_pods
         .iter()
         .filter_map(|pod| Some(format!("node/{}", node(pod)?)))
         .collect();
     let (count, namespace, name) = (
-        missing.len(),
-        first.namespace().unwrap_or_default(),
-        first.name_any(),
+        unsynced_pods.len(),
+        example.namespace().unwrap_or_default(),
+        example.name_any(),
     );
     let details =
         format!("{count} Pods may not be registered in Consul, such as {namespace}/{name}");
@@ -42,7 +45,7 @@ pub fn not_synced(view: &ClusterState) -> Option<Finding> {
     Some(Finding::new(Vec::from_iter(nodes).join(" "), details, fix))
 }
 
-fn is_annotated(pod: &Pod) -> bool {
+fn has_service_annotation(pod: &Pod) -> bool {
     let mut domains = ["convene.dev", "katalog-sync.wish.com"].into_iter();
     domains.any(|domain| annotation(pod, &format!("{domain}/service-names")).is_some())
 }
@@ -51,8 +54,8 @@ fn runs_sync(pod: &Pod) -> bool {
     pod.spec
         .iter()
         .flat_map(|spec| &spec.containers)
-        .any(|one| {
-            joined_command(one)
+        .any(|container| {
+            joined_command(container)
                 .split_whitespace()
                 .any(|word| word == "sync" || word.ends_with("katalog-sync-daemon"))
         })
@@ -79,15 +82,19 @@ pub(super) mod tests {
             merge(&mut pod, &change);
             pod
         };
-        let named = |domain: &str| json!({"metadata": {"annotations": {format!("{domain}/service-names"): "web"}}});
+        let service_annotation = |domain: &str| json!({"metadata": {"annotations": {format!("{domain}/service-names"): "web"}}});
         *known(&mut view.objects.all_pods) = vec![
             pod(
                 "client",
                 "node1",
                 json!({"spec": {"containers": [{"name": "sync", "args": ["sync"]}]}}),
             ),
-            pod("web-1", "node1", named("convene.dev")),
-            pod("web-2", other_node, named("katalog-sync.wish.com")),
+            pod("web-1", "node1", service_annotation("convene.dev")),
+            pod(
+                "web-2",
+                other_node,
+                service_annotation("katalog-sync.wish.com"),
+            ),
         ];
     }
 }

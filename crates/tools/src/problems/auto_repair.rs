@@ -1,7 +1,7 @@
 //! Checks whether auto-repair was turned off for any server.
 
 use super::check::Finding;
-use super::setup::{LaunchMode, option};
+use super::setup::{LaunchMode, convene_option};
 use crate::cluster::ClusterState;
 use convene_kubernetes::auto_repair::{ANNOTATION, parse};
 use convene_kubernetes::pod::annotation;
@@ -11,11 +11,11 @@ pub fn disabled(view: &ClusterState) -> Option<Finding> {
     if LaunchMode::of(&view.objects) != LaunchMode::Run {
         return None;
     }
-    let flag = option(&view.objects, "auto-repair").pop();
+    let flag = convene_option(&view.objects, "auto-repair").pop();
     let flag = flag.and_then(|value| parse(&value).ok());
     view.per_server_finding("pod", |server| {
-        let annotated = annotation(server.pod.as_ref()?, ANNOTATION);
-        match (annotated.and_then(|value| parse(value).ok()), flag) {
+        let pod_setting = annotation(server.pod.as_ref()?, ANNOTATION);
+        match (pod_setting.and_then(|value| parse(value).ok()), flag) {
             (Some(false), _) => Some((
                 format!("disabled by the annotation {ANNOTATION}"),
                 view.kubectl(&format!("annotate pod {} {ANNOTATION}-", server.name)),

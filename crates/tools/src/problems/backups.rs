@@ -22,30 +22,31 @@ pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
                 return Some(Finding::new(object, "the CronJob is suspended", resume));
             }
             let status = backup.status.as_ref()?;
-            let scheduled = status.last_schedule_time.as_ref()?.0;
-            let success = status.last_successful_time.as_ref().map(|time| time.0);
+            let last_scheduled_at = status.last_schedule_time.as_ref()?.0;
+            let last_success_at = status.last_successful_time.as_ref().map(|time| time.0);
             let is_running = status.active.iter().flatten().next().is_some()
-                && view.now.duration_since(scheduled) < RUN_TIMEOUT;
-            if is_running || success >= Some(scheduled) {
+                && view.now.duration_since(last_scheduled_at) < RUN_TIMEOUT;
+            if is_running || last_success_at >= Some(last_scheduled_at) {
                 return None;
             }
-            // Backups from an earlier CronJob may still exist.
-            let last = success.map_or("this CronJob has saved no backup yet".to_owned(), |time| {
-                format!("the last backup is from {time}")
-            });
+            // The message names this CronJob, because backups from an earlier one may still exist.
+            let last_backup = last_success_at
+                .map_or("this CronJob has saved no backup yet".to_owned(), |time| {
+                    format!("the last backup is from {time}")
+                });
             // The last log line of each container explains why its step failed.
             let logs = "logs -l app.kubernetes.io/name=consul,app.kubernetes.io/component=backup \
                     --all-containers --ignore-errors --prefix --tail=1";
             Some(Finding::new(
                 object,
-                format!("the last run failed, and {last}"),
+                format!("the last run failed, and {last_backup}"),
                 view.kubectl(logs),
             ))
         })
 }
 
-/// Finds backups on a volume that would be deleted with its PVC. No annotation prevents `kubectl`
-/// from pruning the PVC.
+/// Finds a backup volume that `kubectl apply --prune` could delete along with its PVC. No
+/// annotation exempts a PVC from pruning, so the fix changes the volume's reclaim policy.
 pub fn backups_prunable(view: &ClusterState) -> Option<Finding> {
     let volume = view.objects.prunable_volume.as_ref()?;
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
@@ -66,19 +67,19 @@ pub(super) mod tests {
     pub const CASES: &[CheckCase] = &[
         (
             "BackupOverdue",
-            |view| backup(view, json!({"lastSuccessfulTime": LONG_AGO})),
-            |view| backup(view, json!({"lastSuccessfulTime": NOW})),
+            |view| add_backup(view, json!({"lastSuccessfulTime": LONG_AGO})),
+            |view| add_backup(view, json!({"lastSuccessfulTime": NOW})),
         ),
         (
             "BackupOverdue",
-            |view| backup(view, json!({})),
+            |view| add_backup(view, json!({})),
             // The Job is still running.
-            |view| backup(view, json!({"active": [{"name": "consul-backup-1"}]})),
+            |view| add_backup(view, json!({"active": [{"name": "consul-backup-1"}]})),
         ),
         (
             "BackupOverdue",
             |view| {
-                backup(view, json!({"lastSuccessfulTime": NOW}));
+                add_backup(view, json!({"lastSuccessfulTime": NOW}));
                 known(&mut view.objects.backups)[0]
                     .spec
                     .as_mut()
@@ -86,12 +87,12 @@ pub(super) mod tests {
                     .suspend = Some(true);
             },
             // The first run has not been scheduled yet.
-            |view| backup(view, json!({"lastScheduleTime": null})),
+            |view| add_backup(view, json!({"lastScheduleTime": null})),
         ),
     ];
 
     /// Adds a backup CronJob whose last run has just started.
-    fn backup(view: &mut ClusterState, status: Value) {
+    fn add_backup(view: &mut ClusterState, status: Value) {
         let mut backup = typed(json!({
             "metadata": {"name": "consul-backup"},
             "spec": {"schedule": "@hourly", "jobTemplate": {}},

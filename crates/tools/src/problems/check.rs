@@ -99,22 +99,22 @@ impl Check {
             message.trim_end().clone_into(&mut finding.message);
             return CheckOutcome::Yes(finding);
         }
-        let missing: Vec<_> = self
+        let missing_inputs: Vec<_> = self
             .needs
             .iter()
-            .filter_map(|need| need.missing(view))
+            .filter_map(|input| input.why_unavailable(view))
             .collect();
-        if missing.is_empty() {
+        if missing_inputs.is_empty() {
             CheckOutcome::No
         } else {
-            CheckOutcome::Unknown(missing)
+            CheckOutcome::Unknown(missing_inputs)
         }
     }
 }
 
 impl CheckInput {
     /// Returns why this input is unavailable, or `None` if it is available.
-    fn missing(self, view: &ClusterState) -> Option<String> {
+    fn why_unavailable(self, view: &ClusterState) -> Option<String> {
         let objects = &view.objects;
         let mut running = view
             .servers
@@ -140,7 +140,7 @@ impl CheckInput {
             Self::Ingresses => objects.ingresses.why_unknown(),
             Self::Variables => {
                 objects.container.env_from.as_ref()?;
-                return Self::ContainerFiles.missing(view);
+                return Self::ContainerFiles.why_unavailable(view);
             }
             Self::DisruptionBudgets => objects.budgets.why_unknown(),
             Self::Roles => objects.roles.why_unknown(),

@@ -22,8 +22,8 @@ pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
                 .then_some((pod, container))
         })
         .collect();
-    let (first, container) = crashing.first()?;
-    let (name, namespace) = (first.name_any(), first.namespace().unwrap_or_default());
+    let (example, container) = crashing.first()?;
+    let (name, namespace) = (example.name_any(), example.namespace().unwrap_or_default());
     let details = format!(
         "crashing clients: {}, such as {namespace}/{name}",
         crashing.len()
@@ -51,22 +51,22 @@ fn client_container(view: &ClusterState, pod: &Pod) -> Option<String> {
         return None;
     }
     let namespace = &view.kubectl.namespace;
-    let is_ours = if pod.namespace().as_ref() == Some(namespace) {
-        let servers = view.objects.pod_labels();
+    let is_our_client = if pod.namespace().as_ref() == Some(namespace) {
+        let server_labels = view.objects.pod_labels();
         RELEASE_LABELS.iter().all(|label| {
-            let both = servers.get(*label).zip(pod.labels().get(*label));
-            both.is_none_or(|(servers, client)| servers == client)
+            let values = server_labels.get(*label).zip(pod.labels().get(*label));
+            values.is_none_or(|(server_value, client_value)| server_value == client_value)
         })
     } else {
-        let names_our_namespace =
+        let is_in_our_namespace =
             |source: &String| source.split('.').skip(1).any(|part| part == namespace);
-        sources(&objects).iter().any(names_our_namespace)
+        sources(&objects).iter().any(is_in_our_namespace)
     };
-    is_ours.then_some(objects.container.name)
+    is_our_client.then_some(objects.container.name)
 }
 
 /// Whether a container is crash-looping. Between backoff periods, Kubernetes reports it as
-/// terminated.
+/// terminated, so a failed exit after a restart counts too.
 fn is_in_crash_loop(status: &ContainerStatus) -> bool {
     status.state.as_ref().is_some_and(|state| {
         let is_in_backoff = (state.waiting.iter())
@@ -86,25 +86,26 @@ pub(super) mod tests {
     pub const CASES: &[CheckCase] = &[
         (
             "ClientsCrash",
-            |view| client(view, "default", "consul-server", crash_loop()),
-            |view| client(view, "default", "consul-server", json!({"running": {}})),
+            |view| add_client(view, "default", "consul-server", crash_loop()),
+            |view| add_client(view, "default", "consul-server", json!({"running": {}})),
         ),
         (
             "ClientsCrash",
-            |view| client(view, "shop", "consul-server.default.svc", crash_loop()),
+            |view| add_client(view, "shop", "consul-server.default.svc", crash_loop()),
             // A client of other servers.
-            |view| client(view, "shop", "consul-server", crash_loop()),
+            |view| add_client(view, "shop", "consul-server", crash_loop()),
         ),
         (
             "ClientsCrash",
-            |view| client(view, "default", "a", json!({"terminated": {"exitCode": 1}})),
-            |view| client(view, "default", "a", json!({"terminated": {"exitCode": 0}})),
+            |view| add_client(view, "default", "a", json!({"terminated": {"exitCode": 1}})),
+            |view| add_client(view, "default", "a", json!({"terminated": {"exitCode": 0}})),
         ),
     ];
 
-    /// Adds a client that joins `name`, and whose container has restarted and is now in `state`.
-    fn client(view: &mut ClusterState, namespace: &str, name: &str, state: Value) {
-        let args = json!(["agent", format!("-retry-join={name}")]);
+    /// Adds a client that joins `join_target`, and whose container has restarted and is now in
+    /// `state`.
+    fn add_client(view: &mut ClusterState, namespace: &str, join_target: &str, state: Value) {
+        let args = json!(["agent", format!("-retry-join={join_target}")]);
         known(&mut view.objects.all_pods).push(typed(json!({
             "metadata": {"name": "client", "namespace": namespace},
             "spec": {"containers": [{"name": "consul", "image": "hashicorp/consul", "args": args}]},

@@ -108,7 +108,8 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
             && !why.to_lowercase().contains("volume"))
         .then_some("no node has room for its Pod"),
         PodState::Down(_) if server.starts == 0 => match &server.init {
-            // `convene init` deliberately blocks a server whose disk is empty.
+            // `convene init` deliberately blocks a server whose disk is empty, so the disk may be
+            // the cause.
             Some(init) if init.runs_convene => None,
             Some(_) => Some("an init container has not completed"),
             None => server
@@ -116,14 +117,14 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
                 .items_or_empty()
                 .iter()
                 .rev()
-                .find_map(why_not_set_up),
+                .find_map(pod_setup_failure),
         },
         _ => None,
     }
 }
 
 /// Returns the cause if an Event shows that the kubelet cannot set up the Pod's volumes or network.
-fn why_not_set_up(event: &Event) -> Option<&'static str> {
+fn pod_setup_failure(event: &Event) -> Option<&'static str> {
     let message = event.message.as_deref()?;
     if missing_object(event).is_some() || message.contains("references non-existent") {
         return Some("its Pod is waiting for a Secret or a ConfigMap");
@@ -143,10 +144,10 @@ pub(super) fn exit_message(log: &str) -> String {
     if let Some(panic) = lines.iter().rfind(|line| LogPattern::is_panic(line)) {
         return (*panic).to_owned();
     }
-    let last = lines.iter().rposition(|line| {
+    let last_error = lines.iter().rposition(|line| {
         LogPattern::Error.matches(line) || LogPattern::InvalidConfig.matches(line)
     });
-    let Some((first, rest)) = last.and_then(|at| lines.get(at..)?.split_first()) else {
+    let Some((first, rest)) = last_error.and_then(|at| lines.get(at..)?.split_first()) else {
         // Without a recognizable error, quote the last three lines.
         return lines.rchunks(3).next().unwrap_or_default().join(" ");
     };
@@ -169,13 +170,17 @@ pub(super) mod tests {
 
     pub const CASES: &[CheckCase] = &[(
         "OutOfMemory",
-        |view| killed(view, TWO_MINUTES_AGO),
-        |view| killed(view, "2026-01-01T11:40:00Z"),
+        |view| set_oom_killed(view, TWO_MINUTES_AGO),
+        |view| set_oom_killed(view, "2026-01-01T11:40:00Z"),
     )];
 
     /// Marks a running server as previously OOM-killed at `time`.
-    fn killed(view: &mut ClusterState, time: &str) {
-        let end = json!({"exitCode": 137, "reason": "OOMKilled", "finishedAt": time});
-        container(view, json!({"running": {}}), json!({"terminated": end}));
+    fn set_oom_killed(view: &mut ClusterState, time: &str) {
+        let termination = json!({"exitCode": 137, "reason": "OOMKilled", "finishedAt": time});
+        set_container_state(
+            view,
+            json!({"running": {}}),
+            json!({"terminated": termination}),
+        );
     }
 }

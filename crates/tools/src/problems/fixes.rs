@@ -39,11 +39,11 @@ pub fn doubled(quantity: &str) -> Option<String> {
 /// Returns the command that the user invokes convene with. Inside a Pod this is plain `convene`:
 /// the container has no `kubectl`, so the command must be run on the user's workstation.
 fn program() -> String {
-    let called = std::env::args().next().unwrap_or_default();
-    if Path::new(&called).ends_with("kubectl-convene") {
+    let argv0 = std::env::args().next().unwrap_or_default();
+    if Path::new(&argv0).ends_with("kubectl-convene") {
         "kubectl convene".to_owned()
-    } else if Path::new(&called).ends_with("convene") && !is_in_pod() {
-        quoted(&called)
+    } else if Path::new(&argv0).ends_with("convene") && !is_in_pod() {
+        quoted(&argv0)
     } else {
         "convene".to_owned()
     }
@@ -55,8 +55,9 @@ impl ClusterState {
         Finding::new(self.stateful_set_ref(), details, fix)
     }
 
-    /// Runs `problem` for each server, and merges the resulting details and fixes into one finding.
-    /// `kind` is the kind of object, named after the server, that the finding refers to.
+    /// Runs `problem` for each server, and merges the `(details, fix)` pairs that it returns into
+    /// one finding. The finding's objects are `{kind}/{server name}`, such as
+    /// `pod/consul-server-0`.
     pub(super) fn per_server_finding(
         &self,
         kind: &str,
@@ -69,12 +70,12 @@ impl ClusterState {
             };
             objects.push(format!("{kind}/{}", server.name));
             details.push(format!("{}: {detail}", server.name));
-            // The fixes of several servers often have lines in common.
-            let earlier = fixes.clone();
+            // The fixes of several servers often have lines in common. Print those only once.
+            let earlier_lines = fixes.clone();
             fixes.extend(
                 fix.lines()
                     .map(str::to_owned)
-                    .filter(|line| !earlier.contains(line)),
+                    .filter(|line| !earlier_lines.contains(line)),
             );
         }
         objects.first()?;
@@ -162,7 +163,7 @@ impl ClusterState {
     }
 
     /// Returns the fix for Pods that Kubernetes is still starting.
-    pub(super) fn wait_for(&self, slow: &[&Server]) -> String {
+    pub(super) fn wait_for_pods_fix(&self, slow: &[&Server]) -> String {
         let pods: Vec<_> = slow.iter().map(|server| server.name.as_str()).collect();
         format!(
             "# wait: provisioning a node, attaching a disk or pulling an image can take {} \
@@ -175,9 +176,9 @@ impl ClusterState {
     /// Returns the fix for servers that have no leader.
     pub(super) fn wait_or_rescue(&self) -> String {
         let slow = self.slow();
-        let others = self.servers.iter().filter(|server| !server.is_down());
-        if !slow.is_empty() && !is_majority(others.count(), self.servers.len()) {
-            return self.wait_for(&slow);
+        let possibly_running = self.servers.iter().filter(|server| !server.is_down());
+        if !slow.is_empty() && !is_majority(possibly_running.count(), self.servers.len()) {
+            return self.wait_for_pods_fix(&slow);
         }
         if self.settling_servers().is_empty() {
             return self.rescue_command();
@@ -211,10 +212,10 @@ impl ClusterState {
             .objects
             .stateful_set
             .persistent_volume_claim_retention_policy;
-        let when = policy
+        let when_scaled = policy
             .as_ref()
             .and_then(|policy| policy.when_scaled.as_deref());
-        if replicas < self.servers.len() && when == Some("Delete") {
+        if replicas < self.servers.len() && when_scaled == Some("Delete") {
             return format!("{}\n{scale}", self.retain_claims_command());
         }
         scale
@@ -321,20 +322,22 @@ impl ClusterState {
         } else {
             ("command", command)
         };
-        let mut new: Vec<String> = Vec::new();
+        let mut new_words: Vec<String> = Vec::new();
         for word in words.iter().flatten() {
             if word == flag {
-                new.extend(replacement.iter().map(ToString::to_string));
+                new_words.extend(replacement.iter().map(ToString::to_string));
             } else {
                 // This word may be a whole shell script that contains the flag.
-                new.push(word.replace(&format!(" {flag}"), &format!(" {}", replacement.join(" "))));
+                new_words.push(
+                    word.replace(&format!(" {flag}"), &format!(" {}", replacement.join(" "))),
+                );
             }
         }
-        if words.as_ref().is_none_or(|words| *words == new) {
+        if words.as_ref().is_none_or(|words| *words == new_words) {
             let edit = self.kubectl(&format!("edit {}", self.stateful_set_ref()));
             return format!("# replace {flag} with: {}\n{edit}", replacement.join(" "));
         }
-        self.patch_container(key, &json!(new))
+        self.patch_container(key, &json!(new_words))
     }
 
     /// Returns the command that deletes a server's PVC and Pod, so that it rejoins with an empty

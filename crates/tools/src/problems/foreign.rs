@@ -14,15 +14,16 @@ use kube::ResourceExt;
 /// StatefulSets or VMs, so this reports only Pods in another namespace, and only if neither
 /// manifest discovers servers outside its own namespace.
 pub fn foreign_servers(view: &ClusterState) -> Option<Finding> {
-    let own = &view.objects;
-    let service = own.stateful_set.service_name.as_deref();
-    if !stays_in_namespace(own, &view.kubectl.namespace, service) {
+    let objects = &view.objects;
+    let service = objects.stateful_set.service_name.as_deref();
+    if !stays_in_namespace(objects, &view.kubectl.namespace, service) {
         return None;
     }
     let mut details = Vec::new();
     for address in view.external_peers() {
-        // With `hostNetwork`, several Pods have the node's address.
-        let pods: Vec<_> = (own.all_pods.items_or_empty().iter())
+        // With `hostNetwork`, several Pods have the node's address. So consider only Pods that run
+        // Consul, and require a unique match.
+        let pods: Vec<_> = (objects.all_pods.items_or_empty().iter())
             .filter(|pod| !has_terminated(pod) && addresses(pod).contains(&address))
             .filter(|pod| (pod.spec.iter()).any(|spec| spec.containers.iter().any(runs_consul)))
             .collect();
@@ -82,13 +83,15 @@ fn is_local(source: &str, namespace: &str, service: Option<&str>) -> bool {
     }
 }
 
+/// Whether a DNS name resolves within `namespace`: it is a single label, or is qualified with that
+/// namespace or with the headless `service`.
 fn is_local_name(name: &str, namespace: &str, service: Option<&str>) -> bool {
-    if let Some((before, _)) = name.split_once(".svc") {
-        return before.rsplit('.').next() == Some(namespace);
+    if let Some((prefix, _)) = name.split_once(".svc") {
+        return prefix.rsplit('.').next() == Some(namespace);
     }
     match name.rsplit_once('.') {
-        Some((_, last)) => last == namespace || Some(last) == service,
-        // An IPv6 address has no dot either.
+        Some((_, last_label)) => last_label == namespace || Some(last_label) == service,
+        // A name without a dot is local, unless it is an IPv6 address.
         None => !name.contains(':'),
     }
 }
@@ -104,10 +107,10 @@ pub(super) mod tests {
         |view| merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
     )];
 
-    /// Adds three Pods in the namespace `other` as Raft peers. `own` is this cluster's `--discover`
-    /// value, and `flag` is passed to the other servers.
-    fn merge_with(view: &mut ClusterState, own: &str, flag: &str) {
-        set_variable(view, "CONVENE_DISCOVER", own);
+    /// Adds three Pods in the namespace `other` as Raft peers. `discover` is this cluster's
+    /// `--discover` value, and `flag` is passed to the other servers.
+    fn merge_with(view: &mut ClusterState, discover: &str, flag: &str) {
+        set_variable(view, "CONVENE_DISCOVER", discover);
         for number in 10..13 {
             agents(view).for_each(|agent| agent.peers.push(address(number)));
             let container = json!({"name": "consul", "args": ["consul", "agent", flag]});
@@ -121,7 +124,7 @@ pub(super) mod tests {
 
     #[test]
     fn raft_peers_are_foreign_only_if_no_manifest_discovers_them() {
-        for (own, flag, is_foreign) in [
+        for (discover, flag, is_foreign) in [
             ("dns:consul", "--discover=dns:consul", true),
             ("k8s:app=consul", "-retry-join=consul-0.consul", true),
             ("statefulset", "-retry-join=consul.other.svc:8301", true),
@@ -134,9 +137,9 @@ pub(super) mod tests {
             ("dns:consul", "-config-dir=/config", false),
         ] {
             let mut view = deploy_server(3);
-            merge_with(&mut view, own, flag);
-            let found = reasons(&view).contains(&"ForeignServers");
-            assert_eq!(found, is_foreign, "{own} {flag}");
+            merge_with(&mut view, discover, flag);
+            let is_reported = reasons(&view).contains(&"ForeignServers");
+            assert_eq!(is_reported, is_foreign, "{discover} {flag}");
             assert_eq!(show::status_json(&view, &examine(&view))["raft_peers"], 6);
             assert!(show::status(&view).contains("3 of 6"));
         }

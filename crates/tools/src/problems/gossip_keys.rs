@@ -28,15 +28,18 @@ impl<'a> KeySplit<'a> {
 
     /// Returns the servers whose key is left over from a reverted change: no server has a key
     /// configured, and the servers without one have a quorum on their own.
-    pub fn left_over(&self) -> &[&'a Server] {
-        let is_configured = self
+    pub fn with_leftover_key(&self) -> &[&'a Server] {
+        let is_key_configured = self
             .view
             .all()
             .any(|server| server.settings.gossip_key.is_some());
-        let voting = self.without_key.iter().filter(|it| self.view.votes(it));
-        let has_quorum_without_key =
-            self.view.accepts_writes() && is_majority(voting.count(), self.view.voters().len());
-        if is_configured || !has_quorum_without_key {
+        let keyless_voters = self
+            .without_key
+            .iter()
+            .filter(|server| self.view.votes(server));
+        let has_quorum_without_key = self.view.accepts_writes()
+            && is_majority(keyless_voters.count(), self.view.voters().len());
+        if is_key_configured || !has_quorum_without_key {
             return &[];
         }
         &self.with_key

@@ -2,20 +2,20 @@
 
 use super::check::Finding;
 use super::fixes::commented_out;
-use super::logs::refused_member;
+use super::logs::rejected_server;
 use crate::cluster::{ClusterState, Server, Settings, names};
 use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
 
-const REMOVE_ID: &str = "remove -node-id or node_id from the Consul configuration";
+const REMOVE_ID_ADVICE: &str = "remove -node-id or node_id from the Consul configuration";
 
 pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
     let waiting = view.server_names_where(|server| server.is_waiting_for(Reason::NodeIdChanged));
     waiting.first()?;
     Some(view.finding(
         format!("the data of {} is untouched", waiting.join(", ")),
-        format!("{REMOVE_ID}, and then delete the waiting Pods"),
+        format!("{REMOVE_ID_ADVICE}, and then delete the waiting Pods"),
     ))
 }
 
@@ -26,27 +26,31 @@ pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
         server.has_data() && log.any(|line| line.text.contains(&reason))
     });
     started.first()?;
-    let fix = format!("{REMOVE_ID}: each server already stores its node ID on its volume");
+    let fix = format!("{REMOVE_ID_ADVICE}: each server already stores its node ID on its volume");
     Some(view.finding(started.join(", "), fix))
 }
 
 pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
-    let configured = servers_sharing(view, |settings| settings.node_id.as_ref());
+    let servers_with_same_id = servers_sharing(view, |settings| settings.node_id.as_ref());
+    // The leading space keeps this from matching `-disable-host-node-id`.
     let flag = view.objects.flag(" -node-id");
-    let removal = flag.map(|id| view.replace_flag(&format!("-node-id={id}"), &[]));
-    if !configured.is_empty() {
-        let mut fix: Vec<_> = configured
+    let remove_flag_fix = flag.map(|id| view.replace_flag(&format!("-node-id={id}"), &[]));
+    if !servers_with_same_id.is_empty() {
+        let mut fix: Vec<_> = servers_with_same_id
             .iter()
             .filter_map(|server| remove_id_command(view, server))
             .collect();
-        fix.push(removal.unwrap_or(format!(
-            "{REMOVE_ID}, and restart the servers that are not voters"
+        fix.push(remove_flag_fix.unwrap_or(format!(
+            "{REMOVE_ID_ADVICE}, and restart the servers that are not voters"
         )));
-        let details = format!("-node-id or node_id is the same on {}", names(configured));
+        let details = format!(
+            "-node-id or node_id is the same on {}",
+            names(servers_with_same_id)
+        );
         return Some(view.finding(details, fix.join("\n")));
     }
-    let (name, line) = refused_member(view, LogPattern::NodeIdConflict)?;
-    let fix = removal.unwrap_or_else(|| {
+    let (name, line) = rejected_server(view, LogPattern::NodeIdConflict)?;
+    let fix = remove_flag_fix.unwrap_or_else(|| {
         commented_out(&format!(
             "# with -disable-host-node-id=false, servers on the same node get the same ID, so \
              remove that flag first\n\

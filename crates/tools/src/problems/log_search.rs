@@ -43,9 +43,9 @@ impl ClusterState {
     pub(super) fn has_changed_recently(&self, server: &Server) -> bool {
         let status = server.pod.iter().flat_map(|pod| &pod.status);
         let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
-        let ready = conditions.find(|one| one.type_ == "Ready");
-        let changed = ready.and_then(|ready| Some(ready.last_transition_time.as_ref()?.0));
-        changed
+        let ready = conditions.find(|condition| condition.type_ == "Ready");
+        let changed_at = ready.and_then(|ready| Some(ready.last_transition_time.as_ref()?.0));
+        changed_at
             .or(server.created)
             .is_some_and(|time| self.is_recent(time))
     }
@@ -96,8 +96,8 @@ impl ClusterState {
     }
 
     /// Like [`Self::repeated_log_line`], for join errors. Consul may log these only once or at long
-    /// intervals, so a line also counts if one of the Pods in `agents` has not been ready since it
-    /// was logged.
+    /// intervals, so a single line also counts if it was logged after one of the Pods in `agents`
+    /// became unready, and that Pod has been unready for at least a minute.
     pub(super) fn ongoing_join_error<'a>(
         &self,
         agents: impl IntoIterator<Item = &'a Pod>,

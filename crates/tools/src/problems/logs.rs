@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub fn wrong_datacenter(view: &ClusterState) -> Option<Finding> {
-    let (_, line) = refused_member(view, LogPattern::WrongDatacenter)?;
+    let (_, line) = rejected_server(view, LogPattern::WrongDatacenter)?;
     let fix = format!(
         "{}\n\
          # if the servers never shared a datacenter name, set the original name on all of them, \
@@ -27,7 +27,7 @@ pub fn wrong_datacenter(view: &ClusterState) -> Option<Finding> {
 
 /// Returns a server that its peers reject for `reason`, and the log line that shows it. Ignores
 /// clients, which do not affect quorum.
-pub(super) fn refused_member(view: &ClusterState, reason: LogPattern) -> Option<(&str, &str)> {
+pub(super) fn rejected_server(view: &ClusterState, reason: LogPattern) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
         let line = view.server_join_error(|line| {
             reason.matches(line) && log::rejected_member(line) == Some(&server.node_name)
@@ -41,7 +41,7 @@ fn is_server(view: &ClusterState, address: IpAddr) -> bool {
 }
 
 pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
-    // This finding is more specific.
+    // Report nothing if this more specific check has a finding.
     if stale_key_blocks_join(view).is_some() {
         return None;
     }
@@ -51,7 +51,7 @@ pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
     let Some(split) = KeySplit::of(view) else {
         return Some(view.finding(line, view.rescue_command()));
     };
-    let fix = match split.left_over() {
+    let fix = match split.with_leftover_key() {
         [] => split.advice().to_owned(),
         _ => format!(
             "# the key in serf/*.keyring is left over from an earlier configuration\n{}",
@@ -63,35 +63,36 @@ pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
 
 /// Finds clients that cannot join because the servers cannot decrypt their gossip messages.
 pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
-    let (mut objects, mut copies, mut restarts) = (Vec::new(), BTreeSet::new(), Vec::new());
-    for address in refused_clients(view) {
+    let (mut objects, mut secret_copies, mut client_fixes) =
+        (Vec::new(), BTreeSet::new(), Vec::new());
+    for address in clients_with_wrong_key(view) {
         let Some(pod) = client_at(view, address) else {
             objects.push(format!("agent/{address}"));
-            restarts.push(format!(
+            client_fixes.push(format!(
                 "# give the agent at {address} the gossip key of the servers, and restart it"
             ));
             continue;
         };
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
         if mounts_gossip_secret(&view.objects.pod_spec) && namespace != view.kubectl.namespace {
-            copies.insert(copy_gossip_secret(view, &namespace));
+            secret_copies.insert(copy_gossip_secret(view, &namespace));
         }
         objects.push(format!("pod/{name}"));
         if has_no_secret(view, pod) {
-            restarts.push(format!(
+            client_fixes.push(format!(
                 "# {name} mounts no Secret. Give its agent the gossip key, plus the CA \
                  certificate and a token if you use TLS and ACLs, as in \
                  deploy/examples/sidecar-secure"
             ));
             continue;
         }
-        restarts.push(format!(
+        client_fixes.push(format!(
             "{} -n {namespace} delete pod {name}",
             view.plain_kubectl()
         ));
     }
     objects.first()?;
-    let fixes: Vec<_> = copies.into_iter().chain(restarts).collect();
+    let fixes: Vec<_> = secret_copies.into_iter().chain(client_fixes).collect();
     let fix = format!(
         "{}\n\
          # if this does not help, the servers still use an older key than the one in their \
@@ -102,7 +103,7 @@ pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the addresses of non-server agents with a mismatched gossip key.
-fn refused_clients(view: &ClusterState) -> BTreeSet<IpAddr> {
+fn clients_with_wrong_key(view: &ClusterState) -> BTreeSet<IpAddr> {
     let mut senders: BTreeSet<_> = view
         .servers
         .iter()
@@ -110,14 +111,14 @@ fn refused_clients(view: &ClusterState) -> BTreeSet<IpAddr> {
         .filter(|line| is_gossip_key_error(&line.text))
         .filter_map(|line| sender_ip(&line.text))
         .collect();
-    senders.retain(|from| {
-        let pod = client_at(view, *from);
+    senders.retain(|sender| {
+        let pod = client_at(view, *sender);
         let line = view.ongoing_join_error(pod, |line| {
-            is_gossip_key_error(line) && sender_ip(line) == Some(*from)
+            is_gossip_key_error(line) && sender_ip(line) == Some(*sender)
         });
-        // Report such a client immediately, because it will never get a key by waiting.
+        // Report a client without a Secret immediately, because it will never get a key by waiting.
         let lacks_secret = pod.is_some_and(|pod| !is_ready(pod) && has_no_secret(view, pod));
-        !is_server(view, *from) && (line.is_some() || lacks_secret)
+        !is_server(view, *sender) && (line.is_some() || lacks_secret)
     });
     senders
 }
@@ -138,7 +139,8 @@ fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
                 .flatten()
                 .chain(&spec.containers)
         });
-        // With `hostNetwork`, several Pods have the node's address.
+        // With `hostNetwork`, several Pods have the node's address, so also require a Consul
+        // container.
         addresses(pod).contains(&address) && containers.any(runs_consul)
     })
 }
@@ -155,7 +157,8 @@ fn copy_gossip_secret(view: &ClusterState, namespace: &str) -> String {
 }
 
 pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
-    // A server that has not joined the cluster has no tokens at all.
+    // Skip the check while a server has no leader: one that has not joined the cluster has no
+    // tokens at all.
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {
         return None;
     }

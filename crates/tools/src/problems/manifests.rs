@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
-use super::setup::{LaunchMode, has_stable_addresses, lacks_token, option};
+use super::setup::{LaunchMode, convene_option, has_stable_addresses, lacks_token};
 use crate::cluster::ClusterState;
 use crate::cluster::objects::{is_temporary, joined_command};
 use crate::kubectl::quoted;
@@ -27,8 +27,8 @@ const MIN_CPU_MILLICORES: u32 = 1000;
 
 type LabelMap = BTreeMap<String, String>;
 
-/// Whether `matchLabels` matches these labels. An empty selector counts as a match, because it may
-/// use `matchExpressions`.
+/// Whether the `matchLabels` in `selector` match `labels`. Absent or empty `matchLabels` count as a
+/// match, because the selector may use `matchExpressions`, which this function does not evaluate.
 pub fn selects(selector: &Option<LabelMap>, labels: &LabelMap) -> bool {
     selector
         .iter()
@@ -67,12 +67,12 @@ fn probe_target(probe: &Option<Probe>) -> String {
 /// Consul always returns 200. Only an exec probe can inspect the response body.
 pub fn needs_leader(probe: &Option<Probe>) -> bool {
     let probe_target = probe_target(probe);
-    let is_command = ["leader", "check ready", "check joined"]
+    let has_leader_keyword = ["leader", "check ready", "check joined"]
         .iter()
         .any(|word| probe_target.contains(word));
-    let reads_body = !probe_target.starts_with("/v1/");
+    let can_detect_no_leader = !probe_target.starts_with("/v1/");
     probe_target.contains("operator")
-        || is_command && reads_body
+        || has_leader_keyword && can_detect_no_leader
         || VOTER_PROBES.contains(&probe_target.as_str())
         || probe_target == "/joined"
 }
@@ -113,7 +113,8 @@ pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
         .min_ready_seconds
         .unwrap_or_default()
         >= MIN_READY_SECONDS;
-    // A server with a per-Pod Service remains a voter across restarts.
+    // Without a token, convene cannot see whether its server is a voter. That is harmless with
+    // per-Pod Services, because the server then remains a voter across restarts.
     let is_ready_too_early = lacks_token(view) && !has_stable_addresses(view);
     // With convene, an early restart is safe regardless of the probe: the next server waits until
     // the previous one is a voter again.
@@ -140,11 +141,11 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
         &view.objects.container.liveness_probe,
         &view.objects.container.readiness_probe,
     ];
-    let get = probes
+    let http_get = probes
         .into_iter()
         .flatten()
         .find_map(|probe| probe.http_get.as_ref())?;
-    let path = get.path.as_deref()?;
+    let path = http_get.path.as_deref()?;
     let targets_convene = (path == "/live" || VOTER_PROBES.contains(&path))
         && joined_command(&view.objects.container).contains("convene");
     if targets_convene && LaunchMode::of(&view.objects).exits_before_agent() {
@@ -154,27 +155,32 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
              deploy/examples/init-container-selector.yaml",
         ));
     }
-    let IntOrString::Int(port) = get.port else {
+    let IntOrString::Int(port) = http_get.port else {
         return None;
     };
-    // The value may include an address.
-    let listening = option(&view.objects, "probe-port").pop();
-    let listening = listening.and_then(|value| value.rsplit(':').next()?.parse::<i32>().ok());
-    if let Some(listening) = listening.filter(|listening| targets_convene && *listening != port) {
+    // The value may be `ADDRESS:PORT`.
+    let configured_port = convene_option(&view.objects, "probe-port").pop();
+    let configured_port =
+        configured_port.and_then(|value| value.rsplit(':').next()?.parse::<i32>().ok());
+    if let Some(configured_port) =
+        configured_port.filter(|configured_port| targets_convene && *configured_port != port)
+    {
         return Some(view.finding(
-            format!("the probe uses port {port}, but --probe-port is {listening}"),
+            format!("the probe uses port {port}, but --probe-port is {configured_port}"),
             "use the same port in the probes and in --probe-port",
         ));
     }
     // Any of these can set the port.
-    let settings = ["CONVENE_PROBE_PORT", "--probe-port", "envFrom"];
+    let port_settings = ["CONVENE_PROBE_PORT", "--probe-port", "envFrom"];
     let manifest = json!(view.objects.container).to_string();
-    let is_set = settings.iter().any(|setting| manifest.contains(setting));
+    let is_port_configured = port_settings
+        .iter()
+        .any(|setting| manifest.contains(setting));
     let fix = view.patch_container(
         "env",
-        &json!([{"name": settings[0], "value": port.to_string()}]),
+        &json!([{"name": port_settings[0], "value": port.to_string()}]),
     );
-    (targets_convene && !is_set).then(|| view.finding("", fix))
+    (targets_convene && !is_port_configured).then(|| view.finding("", fix))
 }
 
 pub fn liveness_probe(view: &ClusterState) -> Option<Finding> {
@@ -219,12 +225,15 @@ pub fn even_servers(view: &ClusterState) -> Option<Finding> {
         .servers
         .iter()
         .take_while(|server| server.node.is_some());
-    let odd = match scheduled.count() {
+    let odd_replicas = match scheduled.count() {
         scheduled if scheduled > 1 && scheduled + 1 == replicas => scheduled,
         _ => replicas + 1,
     };
-    let scale = format!("# {UPDATE_MANIFEST_HINT}\n{}", view.scale_command(odd));
-    let fix = view.chart_value_or(&format!("server.replicas: {odd}"), scale);
+    let scale = format!(
+        "# {UPDATE_MANIFEST_HINT}\n{}",
+        view.scale_command(odd_replicas)
+    );
+    let fix = view.chart_value_or(&format!("server.replicas: {odd_replicas}"), scale);
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
 }
 
@@ -260,7 +269,7 @@ pub fn data_not_persistent(view: &ClusterState) -> Option<Finding> {
         return None;
     }
     if view.objects.is_in_memory() {
-        return Some(keeps_data_in_memory(view));
+        return Some(in_memory_finding(view));
     }
     let data = view.objects.data_directory();
     let data = data.as_deref().unwrap_or("the data directory of Consul");
@@ -273,7 +282,7 @@ pub fn data_not_persistent(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(format!("no persistent volume is mounted at {data}"), fix))
 }
 
-fn keeps_data_in_memory(view: &ClusterState) -> Finding {
+fn in_memory_finding(view: &ClusterState) -> Finding {
     let expect = format!("-bootstrap-expect={}", view.servers.len());
     let join = format!(
         "-retry-join={}",
@@ -320,7 +329,7 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
         .get()
         .filter(|_| has_multiple_servers(view))?;
     let labels = view.objects.pod_labels();
-    let found: Vec<_> = budgets
+    let matching_budgets: Vec<_> = budgets
         .iter()
         .filter(|budget| {
             let selector = budget.spec.clone().and_then(|spec| spec.selector);
@@ -329,15 +338,18 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
                 .is_some_and(|selector| selector.matches(&labels))
         })
         .collect();
-    if found.len() > 1 {
-        let names: Vec<_> = found.iter().map(|budget| budget.name_any()).collect();
+    if matching_budgets.len() > 1 {
+        let names: Vec<_> = matching_budgets
+            .iter()
+            .map(|budget| budget.name_any())
+            .collect();
         // Prefer deleting a PodDisruptionBudget that was created imperatively, because
         // `kubectl apply` would recreate one that comes from a manifest.
-        let applied = "kubectl.kubernetes.io/last-applied-configuration";
-        let redundant = found
+        let last_applied_annotation = "kubectl.kubernetes.io/last-applied-configuration";
+        let redundant = matching_budgets
             .iter()
-            .find(|object| !object.annotations().contains_key(applied));
-        let redundant = redundant.or(found.last())?.name_any();
+            .find(|object| !object.annotations().contains_key(last_applied_annotation));
+        let redundant = redundant.or(matching_budgets.last())?.name_any();
         return Some(view.finding(
             format!(
                 "{} select the servers, and Kubernetes cannot evict a Pod that has several \
@@ -347,7 +359,7 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
             view.kubectl(&format!("delete poddisruptionbudget {redundant}")),
         ));
     }
-    let Some(budget) = found.first() else {
+    let Some(budget) = matching_budgets.first() else {
         let selector = Selector::try_from(view.objects.stateful_set.selector.clone()).ok()?;
         let (name, selector) = (&view.name, quoted(&selector.to_string()));
         let create =

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::crashes::{exit_message, was_oom_killed};
-use super::failures::{data_permission_error, shared_nodes};
+use super::failures::{data_permission_error, conflicting_volume_affinity};
 use super::fixes::commented_out;
 use super::log_search::{SETTLE_TIME, not_ready_since};
 use super::zones;
@@ -80,7 +80,7 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         // Skip the server if another check reports a more specific cause.
         if data_permission_error(view, server).is_some()
-            || shared_nodes(view, server).is_some()
+            || conflicting_volume_affinity(view, server).is_some()
             || was_oom_killed(view, server)
         {
             return None;
@@ -101,7 +101,7 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
             return Some(waits_for_secure(view, &why));
         }
         if view.is_slow(server) {
-            return Some((server.progress(), view.wait_for(&[server])));
+            return Some((server.progress(), view.wait_for_pods_fix(&[server])));
         }
         let fix = if why.contains("anti-affinity") {
             too_few_nodes_fix(view)
@@ -406,7 +406,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
         let (why, fix) = if view.is_slow(server) && server.init.is_none() {
             (
                 format!("It {}", server.progress()),
-                view.wait_for(&[server]),
+                view.wait_for_pods_fix(&[server]),
             )
         } else {
             (why, view.logs_command(&server.name))

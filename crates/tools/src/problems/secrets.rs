@@ -121,7 +121,7 @@ pub(super) mod tests {
 
     /// Adds a ready `consul-secure` Pod that logged a warning at `time`.
     fn add_secure_warning(view: &mut ClusterState, time: &str) {
-        secure(view);
+        add_secure_component(view);
         view.objects.secure_log = vec![LogLine {
             time: time.parse().unwrap(),
             text: format!("WARN text reason={}", Reason::SecretUnusable),
@@ -131,7 +131,7 @@ pub(super) mod tests {
     /// Servers that mount the gossip key `new`, and have these keyrings.
     fn with_keyrings(keyrings: [&[&str]; 3]) -> ClusterState {
         let mut view = deploy_server(3);
-        secure(&mut view);
+        add_secure_component(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
         for (ordinal, keys) in keyrings.into_iter().enumerate() {
             pod(&mut view, ordinal, volumes.clone());

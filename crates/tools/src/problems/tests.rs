@@ -138,7 +138,7 @@ fn secondary_symptoms_are_not_reported() {
     pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
     assert!(fix(&view).ends_with("--replicas=3"));
     // The fix must make Kubernetes retain the PVC of the server that it removes.
-    retention(&mut view, "Delete");
+    set_pvc_retention(&mut view, "Delete");
     let all_findings = findings(&view);
     let scale_down = all_findings
         .iter()
@@ -172,7 +172,7 @@ fn two_clusters_suppresses_other_findings() {
     let mut view = deploy_server(3);
     agent(&mut view, 2).cluster_id = Some("other".to_owned());
     // On its own, this probe would cause a finding whose fix restarts the servers.
-    liveness(&mut view, &["consul", "operator", "raft", "list-peers"]);
+    set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
     assert_eq!(reasons(&view), ["TwoClusters"]);
     assert_eq!(findings(&view).remove(0).1.fix, RESCUE);
 }
@@ -218,7 +218,7 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
 fn fixes_include_an_explicit_context() {
     let mut view = deploy_server(3);
     view.kubectl.context = Some("prod".to_owned());
-    cleanup(&mut view, true);
+    enable_autopilot_cleanup(&mut view, true);
     assert!(findings(&view)[0].1.fix.starts_with("kubectl -n default "));
     view.kubectl.has_cluster_flags = true;
     assert!(
@@ -235,7 +235,7 @@ fn fixes_include_an_explicit_context() {
 #[test]
 fn the_output_in_the_runbook_is_up_to_date() {
     let mut view = deploy_server(3);
-    cleanup(&mut view, true);
+    enable_autopilot_cleanup(&mut view, true);
     assert_matches_runbook("convene doctor", &show::report(&view, &examine(&view)));
 }
 
@@ -277,7 +277,7 @@ fn check_with_missing_inputs_is_unknown() {
 #[test]
 fn non_urgent_findings_are_hidden_during_an_outage() {
     let mut view = deploy_server(4);
-    cpu(&mut view, "100m");
+    set_cpu_limit(&mut view, "100m");
     assert_eq!(reasons(&view), ["EvenServers", "CpuLimit"]);
     lose_leader(&mut view);
     assert_eq!(reasons(&view), ["NoLeader"]);
@@ -296,7 +296,7 @@ fn no_findings_if_only_pods_and_services_are_readable() {
 fn wiping_a_server_deletes_only_its_data_pvc() {
     let deleted_pvc = |command: &str, data_mount_path: &str| {
         let mut view = deploy_server(3);
-        args(&mut view, &[command]);
+        set_args(&mut view, &[command]);
         let set = &mut view.objects.stateful_set;
         // Add a PVC for the `config` volume, which is the container's first mount.
         let claims = set.volume_claim_templates.as_mut().unwrap();
@@ -355,5 +355,5 @@ fn hashicorp_chart() -> ClusterState {
     });
     let stateful_set =
         json!({"metadata": {"name": "hashi-server", "labels": labels}, "spec": spec});
-    running(stateful_set, vec![typed(headless)], vec![typed(budget)])
+    healthy_cluster(stateful_set, vec![typed(headless)], vec![typed(budget)])
 }

@@ -3,13 +3,13 @@
 use crate::problems::Severity::{self, Error, Warning};
 use crate::problems::fixtures::*;
 
-pub const CASES: &[CheckCase] = &[("OpenApi", load_balancer, |view| {
-    load_balancer(view);
-    acls(view);
+pub const CASES: &[CheckCase] = &[("OpenApi", expose_by_load_balancer, |view| {
+    expose_by_load_balancer(view);
+    enable_acls(view);
     set_variable(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
 })];
 
-fn load_balancer(view: &mut ClusterState) {
+fn expose_by_load_balancer(view: &mut ClusterState) {
     let service = &mut known(&mut view.objects.services)[1];
     merge(service, &json!({"spec": {"type": "LoadBalancer"}}));
 }

@@ -8,8 +8,8 @@ const UNKNOWN_TOKEN: &str =
 pub const CASES: &[CheckCase] = &[
     (
         "WrongDatacenter",
-        |view| other_datacenter(view, "consul-server-2"),
-        |view| other_datacenter(view, "client"),
+        |view| log_wrong_datacenter(view, "consul-server-2"),
+        |view| log_wrong_datacenter(view, "client"),
     ),
     (
         "GossipKeyDiffers",
@@ -69,8 +69,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "SameNodeId",
-        |view| same_id(view, "consul-server-2"),
-        |view| same_id(view, "client"),
+        |view| log_id_conflict(view, "consul-server-2"),
+        |view| log_id_conflict(view, "client"),
     ),
 ];
 
@@ -81,7 +81,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            secure(view);
+            add_secure_component(view);
             client_with_other_key(view);
         },
         "| kubectl -n clients apply --server-side --force-conflicts -f -",
@@ -99,15 +99,15 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            secure(view);
+            add_secure_component(view);
             log(view, UNKNOWN_TOKEN);
         },
         "rollout restart statefulset/consul-server",
     ),
     (
         |view| {
-            args(view, &["agent", "-node-id=a"]);
-            same_id(view, "consul-server-2");
+            set_args(view, &["agent", "-node-id=a"]);
+            log_id_conflict(view, "consul-server-2");
             all_waiting(view, Reason::NoLeader);
         },
         "delete pod consul-server-0 consul-server-1 consul-server-2",
@@ -134,31 +134,35 @@ fn decrypt_error_line(address: &str) -> String {
 }
 
 /// Makes server 1 reject a member of another datacenter.
-fn other_datacenter(view: &mut ClusterState, member: &str) {
+fn log_wrong_datacenter(view: &mut ClusterState, member: &str) {
     let error = format!("Member '{member}' part of wrong datacenter 'dc1'");
     log(view, &format!("couldn't join: error={error:?}"));
 }
 
 /// Makes server 1 reject a member with a conflicting node ID.
-fn same_id(view: &mut ClusterState, member: &str) {
+fn log_id_conflict(view: &mut ClusterState, member: &str) {
     let error = format!("Member '{member}' has conflicting node ID 'a' with this agent's ID");
     log(view, &format!("Failed push/pull merge: {error}"));
 }
 
 #[test]
 fn join_error_explains_unready_server() {
-    let found = |not_ready_since: &str| {
+    let reasons_with = |not_ready_since: &str| {
         let mut view = deploy_server(3);
         log_at(
             &mut view,
             &[TWO_MINUTES_AGO],
             &decrypt_error_line("10.244.0.2"),
         );
-        waiting(&mut view.servers[2], not_ready_since, Reason::NoLeader);
+        set_waiting(&mut view.servers[2], not_ready_since, Reason::NoLeader);
         reasons(&view)
     };
-    assert_eq!(found(LONG_AGO), ["GossipKeyDiffers", "PodNotReady"]);
-    assert_eq!(found(JUST_NOW), [""; 0], "another problem began later");
+    assert_eq!(reasons_with(LONG_AGO), ["GossipKeyDiffers", "PodNotReady"]);
+    assert_eq!(
+        reasons_with(JUST_NOW),
+        [""; 0],
+        "another problem began later"
+    );
 }
 
 #[test]
@@ -172,15 +176,15 @@ fn unknown_token_is_ignored_without_a_leader() {
 
 #[test]
 fn errors_resolved_before_leader_loss_are_ignored() {
-    let found = |last: &str| {
+    let reasons_with = |last_line: &str| {
         let mut view = deploy_server(3);
-        let lines = format!("{}\n{last}", decrypt_error_line("10.244.0.2"));
+        let lines = format!("{}\n{last_line}", decrypt_error_line("10.244.0.2"));
         log_at(&mut view, &[LONG_AGO], &lines);
         agent(&mut view, 1).leader = None;
         reasons(&view)
     };
-    assert_eq!(found("agent: something else"), ["GossipKeyDiffers"]);
-    assert_eq!(found("agent: Synced node info"), [""; 0]);
+    assert_eq!(reasons_with("agent: something else"), ["GossipKeyDiffers"]);
+    assert_eq!(reasons_with("agent: Synced node info"), [""; 0]);
 }
 
 #[test]
@@ -204,7 +208,7 @@ fn reports_crash_looping_client_with_wrong_key() {
 #[test]
 fn sidecar_without_secret_is_reported_immediately_and_not_restarted() {
     let mut view = deploy_server(3);
-    secure(&mut view);
+    add_secure_component(&mut view);
     let sidecar = json!({"name": "consul", "args": ["consul", "agent"]});
     known(&mut view.objects.all_pods).push(typed(json!({
         "metadata": {"name": "app", "namespace": "default"},

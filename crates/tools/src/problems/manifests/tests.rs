@@ -41,8 +41,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "LivenessProbe",
-        |view| liveness(view, &["consul", "operator", "raft", "list-peers"]),
-        |view| liveness(view, &["consul", "version"]),
+        |view| set_liveness_command(view, &["consul", "operator", "raft", "list-peers"]),
+        |view| set_liveness_command(view, &["consul", "version"]),
     ),
     (
         "EvenServers",
@@ -77,13 +77,13 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "DataNotPersistent",
-        |view| args(view, &["agent", "-dev"]),
-        |view| args(view, &["agent", "-node=a-dev"]),
+        |view| set_args(view, &["agent", "-dev"]),
+        |view| set_args(view, &["agent", "-node=a-dev"]),
     ),
     (
         "ClaimsDeleted",
-        |view| retention(view, "Delete"),
-        |view| retention(view, "Retain"),
+        |view| set_pvc_retention(view, "Delete"),
+        |view| set_pvc_retention(view, "Retain"),
     ),
     (
         "ReadinessProbe",
@@ -130,7 +130,7 @@ pub const CASES: &[CheckCase] = &[
         |view| pause_for_rescue(view, "RollingUpdate"),
         |view| pause_for_rescue(view, "OnDelete"),
     ),
-    ("CpuLimit", |view| cpu(view, "500m"), |view| cpu(view, "2")),
+    ("CpuLimit", |view| set_cpu_limit(view, "500m"), |view| set_cpu_limit(view, "2")),
 ];
 
 pub const FIXES: &[FixCase] = &[
@@ -146,15 +146,15 @@ pub const FIXES: &[FixCase] = &[
         r#"'{"spec":{"minAvailable":2}}'"#,
     ),
     (
-        |view| args(view, &["sh", "-c", "consul agent -dev -node='a'"]),
+        |view| set_args(view, &["sh", "-c", "consul agent -dev -node='a'"]),
         "-node=\\u0027a\\u0027",
     ),
     (
-        |view| args(view, &["agent", "-dev"]),
+        |view| set_args(view, &["agent", "-dev"]),
         r#"["agent","-server","-bootstrap-expect=3","-retry-join=consul-server"]"#,
     ),
     (
-        |view| args(view, &["sh", "-c", "consul agent -dev -ui"]),
+        |view| set_args(view, &["sh", "-c", "consul agent -dev -ui"]),
         "consul agent -server -bootstrap-expect=3",
     ),
 ];
@@ -181,7 +181,7 @@ fn replace_pvc_with(view: &mut ClusterState, volume: Value) {
 
 /// Switches to another Consul image, with the data volume mounted at `path`.
 fn use_image(view: &mut ClusterState, image: &str, path: &str) {
-    args(view, &["agent", "-server"]);
+    set_args(view, &["agent", "-server"]);
     view.objects.container.image = Some(image.to_owned());
     let mount = json!({"name": "data", "mountPath": path});
     view.objects.container.volume_mounts = Some(vec![typed(mount)]);

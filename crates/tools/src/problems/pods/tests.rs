@@ -39,7 +39,7 @@ pub const CASES: &[CheckCase] = &[
         |view| view.servers[1].pod = None,
         // A new cluster, whose third Pod does not exist yet.
         |view| {
-            waiting(&mut view.servers[1], JUST_NOW, Reason::PeerUnknown);
+            set_waiting(&mut view.servers[1], JUST_NOW, Reason::PeerUnknown);
             view.servers[2] = Server {
                 name: "consul-server-2".to_owned(),
                 service: view.servers[2].service.clone(),
@@ -49,9 +49,9 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "PodNotRunning",
-        |view| unscheduled(view, "pod has unbound immediate PersistentVolumeClaims"),
+        |view| make_unschedulable(view, "pod has unbound immediate PersistentVolumeClaims"),
         |view| {
-            unscheduled(view, "pod has unbound immediate PersistentVolumeClaims");
+            make_unschedulable(view, "pod has unbound immediate PersistentVolumeClaims");
             let created = json!({"creationTimestamp": JUST_NOW});
             pod(view, 1, json!({ "metadata": created }));
         },
@@ -63,8 +63,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "PodNotReady",
-        |view| waiting(&mut view.servers[1], LONG_AGO, Reason::ClusterMarkerExists),
-        |view| waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
+        |view| set_waiting(&mut view.servers[1], LONG_AGO, Reason::ClusterMarkerExists),
+        |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
     ),
     (
         "VolumesEmpty",
@@ -72,7 +72,7 @@ pub const CASES: &[CheckCase] = &[
             view.has_marker = Some(true);
             all_waiting(view, Reason::ClusterMarkerExists)
         },
-        |view| waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
+        |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
     ),
     (
         "Sidecar",
@@ -81,8 +81,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "ClaimTerminating",
-        |view| claim(view, json!({"deletionTimestamp": "2026-01-01T00:00:00Z"})),
-        |view| claim(view, json!({})),
+        |view| add_claim(view, json!({"deletionTimestamp": "2026-01-01T00:00:00Z"})),
+        |view| add_claim(view, json!({})),
     ),
     (
         "SameNode",
@@ -115,14 +115,14 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            unscheduled(view, "3 node(s) didn't match pod anti-affinity rules");
+            make_unschedulable(view, "3 node(s) didn't match pod anti-affinity rules");
         },
         "apply deploy/components/one-node",
     ),
     (
         |view| {
             allow_shared_nodes_by_spread_constraint(view);
-            unscheduled(view, "3 node(s) didn't match pod anti-affinity rules");
+            make_unschedulable(view, "3 node(s) didn't match pod anti-affinity rules");
         },
         r#"{"requiredDuringSchedulingIgnoredDuringExecution":null}"#,
     ),
@@ -144,11 +144,11 @@ pub const FIXES: &[FixCase] = &[
         "create the missing object",
     ),
     (
-        |view| unscheduled(view, "3 node(s) had volume node affinity conflict"),
+        |view| make_unschedulable(view, "3 node(s) had volume node affinity conflict"),
         "# only if the node",
     ),
     (
-        |view| unscheduled(view, "Insufficient cpu"),
+        |view| make_unschedulable(view, "Insufficient cpu"),
         "describe statefulset/consul-server pod/consul-server-1",
     ),
     (
@@ -194,7 +194,7 @@ fn allow_shared_nodes_by_spread_constraint(view: &mut ClusterState) {
 }
 
 fn container_waits(view: &mut ClusterState, reason: &str) {
-    container(view, json!({"waiting": {"reason": reason}}), Value::Null);
+    set_container_state(view, json!({"waiting": {"reason": reason}}), Value::Null);
 }
 
 fn terminate(view: &mut ClusterState, time: &str) {
@@ -214,7 +214,7 @@ fn record_unclear_config(view: &mut ClusterState) {
 fn unbound_pvc_fix_depends_on_storage_class() {
     let finding = |classes: Value, requested_class: Value| {
         let mut view = deploy_server(3);
-        unscheduled(
+        make_unschedulable(
             &mut view,
             "pod has unbound immediate PersistentVolumeClaims",
         );
@@ -293,7 +293,7 @@ fn crash_finding_quotes_the_line_with_the_cause() {
     let mut view = deploy_server(3);
     crash(&mut view, "[ERROR] agent: earlier");
     let state = json!({"waiting": {"reason": "ErrImagePull", "message": "CAUSE"}});
-    container(&mut view, state, json!({"terminated": {"exitCode": 1}}));
+    set_container_state(&mut view, state, json!({"terminated": {"exitCode": 1}}));
     assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
 }
 
@@ -331,7 +331,7 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
 #[test]
 fn blocked_init_container_finding_quotes_last_log_line() {
     let mut view = deploy_server(3);
-    waiting(&mut view.servers[1], LONG_AGO, Reason::PeerUnknown);
+    set_waiting(&mut view.servers[1], LONG_AGO, Reason::PeerUnknown);
     let init = |name, id| json!({"name": name, "containerID": id, "state": {"running": {}}});
     let conditions = json!([
         {"type": "Initialized", "status": "False"},
@@ -398,8 +398,8 @@ fn only_a_new_pod_in_which_nothing_has_failed_is_slow() {
         (JUST_NOW, "CreateContainerConfigError", "", false),
     ] {
         let mut view = deploy_server(3);
-        secure(&mut view);
-        replace(&mut view, 1, created, reason, message);
+        add_secure_component(&mut view);
+        replace_pod(&mut view, 1, created, reason, message);
         let actual = view.is_slow(&view.servers[1]);
         assert_eq!(actual, is_slow, "{created} {reason} {message}");
     }
@@ -410,7 +410,7 @@ fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
     for (restarts, runs_convene, is_slow) in [(0, false, true), (1, false, false), (0, true, false)]
     {
         let mut view = deploy_server(3);
-        replace(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", "");
+        replace_pod(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", "");
         let init = json!({"name": "a", "restartCount": restarts, "state": {"running": {}}});
         let change = json!({"status": {"initContainerStatuses": [init]}});
         pod(&mut view, 1, change);
@@ -426,8 +426,8 @@ fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
 fn pvc_deletion_is_suggested_only_after_ten_minutes_unscheduled() {
     for (created, is_advised) in [(TWO_MINUTES_AGO, false), (LONG_AGO, true)] {
         let mut view = deploy_server(3);
-        replace(&mut view, 1, created, "ContainerCreating", "");
-        unscheduled(&mut view, "1 node(s) had volume node affinity conflict");
+        replace_pod(&mut view, 1, created, "ContainerCreating", "");
+        make_unschedulable(&mut view, "1 node(s) had volume node affinity conflict");
         assert_eq!(reasons(&view), ["PodNotRunning"]);
         assert_eq!(advises(&view, "pvc/"), is_advised);
     }
@@ -437,8 +437,8 @@ fn pvc_deletion_is_suggested_only_after_ten_minutes_unscheduled() {
 fn fix_waits_for_objects_that_consul_secure_creates() {
     let mut view = deploy_server(3);
     let message = "failed for volume \"config\" : configmap \"consul-ca\" not found";
-    replace(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", message);
+    replace_pod(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", message);
     assert!(!advises(&view, "component=secure"));
-    secure(&mut view);
+    add_secure_component(&mut view);
     assert!(advises(&view, "component=secure"));
 }

@@ -3,8 +3,9 @@
 use crate::problems::fixtures::*;
 use crate::problems::setup::tests::{INIT, RUN, example};
 
-/// The reasons that `doctor` takes from convene's diagnosis. They come with an outage, so they do
-/// not fit the shared table of cases.
+/// The reasons that `doctor` copies from the diagnosis that convene reports on a server. Each also
+/// causes an outage, and so further findings. They are therefore tested here instead of in the
+/// shared table of check cases.
 pub const REPORTED: [&str; 10] = [
     "ConfigNotLoaded",
     "DiscoveryFailed",
@@ -22,10 +23,9 @@ const HALF_A_MINUTE_AGO: &str = "2026-01-01T11:59:30Z";
 /// Turns a healthy cluster into one whose Pods were created at `created`, and whose agents are
 /// running but have never bootstrapped.
 fn new_cluster(mut view: ClusterState, created: &str) -> ClusterState {
-    let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
+    let not_ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     for number in 0..view.servers.len() {
-        let change =
-            json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [ready]}});
+        let change = json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [not_ready]}});
         pod(&mut view, number, change);
         *agent(&mut view, number) = AgentState {
             commits: Some(false),
@@ -35,7 +35,7 @@ fn new_cluster(mut view: ClusterState, created: &str) -> ClusterState {
     view
 }
 
-fn report(view: &mut ClusterState, reason: &str) {
+fn set_diagnosis(view: &mut ClusterState, reason: &str) {
     for server in &mut view.servers {
         server.diagnoses = Some(vec![Diagnosis {
             reason: reason.to_owned(),
@@ -51,6 +51,7 @@ fn warning_at(time: &str, cause: &str) -> Vec<LogLine> {
     }]
 }
 
+/// Asserts that the first finding has this reason and message, and that none advises a rescue.
 #[track_caller]
 fn assert_cause(view: &ClusterState, reason: &str, message: &str) {
     let findings = findings(view);
@@ -64,7 +65,7 @@ fn diagnosis_of_a_running_server_comes_first() {
     for reason in REPORTED {
         for created in [HALF_A_MINUTE_AGO, LONG_AGO] {
             let mut view = new_cluster(example(RUN, &[]), created);
-            report(&mut view, reason);
+            set_diagnosis(&mut view, reason);
             assert_cause(&view, reason, "the fix");
         }
     }
@@ -102,7 +103,7 @@ fn starting_or_missing_pods_are_not_wiring_mistakes() {
     for reason in ["NoServerFound", "PeerUnreachable", "TooFewServers"] {
         let starting = new_cluster(example(RUN, &[]), JUST_NOW);
         let mut pending = new_cluster(example(RUN, &[]), LONG_AGO);
-        replace(
+        replace_pod(
             &mut pending,
             1,
             LONG_AGO,
@@ -110,7 +111,7 @@ fn starting_or_missing_pods_are_not_wiring_mistakes() {
             ATTACH_FAILED,
         );
         for mut view in [starting, pending] {
-            report(&mut view, reason);
+            set_diagnosis(&mut view, reason);
             assert!(!reasons(&view).contains(&reason), "{reason}");
         }
     }
@@ -119,7 +120,7 @@ fn starting_or_missing_pods_are_not_wiring_mistakes() {
 #[test]
 fn unavailable_api_is_only_a_warning_in_a_healthy_cluster() {
     let mut view = example(INIT, &[]);
-    report(&mut view, "KubernetesUnavailable");
+    set_diagnosis(&mut view, "KubernetesUnavailable");
     let severities = severities(&view, "KubernetesUnavailable");
     assert_eq!(severities, [crate::problems::Severity::Warning]);
     assert!(!advises(&view, "delete pod"));
@@ -145,10 +146,10 @@ fn mistakes_in_the_init_form_are_found_in_the_manifest() {
 }
 
 #[test]
-fn ordered_ready_deadlock_comes_first_and_once() {
+fn ordered_ready_deadlock_comes_first_and_hides_too_few_servers() {
     let view = example(RUN, &[("Policy: Parallel", "Policy: OrderedReady")]);
     let mut view = new_cluster(view, HALF_A_MINUTE_AGO);
-    report(&mut view, "TooFewServers");
+    set_diagnosis(&mut view, "TooFewServers");
     for server in &mut view.servers[1..] {
         *server = Server {
             name: server.name.clone(),

@@ -17,7 +17,7 @@ pub fn move_leftover_key_aside(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     };
     Ok(split
-        .left_over()
+        .with_leftover_key()
         .iter()
         .filter(|server| can_restart(server))
         .map(|server| {
@@ -51,7 +51,7 @@ fn rejected_key_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
         .history
         .attempts
         .iter()
-        .flat_map(|attempt| &attempt.failed);
+        .flat_map(|attempt| &attempt.error);
     let is_refused = failures.any(|failed| failed.kind == ActionErrorKind::GossipKey)
         || is_found(view, Problem::GossipKeyDiffers);
     is_refused.then_some(split)
@@ -86,7 +86,10 @@ pub fn join(situation: &Situation) -> RuleResult {
             hub.name
         )));
     } else {
-        (isolated.clone(), Loss::Entries(newest_entries(view, hub)))
+        (
+            isolated.clone(),
+            Loss::MinorityEntries(newest_entries(view, hub)),
+        )
     };
     let both = format!("{} and {}", names(joining.iter().copied()), hub.name);
     let remaining_note = if joining.len() < isolated.len() {
@@ -102,7 +105,7 @@ pub fn join(situation: &Situation) -> RuleResult {
         .history
         .attempts
         .last()
-        .and_then(|attempt| attempt.failed.as_ref());
+        .and_then(|attempt| attempt.error.as_ref());
     let is_refused = failed.is_some_and(|failed| failed.kind == ActionErrorKind::GossipKey);
     // Keys can only be shared if every agent already has a keyring.
     let step = if is_refused && KeySplit::of(view).is_none() {
@@ -202,7 +205,7 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
             Some(((term, index), (hub_term, hub_index)))
                 if term != hub_term && index > hub_index =>
             {
-                return Loss::Entries(format!(
+                return Loss::MinorityEntries(format!(
                     "the writes that {name} has persisted and {} has not, up to Raft index \
                      {index} of term {term}",
                     hub.name
@@ -223,7 +226,7 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
     if unknown.is_empty() {
         return Loss::Nothing;
     }
-    Loss::Unknown(unknown.join(", "))
+    Loss::Unverified(unknown.join(", "))
 }
 
 /// Whether a server can safely be joined. An empty server in a voter's place votes for any
