@@ -153,16 +153,17 @@ pub async fn shut_down(
     } = match trigger {
         Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
         Trigger::Signal(_) | Trigger::PreStop => {
-            let found = find_cause(context, started, args.grace_period);
-            let found = timeout(timing::deadline(args.grace_period), found).await;
-            found.unwrap_or(FoundCause::without_pod(Cause::Unknown))
+            let lookup = find_cause(context, started, args.grace_period);
+            let result = timeout(timing::deadline(args.grace_period), lookup).await;
+            result.unwrap_or(FoundCause::without_pod(Cause::Unknown))
         }
     };
     let state = context.state();
     let mut local = LocalAgent::new(&context.config, state.advertise);
     local.agent = context.agent_client().await;
-    // `kubectl delete -k` deletes the ServiceAccount and the Role first. A cluster marker ID on the
-    // volume proves that this server once had its permissions.
+    // Lost API access can mean an uninstall, because `kubectl delete -k` deletes the ServiceAccount
+    // and the Role first. A cluster marker ID on the volume proves that this server once had
+    // permissions.
     let lost_access = is_unauthorized || cause == Cause::NoAccess && state.marker_id.is_some();
     let external_voters = if cause == Cause::TornDown || lost_access {
         healthy_external_voters(context, &local).await
@@ -176,7 +177,7 @@ pub async fn shut_down(
         .as_ref()
         .and_then(|pod| pod.metadata.deletion_grace_period_seconds?.try_into().ok())
         .map_or(args.grace_period, Duration::from_secs);
-    // This can block only on publishing the Event about an invalid annotation.
+    // Needs a timeout only because it publishes an Event if the annotation is invalid.
     let leave_annotation = timeout_at(
         started + timing::deadline(grace_period),
         leave_override(context, pod.as_ref()),
@@ -197,8 +198,8 @@ pub async fn shut_down(
         mode,
         grace_period,
         is_in_pod: context.config.namespace.is_some(),
-        is_expected_back: !cause.is_final() && leave == Leave::Auto,
-        is_permanent: cause.is_final() || leave == Leave::Always,
+        is_expected_back: !cause.is_permanent_removal() && leave == Leave::Auto,
+        is_permanent: cause.is_permanent_removal() || leave == Leave::Always,
         address_changed: cause == Cause::AddressChanged,
         external_voters,
     };
@@ -316,9 +317,9 @@ impl Shutdown<'_> {
 
     /// Finishes a shutdown in which the server keeps its vote and is expected to return.
     async fn restart(&mut self) -> Result<Reason, Failure> {
-        let waiting_since = self.started + self.progress.lock.finished_at().unwrap_or_default();
-        if waiting_since.elapsed() >= POLL_INTERVAL * 2 {
-            self.record_step("voters", &self.voter_summary(), waiting_since);
+        let lock_finished_at = self.started + self.progress.lock.finished_at().unwrap_or_default();
+        if lock_finished_at.elapsed() >= POLL_INTERVAL * 2 {
+            self.record_step("voters", &self.voter_summary(), lock_finished_at);
         }
         let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
         match self.progress.keep_vote_reason {
@@ -376,7 +377,8 @@ impl Shutdown<'_> {
             self.steps.push(failure.message);
             failure.reason
         });
-        // This may be a container restart, or just an operator running `convene leave`.
+        // With its Pod not being deleted, this may be just an operator running `convene leave`. So
+        // publish no Event if no step ran.
         let may_keep_running =
             trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
         if may_keep_running && self.steps.is_empty() {
@@ -397,16 +399,20 @@ impl Shutdown<'_> {
             info!(%reason, took_ms, "{message}");
             EventType::Normal
         };
-        let limit = self.deadline().max(Instant::now()) + REPORT_TIMEOUT;
-        let _ = timeout_at(limit, self.context.events.publish(type_, reason, &message)).await;
+        let publish_deadline = self.deadline().max(Instant::now()) + REPORT_TIMEOUT;
+        let _ = timeout_at(
+            publish_deadline,
+            self.context.events.publish(type_, reason, &message),
+        )
+        .await;
         reason
     }
 
     fn update_state(&self, change: impl FnOnce(&mut PersistedState)) {
-        let written = update_volume(self.context, |volume| {
+        let result = update_volume(self.context, |volume| {
             change(volume.state.get_or_insert_default());
         });
-        if let Err(failure) = written.map_err(Failure::from) {
+        if let Err(failure) = result.map_err(Failure::from) {
             warn!(reason = %Reason::VolumeNotWritable, %failure, "could not write the state file");
         }
     }

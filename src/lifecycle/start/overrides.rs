@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tracing::warn;
 
-/// Picks up `-bootstrap` or `-bootstrap-expect=1` from the Pod spec, in case only the agent's
-/// container has the flag. It only matters for a server without data.
+/// Picks up `-bootstrap` or `-bootstrap-expect=1` from the Pod spec, in case the agent's container
+/// has the flag but `convene init` does not. The flag matters only for a server without data.
 pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
     let Context { config, data, .. } = context;
     let is_empty_server =
@@ -39,7 +39,7 @@ fn forces_bootstrap(container: &Container) -> bool {
 
 /// Warns about each rendered setting that a flag overrides.
 pub(super) fn warn_about_overrides(overrides: &AgentConfig, rendered: &Value) {
-    for setting in overridden(overrides, rendered) {
+    for setting in overridden_settings(overrides, rendered) {
         warn!(
             reason = %Reason::SettingOverridden, setting,
             "an agent flag overrides the {setting} that convene has chosen: remove that flag from \
@@ -48,7 +48,7 @@ pub(super) fn warn_about_overrides(overrides: &AgentConfig, rendered: &Value) {
     }
 }
 
-fn overridden<'a>(overrides: &AgentConfig, rendered: &'a Value) -> Vec<&'a str> {
+fn overridden_settings<'a>(overrides: &AgentConfig, rendered: &'a Value) -> Vec<&'a str> {
     let settings = rendered.as_object().into_iter().flatten();
     settings
         .filter(|(key, value)| match value {
@@ -90,7 +90,11 @@ mod tests {
             ),
         ] {
             let overrides = with_flags(AgentConfig::default(), flags.split(' '));
-            assert_eq!(overridden(&overrides, &rendered), expected, "{flags}");
+            assert_eq!(
+                overridden_settings(&overrides, &rendered),
+                expected,
+                "{flags}"
+            );
         }
     }
 }

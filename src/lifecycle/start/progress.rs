@@ -19,7 +19,7 @@ const EVENT_DELAY: Duration = Duration::from_secs(5);
 const EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
 /// Reports one wait during startup. The *blocker* is the failure that explains the wait. Dropping
-/// the reporter clears it.
+/// the reporter clears the blocker.
 pub(super) struct WaitReporter<'a> {
     context: &'a Context,
     /// The current reason for waiting, first observed at `since`.
@@ -47,7 +47,7 @@ impl<'a> WaitReporter<'a> {
     /// Sets the cause to report with subsequent blockers. A changed cause bypasses the log rate
     /// limit.
     pub(super) fn set_cause(&mut self, cause: Option<Failure>) {
-        let reason = |cause: &Option<Failure>| cause.as_ref().map(|it| it.reason);
+        let reason = |cause: &Option<Failure>| cause.as_ref().map(|failure| failure.reason);
         if reason(&cause) != reason(&self.cause) {
             self.log = LogRateLimiter::default();
         }
@@ -61,18 +61,19 @@ impl<'a> WaitReporter<'a> {
 
     /// Like [`Self::wait`], but also suggests [`START_NOW`].
     pub(super) async fn wait_and_suggest_start_now(&mut self, blocker: Failure) {
-        self.wait_with(blocker, &self.override_help()).await;
+        self.wait_with(blocker, &self.start_now_help()).await;
     }
 
     /// Returns the instructions for forcing the start.
-    fn override_help(&self) -> String {
+    fn start_now_help(&self) -> String {
         let Context { config, data, .. } = self.context;
         let path = data.path.join(START_NOW);
         let path = path.display();
         let command = match &config.namespace {
             None => format!("touch {path}"),
-            // convene's image has no `touch`. The `restricted` profile would refuse to run busybox
-            // in a Pod without `runAsUser`.
+            // convene's image has no `touch`, so use a busybox debug container. It needs the
+            // `general` profile, because `restricted` would refuse to run busybox in a Pod without
+            // `runAsUser`.
             Some(namespace) if config.container == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=general --image=busybox \
                  --target=INIT_CONTAINER -- touch /proc/1/root{path}",
@@ -89,8 +90,9 @@ impl<'a> WaitReporter<'a> {
         )
     }
 
-    /// Returns a hint about service meshes, which only affect init containers.
-    fn hint(&self, reason: Reason) -> &'static str {
+    /// Returns a hint about service meshes if an init container has a network error, and otherwise
+    /// an empty string.
+    fn service_mesh_hint(&self, reason: Reason) -> &'static str {
         let is_network_error = matches!(
             reason,
             Reason::ClusterMarkerUnreadable | Reason::DiscoveryFailed
@@ -103,7 +105,7 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    async fn wait_with(&mut self, mut failure: Failure, override_help: &str) {
+    async fn wait_with(&mut self, mut failure: Failure, start_now_help: &str) {
         if let Some(cause) = &self.cause {
             failure.message = format!("{cause}. Still {failure}");
         }
@@ -111,7 +113,7 @@ impl<'a> WaitReporter<'a> {
             .start_blocker
             .send_replace(Some(failure.clone()));
         let Failure { reason, message } = failure;
-        let message = message + self.hint(reason) + override_help;
+        let message = message + self.service_mesh_hint(reason) + start_now_help;
         let now = Instant::now();
         if self.reason != Some(reason) {
             self.reason = Some(reason);
@@ -120,7 +122,7 @@ impl<'a> WaitReporter<'a> {
             self.next_event = now + EVENT_DELAY;
         }
         if self.log.allows() {
-            let cause = self.cause.as_ref().map(|it| display(it.reason));
+            let cause = self.cause.as_ref().map(|cause| display(cause.reason));
             warn!(%reason, waited_s = self.since.elapsed().as_secs(), cause, "{message}");
         }
         if now >= self.next_event {

@@ -20,7 +20,7 @@ use std::ffi::OsString;
 use tracing::{info, warn};
 
 /// The interval between join attempts. Consul's default of 30 s makes new clusters form slowly.
-const RETRY_INTERVAL: &str = "1s";
+const JOIN_RETRY_INTERVAL: &str = "1s";
 /// How long the catalog keeps a failed client. Consul's default is 72 h.
 const RECONNECT_TIMEOUT: &str = "1h";
 
@@ -53,16 +53,16 @@ pub(super) fn write_config(
             info!(reason = %Reason::NoServerFound, "{hint}");
         }
     }
-    let join = discovery.join_list(config);
+    let join_targets = discovery.join_list(config);
     info!(
         rule = ?start.rule,
         bootstrap_expect = start.bootstrap_expect,
         advertise = address.ip.map(tracing::field::display),
-        join = join.join(" "),
+        join = join_targets.join(" "),
         "the agent can start now"
     );
     context.set_stable_address(address.outlives_pod);
-    let rendered = render(config, start.bootstrap_expect, address, &join);
+    let rendered = render(config, start.bootstrap_expect, address, &join_targets);
     warn_about_overrides(&config.overrides, &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
         .or_else(|error| handle_unwritable_volume(context, error))?;
@@ -75,7 +75,7 @@ fn render(
     config: &Config,
     bootstrap_expect: Option<u32>,
     address: &Advertised,
-    join: &[String],
+    join_targets: &[String],
 ) -> Value {
     let mut settings = Map::new();
     let mut set = |key: &str, value: Value| _ = settings.insert(key.to_owned(), value);
@@ -86,7 +86,7 @@ fn render(
         .into_iter()
         .filter_map(|join| host_and_port(join, config))
         .collect();
-    let new_joins = join.iter().filter(|join| {
+    let new_joins = join_targets.iter().filter(|join| {
         host_and_port(join, config).is_none_or(|host_and_port| !user_joins.contains(&host_and_port))
     });
     set("retry_join", new_joins.cloned().collect());
@@ -104,19 +104,20 @@ fn render(
             set("skip_leave_on_interrupt", json!(false));
         }
     }
-    let is_set = |key: &str| config.agent.get(key).is_some();
+    let is_set_by_user = |key: &str| config.agent.get(key).is_some();
     let mut set_default = |key: &str, value: Value| {
-        if !is_set(key) {
+        if !is_set_by_user(key) {
             set(key, value);
         }
     };
     set_default("node_name", json!(config.node_name));
     set_default("data_dir", json!(config.data_dir));
-    // Keep Consul's interval if the user limits the join attempts, which would otherwise run out
-    // too soon. Keep it for clients too: thousands may retry concurrently, and each attempt is
-    // logged.
-    if config.role == Role::Server && !config.has_unresolved_joins && !is_set("retry_max") {
-        set_default("retry_interval", json!(RETRY_INTERVAL));
+    // Retry joins faster, with three exceptions that keep Consul's interval:
+    // - Clients: thousands may retry concurrently, and each attempt is logged.
+    // - The user has join targets that convene cannot resolve.
+    // - The user limits the join attempts, which would run out too soon.
+    if config.role == Role::Server && !config.has_unresolved_joins && !is_set_by_user("retry_max") {
+        set_default("retry_interval", json!(JOIN_RETRY_INTERVAL));
     }
     // With the default of 0.0.0.0, Consul looks only for an IPv4 address.
     if config.uses_ipv6() {

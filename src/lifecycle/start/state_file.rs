@@ -10,7 +10,7 @@ use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 
-/// Moves a damaged state file aside, if that is safe. The start then writes a new one.
+/// Moves a damaged state file aside, if that is safe. A later startup step writes a new one.
 pub(super) async fn replace_if_safe(
     context: &Context,
     facts: &mut StartFacts<'_>,
@@ -44,10 +44,11 @@ async fn is_current_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
     let listed_node_id = facts
         .discovery
         .listed_id(facts.node_name)
-        .or_else(|| listed_by_marker(facts));
+        .or_else(|| listed_id_from_marker(facts));
     let is_listed = listed_node_id.is_some() && listed_node_id == facts.volume.node_id.as_ref();
     match &facts.marker {
-        // A volume on a different PVC is a copy.
+        // Require the PVC that the cluster marker records, because a volume on any other PVC is a
+        // copy.
         MarkerStatus::Present(marker) => {
             let recorded_pvc_uid = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
             is_listed && recorded_pvc_uid == context.pvc().await.map(|claim| &claim.uid)
@@ -61,9 +62,9 @@ async fn is_current_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
     }
 }
 
-/// Returns this server's node ID from the marker, if a peer lists that ID. After a full outage,
-/// peers list IDs without node names.
-fn listed_by_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
+/// Returns the node ID that the cluster marker records for this Pod, if a peer lists that ID. The
+/// marker is needed after a full outage, when peers list IDs without node names.
+fn listed_id_from_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
     let id = facts.marker.marker()?.node_ids.get(facts.pod_name)?;
     facts
         .discovery

@@ -15,9 +15,9 @@
 //!
 //! Stop and Restart both keep the vote, but only Restart waits for the other servers.
 //!
-//! If convene may not read its Pod or StatefulSet, a scale-down looks like a deleted Pod, and a
-//! server with a stable address keeps its vote. `--leave=always` selects Leave for every cause
-//! except a new Service address. `--leave=never` never selects it.
+//! If convene lacks permission to read its Pod or StatefulSet, a scale-down looks like a deleted
+//! Pod, and a server with a stable address keeps its vote. `--leave=always` selects Leave for every
+//! cause except a new Service address. `--leave=never` never selects Leave.
 
 use super::timing::{KUBERNETES_TIMEOUT, last_throttle_extension};
 use crate::lifecycle::context::Context;
@@ -62,7 +62,7 @@ pub enum Cause {
 
 impl Cause {
     /// Whether the server will not return.
-    pub fn is_final(self) -> bool {
+    pub fn is_permanent_removal(self) -> bool {
         matches!(self, Self::ScaledDown | Self::Replaced | Self::TornDown)
     }
 }
@@ -80,9 +80,9 @@ pub enum ShutdownMode {
     Leave,
 }
 
-/// Selects the shutdown mode. `leave` is the user's setting, and `outlives_pod` means that the
-/// server keeps its address when its Pod is replaced.
-pub fn choose_mode(cause: Cause, leave: Leave, outlives_pod: bool) -> ShutdownMode {
+/// Selects the shutdown mode. `leave` is the user's setting, and `has_stable_address` means that
+/// the server keeps its address when its Pod is replaced.
+pub fn choose_mode(cause: Cause, leave: Leave, has_stable_address: bool) -> ShutdownMode {
     match (leave, cause) {
         (_, Cause::AddressChanged) => ShutdownMode::Restart,
         (Leave::Always, _) => ShutdownMode::Leave,
@@ -95,7 +95,9 @@ pub fn choose_mode(cause: Cause, leave: Leave, outlives_pod: bool) -> ShutdownMo
         // A server that will return at another address should leave, or its previous address
         // remains as a dead voter. If all servers shut down, the rules keep their votes anyway, and
         // Raft learns the new addresses from gossip.
-        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if outlives_pod => ShutdownMode::Restart,
+        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if has_stable_address => {
+            ShutdownMode::Restart
+        }
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) => ShutdownMode::Leave,
     }
 }
@@ -159,7 +161,8 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
             .is_err_and(kubernetes::Error::is_unauthorized);
         let cause = match cause {
             Ok(cause) => cause,
-            // A replaced ServiceAccount or a rotated signing key also causes a 401.
+            // A 401 alone does not prove an uninstall, because a replaced ServiceAccount or a
+            // rotated signing key also causes one. So the Service must be gone too.
             Err(_)
                 if is_unauthorized && is_service_gone(&context.config, &context.state()).await =>
             {
@@ -219,7 +222,9 @@ async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error
         return Ok(Cause::PodDeleted);
     };
     let stateful_set = match context.stateful_set().await {
-        Ok(Some(found)) if found.metadata.deletion_timestamp.is_none() => found,
+        Ok(Some(stateful_set)) if stateful_set.metadata.deletion_timestamp.is_none() => {
+            stateful_set
+        }
         Ok(_) | Err(kubernetes::Error::NamespaceTerminating) => return Ok(Cause::TornDown),
         Err(error) if error.is_forbidden() => return Ok(Cause::PodDeleted),
         Err(error) => return Err(error),
@@ -230,7 +235,8 @@ async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error
         (start, replicas) if !(start..start + replicas).contains(&ordinal.number) => {
             Cause::ScaledDown
         }
-        // Kubernetes 1.33 deletes the Pods of a namespace first, and the StatefulSet later.
+        // Kubernetes 1.33 deletes the Pods of a namespace before the StatefulSet, so check the
+        // namespace too.
         _ if kube.namespace_is_terminating(pod_name).await => Cause::TornDown,
         _ => Cause::PodDeleted,
     })
@@ -287,7 +293,7 @@ mod tests {
         use Cause::{
             ContainerRestarted, NoAccess, PodDeleted, Replaced, ScaledDown, TornDown, Unknown,
         };
-        for (cause, leave, outlives_pod, expected) in [
+        for (cause, leave, has_stable_address, expected) in [
             (ScaledDown, Leave::Auto, true, ShutdownMode::Leave),
             (ScaledDown, Leave::Never, true, ShutdownMode::Restart),
             (PodDeleted, Leave::Auto, true, ShutdownMode::Restart),
@@ -304,9 +310,9 @@ mod tests {
             (Unknown, Leave::Auto, false, ShutdownMode::Restart),
         ] {
             assert_eq!(
-                choose_mode(cause, leave, outlives_pod),
+                choose_mode(cause, leave, has_stable_address),
                 expected,
-                "{cause:?} {leave:?} {outlives_pod}"
+                "{cause:?} {leave:?} {has_stable_address}"
             );
         }
     }

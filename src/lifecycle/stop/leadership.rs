@@ -55,7 +55,7 @@ pub fn next_leaders<'a>(
     next_leaders.sort_by_key(|server| rank(server));
     let lower_count = next_leaders.partition_point(|server| Some(rank(server)) < leader_rank);
     match choice {
-        NextLeader::RestartsLast => {
+        NextLeader::FurthestFromRestart => {
             let higher = next_leaders.split_off(lower_count);
             next_leaders = higher.into_iter().rev().chain(next_leaders).collect();
         }
@@ -79,7 +79,9 @@ fn rank(server: &RaftServer) -> (Option<u32>, &str) {
 }
 
 fn is_in(servers: &ServerAddrs, server: &RaftServer) -> bool {
-    server.socket().is_some_and(|at| servers.contains(&at))
+    server
+        .socket()
+        .is_some_and(|address| servers.contains(&address))
 }
 
 /// Returns the `servers` that are still applying their log, as after a restart. A new leader
@@ -112,11 +114,11 @@ async fn still_applying(
 /// Returns the followers whose Pods started a container within [`SERVICE_SETTLE_TIME`]. Pods that
 /// cannot be read are omitted.
 async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> ServerAddrs {
-    let others = servers.iter().filter(|server| !server.leader);
-    let queries = others.map(async |server| {
-        let found = timeout(POD_TIMEOUT, kube?.get::<Pod>(&server.node)).await;
-        let started = pod::last_start(&found.ok()?.ok()??)?;
-        // The clock of another node may be ahead.
+    let followers = servers.iter().filter(|server| !server.leader);
+    let queries = followers.map(async |server| {
+        let response = timeout(POD_TIMEOUT, kube?.get::<Pod>(&server.node)).await;
+        let started = pod::last_start(&response.ok()?.ok()??)?;
+        // A start time in the future counts as zero uptime: another node's clock may be ahead.
         let uptime = started.elapsed().unwrap_or_default();
         server.socket().filter(|_| uptime < SERVICE_SETTLE_TIME)
     });
@@ -199,14 +201,14 @@ mod tests {
         }
     }
 
-    fn at(numbers: &[u8]) -> ServerAddrs {
+    fn addresses(numbers: &[u8]) -> ServerAddrs {
         let address = |number: &u8| SocketAddr::from(([10, 0, 0, *number], 8300));
         numbers.iter().map(address).collect()
     }
 
     fn healthy(numbers: &[u8]) -> FollowerHealth {
         FollowerHealth {
-            healthy: at(numbers),
+            healthy: addresses(numbers),
             ..FollowerHealth::default()
         }
     }
@@ -215,8 +217,8 @@ mod tests {
     fn order(leader: u8, behind: &[u8], just_restarted: &[u8], choice: NextLeader) -> Vec<u8> {
         let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
         let followers = FollowerHealth {
-            behind: at(behind),
-            just_restarted: at(just_restarted),
+            behind: addresses(behind),
+            just_restarted: addresses(just_restarted),
             ..healthy(&[0, 1, 2, 3, 10])
         };
         next_leaders(&servers, &followers, choice)
@@ -234,7 +236,7 @@ mod tests {
             (10, &[], [0, 2, 3]),
         ] {
             assert_eq!(
-                order(leader, behind, &[], NextLeader::RestartsLast),
+                order(leader, behind, &[], NextLeader::FurthestFromRestart),
                 expected,
                 "{leader} {behind:?}"
             );
@@ -243,8 +245,14 @@ mod tests {
 
     #[test]
     fn just_restarted_server_ranks_above_only_lagging_ones() {
-        assert_eq!(order(3, &[], &[10], NextLeader::RestartsLast), [0, 2, 10]);
-        assert_eq!(order(3, &[0], &[10], NextLeader::RestartsLast), [2, 10, 0]);
+        assert_eq!(
+            order(3, &[], &[10], NextLeader::FurthestFromRestart),
+            [0, 2, 10]
+        );
+        assert_eq!(
+            order(3, &[0], &[10], NextLeader::FurthestFromRestart),
+            [2, 10, 0]
+        );
     }
 
     #[test]
@@ -265,18 +273,23 @@ mod tests {
 
     #[test]
     fn rollout_moves_leadership_at_most_twice() {
-        for first in [10, 11, 12, 13, 14] {
-            let (mut leader, mut moves) = (first, 0);
+        for initial_leader in [10, 11, 12, 13, 14] {
+            let (mut leader, mut moves) = (initial_leader, 0);
             for restarting in [14, 13, 12, 11, 10] {
                 if restarting == leader {
                     let servers = [10, 11, 12, 13, 14].map(|number| server(number, leader));
                     let followers = healthy(&[10, 11, 12, 13, 14]);
-                    let next_leaders = next_leaders(&servers, &followers, NextLeader::RestartsLast);
+                    let next_leaders =
+                        next_leaders(&servers, &followers, NextLeader::FurthestFromRestart);
                     leader = next_leaders[0].id.parse().unwrap();
                     moves += 1;
                 }
             }
-            assert_eq!(moves, if first == 14 { 2 } else { 1 }, "{first}");
+            assert_eq!(
+                moves,
+                if initial_leader == 14 { 2 } else { 1 },
+                "{initial_leader}"
+            );
         }
     }
 }

@@ -27,11 +27,11 @@ const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The progress of this server's leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaveStatus {
-    /// It has left, and its own log contains the removal.
+    /// The server has left, and its own log contains the removal.
     Left,
-    /// It is still a voter, and may have the latest data.
+    /// The server is still a voter, and may have the latest data.
     StillVoter,
-    /// It requested the leave, but the removal is unconfirmed.
+    /// The server requested the leave, but the removal is unconfirmed.
     Unknown,
     /// The agent exited in the middle of the leave, and its peers still list it. If a signal
     /// started the leave, Consul exits on any further signal, even SIGPIPE (hashicorp/consul#4708).
@@ -51,7 +51,7 @@ impl Shutdown<'_> {
     /// Transfers leadership and leaves. This may use the whole remaining grace period, because the
     /// other voters could lose quorum if the agent stopped before its removal.
     pub(super) async fn leave(&mut self) -> Result<Reason, Failure> {
-        if let Some(since) = self.progress.yielding_since {
+        if let Some(since) = self.progress.waiting_for_leaves_since {
             self.record_step(
                 "others",
                 "let other servers leave first",
@@ -71,7 +71,7 @@ impl Shutdown<'_> {
         // Marks this server's data as possibly stale. A failure is harmless, because the result of
         // the leave is recorded too.
         let raft_peers = agent_self
-            .filter(|it| has_committed_peers(it))
+            .filter(|agent_self| has_committed_peers(agent_self))
             .map(AgentSelf::raft_peers)
             .unwrap_or_default();
         let _ = record(self.context, |ledger| ledger.leave(&raft_peers)).await;
@@ -83,7 +83,7 @@ impl Shutdown<'_> {
                 .params
                 .grace_period
                 .saturating_sub(REPORT_TIMEOUT);
-        let node_id = agent_self.map(|it| it.config.node_id.as_str());
+        let node_id = agent_self.map(|agent_self| agent_self.config.node_id.as_str());
         let mut status = LeaveStatus::Unknown;
         tokio::select! {
             Err(failure) = self.request_leave(agent_self.is_some(), until - started) => return Err(failure),
@@ -156,30 +156,35 @@ impl Shutdown<'_> {
         let others = self.progress.observed.cluster.voters_with_leader();
         let excludes_self =
             |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own);
-        let mut next_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
-        let mut has_requested = false;
+        let mut next_removal_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
+        let mut has_requested_removal = false;
         loop {
             let reports = port::reports(&self.local.agent, &others, Duration::MAX).await;
-            let is_removed = reports.values().flat_map(|it| &it.peers).any(excludes_self);
+            let is_removed = reports
+                .values()
+                .flat_map(|report| &report.peers)
+                .any(excludes_self);
             let is_listed = !is_removed && !reports.is_empty();
             // Gossip can lose the leave message. With two voters, the other one would then lose
             // quorum when this agent exits. So request the removal explicitly, and retry because
             // the request fails during an election.
-            if let Some(node_id) = node_id.filter(|_| is_listed && Instant::now() >= next_request) {
+            if let Some(node_id) =
+                node_id.filter(|_| is_listed && Instant::now() >= next_removal_request)
+            {
                 self.request_removal(&others, node_id).await;
-                next_request += REMOVAL_RETRY_INTERVAL;
-                has_requested = true;
+                next_removal_request += REMOVAL_RETRY_INTERVAL;
+                has_requested_removal = true;
             }
             match &self.local.raft_peers().await {
                 Ok(peers) if is_removed && excludes_self(peers) => {
                     *status = LeaveStatus::Left;
-                    // If the agent exited before gossip had spread the leave, the catalog would
-                    // keep a failed node. If no peer responds, a removal that convene did not
-                    // request proves that the leave has reached the leader.
+                    // Wait for gossip to spread the leave too, or the catalog would keep a failed
+                    // node. If no peer responds, rely on the removal: unless convene requested it,
+                    // it proves that the leave has reached the leader.
                     if self
                         .has_left_gossip(&others)
                         .await
-                        .unwrap_or(!has_requested)
+                        .unwrap_or(!has_requested_removal)
                     {
                         return;
                     }
@@ -230,15 +235,17 @@ impl Shutdown<'_> {
         let queries = others.iter().map(async |other| {
             let other = SocketAddr::new(other.ip(), config.serf_port);
             let members = gossip::members(self.context, other).await?;
-            let mut own = members.iter().filter(|it| it.name == config.node_name);
-            Some(!own.any(|member| member.is_alive()))
+            let mut own_entries = members
+                .iter()
+                .filter(|member| member.name == config.node_name);
+            Some(!own_entries.any(|member| member.is_alive()))
         });
         join_all(queries).await.into_iter().flatten().max()
     }
 
     /// Records a confirmed leave, and releases the restart lock if this server will not return.
     pub(super) async fn record_leave(&self) {
-        let will_return = !self.cause.is_final();
+        let will_return = !self.cause.is_permanent_removal();
         if self.leave_status == LeaveStatus::Left
             && let Err(error) = record(self.context, |ledger| ledger.left(will_return)).await
         {

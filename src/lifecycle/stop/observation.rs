@@ -19,8 +19,9 @@ pub struct Observation {
     pub has_temp_snapshot: bool,
 }
 
-/// What is known about the other servers of this StatefulSet. The *first ordinal* is its lowest,
-/// usually Pod 0. No scale-down removes that Pod, so if it is down, all servers may be stopping.
+/// What is known about the other servers of this StatefulSet. The *first ordinal* is the
+/// StatefulSet's lowest, usually Pod 0. No scale-down removes that Pod, so if it is down, all
+/// servers may be stopping.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Siblings {
     /// There is no sign that all of them are shutting down.
@@ -30,11 +31,11 @@ pub enum Siblings {
     AllTerminating,
     /// Some respond at their Pod IPs, but not at their addresses in the Raft configuration.
     AddressesChanged,
-    /// convene may not read the StatefulSet, and this server has the first ordinal.
+    /// convene lacks permission to read the StatefulSet, and this server has the first ordinal.
     ThisIsFirst,
-    /// convene may not read the StatefulSet, and the server with the first ordinal is running.
+    /// convene lacks that permission, and the server with the first ordinal is running.
     FirstRunning,
-    /// convene may not read the StatefulSet, and the server with the first ordinal is down.
+    /// convene lacks that permission, and the server with the first ordinal is down.
     FirstDown,
 }
 

@@ -43,7 +43,7 @@ impl Shutdown<'_> {
             self.pending_leave(&cluster),
             self.down_voters(&cluster)
         );
-        let oldest = SystemTime::now() - MAX_SNAPSHOT_AGE;
+        let cutoff = SystemTime::now() - MAX_SNAPSHOT_AGE;
         Observation {
             cluster,
             siblings,
@@ -53,10 +53,10 @@ impl Shutdown<'_> {
             snapshots: self
                 .context
                 .data
-                .snapshots_since(oldest)
+                .snapshots_since(cutoff)
                 .unwrap_or_default(),
             has_temp_snapshot: self.should_probe_for_stall()
-                && temp_snapshot::size(&std::env::temp_dir(), oldest).is_some(),
+                && temp_snapshot::size(&std::env::temp_dir(), cutoff).is_some(),
         }
     }
 
@@ -118,9 +118,9 @@ impl Shutdown<'_> {
         lost_access && is_service_gone(&self.context.config, &self.state).await
     }
 
-    /// Returns the holder of the restart lock if it will never release it: it was scaled down, and
-    /// is no longer a Raft peer. A server that may not read its Pod keeps the lock after leaving,
-    /// because it expects to return.
+    /// Returns the holder of the restart lock if that server will never release the lock, because
+    /// it was scaled down and is no longer a Raft peer. This happens if the holder lacked
+    /// permission to read its Pod: it expected to return, and so kept the lock after leaving.
     pub(super) async fn departed_lock_holder(&self) -> Option<&str> {
         let holder = self.progress.lock.holder()?;
         let config = &self.context.config;
@@ -142,8 +142,8 @@ impl Shutdown<'_> {
         let Context { config, kube, .. } = self.context;
         let params = &self.progress.params;
         if params.address_changed && !cluster.allows_restart() {
-            let found = discover(config, kube, &self.context.own_addresses()).await;
-            if found.in_cluster().count() > cluster.voters_with_leader().len() {
+            let discovery = discover(config, kube, &self.context.own_addresses()).await;
+            if discovery.in_cluster().count() > cluster.voters_with_leader().len() {
                 return Siblings::AddressesChanged;
             }
         }
@@ -151,8 +151,8 @@ impl Shutdown<'_> {
             return Siblings::MayKeepRunning;
         }
         if !self.first_ordinal.initialized() {
-            // The Pods matter only until the lock is requested, and a slow API server must not use
-            // up the time for the leave.
+            // Skip listing the Pods once the lock is in use. They matter only before that, and a
+            // slow API server must not use up the time for the leave.
             if !matches!(
                 self.progress.lock.result(),
                 None | Some(LockResult::Skipped)
@@ -194,7 +194,7 @@ impl Shutdown<'_> {
             );
             return match wan_members {
                 Ok(wan_members) if !wan_members.is_empty() => pending_leave(&voters, &wan_members),
-                // With ACLs and no token, the API returns an empty list.
+                // With ACLs and no token, the API returns an empty list, so query gossip directly.
                 _ => pending_leave_from_gossip(
                     &voters,
                     &wan_members_from_gossip(self.context, &voters).await,
@@ -221,24 +221,29 @@ async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Opt
     let config = &shutdown.context.config;
     let ordinal = config.ordinal.as_ref()?;
     let names = server_names(shutdown).await;
-    let own = shutdown
+    let own_name = shutdown
         .local
         .own
         .iter()
-        .find_map(|own| names.get(&own.ip()));
-    first_ordinal(ordinal, own.unwrap_or(&config.node_name), peers, &names)
+        .find_map(|address| names.get(&address.ip()));
+    first_ordinal(
+        ordinal,
+        own_name.unwrap_or(&config.node_name),
+        peers,
+        &names,
+    )
 }
 
 /// Returns the node names of the servers in this agent's gossip, by IP address. If several servers
 /// have had an address, the live one takes precedence.
 async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
     let mut servers = shutdown.local.agent.servers().await.unwrap_or_default();
-    // With ACLs and no token, the API returns an empty list.
+    // With ACLs and no token, the API returns an empty list, so query gossip directly.
     if servers.is_empty()
         && let Some(ip) = shutdown.state.advertise
     {
-        let own = SocketAddr::new(ip, shutdown.context.config.serf_port);
-        servers = gossip::members(shutdown.context, own)
+        let own_serf_address = SocketAddr::new(ip, shutdown.context.config.serf_port);
+        servers = gossip::members(shutdown.context, own_serf_address)
             .await
             .unwrap_or_default();
     }
@@ -277,28 +282,29 @@ fn is_absent(node_name: &str, peers: &ServerAddrs, names: &BTreeMap<IpAddr, Stri
         .all(|peer| names.get(&peer.ip()).is_some_and(|name| name != node_name))
 }
 
-/// Whether all other Pods are terminating or gone. This Pod may already have been replaced.
-fn are_others_terminating(replicas: &Replicas, own: &str) -> bool {
+/// Whether all other Pods are terminating or gone. The Pod named `own_pod_name` is ignored, because
+/// it may already be this Pod's replacement.
+fn are_others_terminating(replicas: &Replicas, own_pod_name: &str) -> bool {
     replicas.count != 1
         && replicas
             .pods
             .iter()
-            .all(|pod| pod::is_terminating(pod) || pod.name_any() == own)
+            .all(|pod| pod::is_terminating(pod) || pod.name_any() == own_pod_name)
 }
 
 /// Determines from the WAN pool's `members` whether one of `servers` is leaving.
 fn pending_leave(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
-    let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
+    let has_status = |server: &SocketAddr, status: fn(&Member) -> bool| {
         let mut members = members.iter();
         members.any(|member| status(member) && member.ip() == Some(server.ip()))
     };
     let mut not_alive = servers
         .iter()
-        .filter(|server| !has(server, Member::is_alive))
+        .filter(|server| !has_status(server, Member::is_alive))
         .peekable();
     if not_alive.peek().is_none() {
         PendingLeave::Absent
-    } else if not_alive.any(|server| has(server, Member::has_left)) {
+    } else if not_alive.any(|server| has_status(server, Member::has_left)) {
         PendingLeave::InProgress
     } else {
         PendingLeave::Unknown
@@ -313,9 +319,11 @@ async fn wan_members_from_gossip(context: &Context, servers: &ServerAddrs) -> Ve
         return Vec::new();
     };
     let queries = servers.iter().map(async |server| {
-        let own = SocketAddr::new(server.ip(), port);
-        let mut members = gossip::members(context, own).await.unwrap_or_default();
-        members.retain(|member| member.ip() == Some(own.ip()) && member.port == port);
+        let wan_address = SocketAddr::new(server.ip(), port);
+        let mut members = gossip::members(context, wan_address)
+            .await
+            .unwrap_or_default();
+        members.retain(|member| member.ip() == Some(wan_address.ip()) && member.port == port);
         members
     });
     join_all(queries).await.concat()
@@ -325,7 +333,7 @@ async fn wan_members_from_gossip(context: &Context, servers: &ServerAddrs) -> Ve
 fn pending_leave_from_gossip(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
     match pending_leave(servers, members) {
         PendingLeave::Absent => PendingLeave::Unknown,
-        found => found,
+        other => other,
     }
 }
 
@@ -360,8 +368,8 @@ mod tests {
             (&[], Unknown),
         ] {
             let listed: Vec<Member> = members.iter().map(member).collect();
-            let found = pending_leave(&[at(1), at(2)].into(), &listed);
-            assert_eq!(found, expected, "{members:?}");
+            let actual = pending_leave(&[at(1), at(2)].into(), &listed);
+            assert_eq!(actual, expected, "{members:?}");
         }
     }
 
@@ -390,10 +398,10 @@ mod tests {
         ] {
             let listed: Vec<_> = members
                 .iter()
-                .filter_map(|it| member(it).to_api_member())
+                .filter_map(|entry| member(entry).to_api_member())
                 .collect();
-            let found = pending_leave_from_gossip(&[at(1)].into(), &listed);
-            assert_eq!(found, expected, "{members:?}");
+            let actual = pending_leave_from_gossip(&[at(1)].into(), &listed);
+            assert_eq!(actual, expected, "{members:?}");
         }
     }
 
@@ -412,12 +420,17 @@ mod tests {
             // Kubernetes node names, not Pod names.
             (&["node-2", "node-1", "node-0"], None),
         ] {
-            let named = (0..).map(at).zip(names);
-            let named = named.map(|(peer, name)| (peer.ip(), name.to_string()));
+            let names_by_ip = (0..).map(at).zip(names);
+            let names_by_ip = names_by_ip.map(|(peer, name)| (peer.ip(), name.to_string()));
             let own = Ordinal::of_pod("consul-2").unwrap();
             let own_name = names.iter().find(|name| name.contains('2')).unwrap();
-            let found = first_ordinal(&own, own_name, &[0, 1, 2].map(at).into(), &named.collect());
-            assert_eq!(found, expected, "{names:?}");
+            let actual = first_ordinal(
+                &own,
+                own_name,
+                &[0, 1, 2].map(at).into(),
+                &names_by_ip.collect(),
+            );
+            assert_eq!(actual, expected, "{names:?}");
         }
     }
 }

@@ -347,7 +347,9 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     match check_remaining_quorum(progress) {
         // A leaving server stops responding before it is removed. Quorum then briefly appears to be
         // lost, which must not end the leader's wait.
-        _ if leaves_last && progress.waiting_for_leaves_since.is_some() => ShutdownStep::WaitForOthersToLeave,
+        _ if leaves_last && progress.waiting_for_leaves_since.is_some() => {
+            ShutdownStep::WaitForOthersToLeave
+        }
         Some(step) => step,
         None if leaves_last => ShutdownStep::WaitForOthersToLeave,
         None => ShutdownStep::Finish(Verdict::Leave),
@@ -416,7 +418,10 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
 ///
 /// Two StatefulSets may watch each other. To break the tie, the one with the lowest address watches
 /// for a shorter time and leaves first. The other one observes that leave, and stays.
-fn check_external_voters(progress: &ShutdownProgress, watch_started: Duration) -> Option<ShutdownStep> {
+fn check_external_voters(
+    progress: &ShutdownProgress,
+    watch_started: Duration,
+) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
     let external_voters = &progress.params.external_voters;
     if external_voters.is_empty() {
@@ -434,7 +439,8 @@ fn check_external_voters(progress: &ShutdownProgress, watch_started: Duration) -
     } else {
         progress.must_leave_now()
     };
-    if has_any_external_left || is_out_of_time || progress.since(watch_started) >= EXTERNAL_TIMEOUT {
+    if has_any_external_left || is_out_of_time || progress.since(watch_started) >= EXTERNAL_TIMEOUT
+    {
         let reason = StayReason::ExternalVotersTerminating;
         return Some(ShutdownStep::Finish(Verdict::Stay(reason)));
     }

@@ -42,7 +42,8 @@ async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Resu
     if !agent_self.leaves_on(signal) {
         return Ok(());
     }
-    // A server would crash if it received the signal in the middle of this leave.
+    // Give a server all the remaining time, because it would crash if it received the signal in the
+    // middle of this leave.
     let api_deadline = match context.config.role {
         Role::Client => api_deadline,
         Role::Server => until,

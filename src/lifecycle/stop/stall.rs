@@ -6,8 +6,8 @@
 //! - An idle cluster, or a slow one whose majority still makes progress.
 //! - Logs that convene cannot read. They neither start nor end a stall.
 //! - A snapshot that is being written, restored or installed.
-//! - Another server that leads and is blocked. A follower cannot tell a hung disk from a snapshot
-//!   restore there, and restarting the follower would fix neither.
+//! - A blocked leader, if it is another server. A follower cannot tell whether the leader's disk
+//!   hangs or it is restoring a snapshot, and restarting the follower would fix neither.
 
 use super::observation::Observation;
 use crate::lifecycle::view::Commits;
@@ -22,15 +22,21 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A log position, and when it was first observed.
 #[derive(Debug, Clone, Copy)]
 struct UnchangedLog {
-    end: LogPosition,
+    position: LogPosition,
     since: Duration,
 }
 
 impl UnchangedLog {
-    /// Records `end` in `slot`, and returns for how long it has had that value.
-    fn track(slot: &mut Option<Self>, end: LogPosition, now: Duration) -> Duration {
-        slot.take_if(|previous| previous.end != end);
-        now.saturating_sub(slot.get_or_insert(Self { end, since: now }).since)
+    /// Records `position` in `slot`, and returns for how long the log has been at that position.
+    fn track(slot: &mut Option<Self>, position: LogPosition, now: Duration) -> Duration {
+        slot.take_if(|previous| previous.position != position);
+        now.saturating_sub(
+            slot.get_or_insert(Self {
+                position,
+                since: now,
+            })
+            .since,
+        )
     }
 }
 
@@ -46,17 +52,20 @@ impl StallDetector {
     pub fn update(&mut self, observed: &Observation, now: Duration) {
         let cluster = &observed.cluster;
         self.is_stalled = false;
-        let Some(own_end) = cluster.last_log else {
+        let Some(own_position) = cluster.last_log else {
             return;
         };
-        let own_stall = UnchangedLog::track(&mut self.own_log, own_end, now);
+        let own_stalled_for = UnchangedLog::track(&mut self.own_log, own_position, now);
         match cluster.commits(&observed.down) {
-            Commits::StalledAt(end) if !is_snapshot_in_progress(observed, end.min(own_end)) => {
-                let stall = UnchangedLog::track(&mut self.majority_log, end, now);
+            Commits::StalledAt(position)
+                if !is_snapshot_in_progress(observed, position.min(own_position)) =>
+            {
+                let majority_stalled_for =
+                    UnchangedLog::track(&mut self.majority_log, position, now);
                 self.is_stalled = if cluster.is_leader() {
-                    stall >= LEADER_TIMEOUT
+                    majority_stalled_for >= LEADER_TIMEOUT
                 } else {
-                    stall.min(own_stall) >= FOLLOWER_TIMEOUT
+                    majority_stalled_for.min(own_stalled_for) >= FOLLOWER_TIMEOUT
                 };
             }
             Commits::StalledAt(_) | Commits::Working => self.majority_log = None,
@@ -70,12 +79,12 @@ impl StallDetector {
     }
 }
 
-/// Whether a snapshot is incomplete, or lies beyond `end`. An ordinary snapshot covers only
+/// Whether a snapshot is incomplete, or lies beyond `position`. An ordinary snapshot covers only
 /// committed entries, so one beyond the stalled log is still being restored or installed.
-fn is_snapshot_in_progress(observed: &Observation, end: LogPosition) -> bool {
+fn is_snapshot_in_progress(observed: &Observation, position: LogPosition) -> bool {
     observed.has_temp_snapshot
         || observed
             .snapshots
             .iter()
-            .any(|snapshot| snapshot.is_partial || (snapshot.term, snapshot.index) > end)
+            .any(|snapshot| snapshot.is_partial || (snapshot.term, snapshot.index) > position)
 }

@@ -33,9 +33,9 @@ impl Shutdown<'_> {
                         .record_transfer(succeeded, self.started.elapsed());
                 }
                 ShutdownStep::TakeLock => self.take_lock().await,
-                ShutdownStep::YieldToOtherLeaves => {
+                ShutdownStep::WaitForOthersToLeave => {
                     self.progress
-                        .yielding_since
+                        .waiting_for_leaves_since
                         .get_or_insert(self.progress.now);
                     sleep(POLL_INTERVAL).await;
                 }
@@ -48,16 +48,17 @@ impl Shutdown<'_> {
     /// Makes one attempt to take the restart lock. The server releases it once it is ready again:
     /// see [`crate::lifecycle::cluster::confirm`].
     async fn take_lock(&mut self) {
-        // Scaled-down servers that are not running would still count toward the quorum size.
-        if !self.progress.lock.is_requested() && self.cause.is_final() {
+        // Before leaving for good, remove scaled-down servers that are not running, because they
+        // would still count toward the quorum size.
+        if !self.progress.lock.is_requested() && self.cause.is_permanent_removal() {
             remove_scaled_down_peers(self.context, &self.local.agent).await;
         }
         // Allow at least one attempt, even if the grace period is very short.
-        let limit = self
+        let time_limit = self
             .progress
             .lock_deadline()
             .max(self.started.elapsed() + QUICK_TIMEOUT);
-        let lock = timeout_at(self.started + limit, self.request_lock())
+        let lock = timeout_at(self.started + time_limit, self.request_lock())
             .await
             .unwrap_or(LockResult::Unknown);
         if let LockResult::HeldBy(server) = &lock
@@ -78,6 +79,7 @@ impl Shutdown<'_> {
         }
     }
 
+    /// Requests the restart lock, and takes it over from a holder that is overdue or has departed.
     async fn request_lock(&self) -> LockResult {
         let Some(lock) = restart_lock(self.context).filter(|_| self.cause != Cause::Unknown) else {
             return LockResult::Skipped;
@@ -106,42 +108,49 @@ impl Shutdown<'_> {
 
     /// Runs the final steps of a restart, once it is this server's turn.
     pub(super) async fn prepare_restart(&mut self) {
-        // A leader that cannot commit cannot transfer leadership either, and writes are down until
-        // it exits.
+        // Skip these steps on a leader that cannot commit. It cannot transfer leadership either,
+        // and writes are down until it exits.
         if !(self.progress.is_waiting_futile() && self.progress.observed.cluster.is_leader()) {
-            self.transfer_leadership(NextLeader::RestartsLast).await;
+            self.transfer_leadership(NextLeader::FurthestFromRestart)
+                .await;
             if self.progress.params.mode == ShutdownMode::Restart && self.cause != Cause::Unknown {
                 self.remove_from_service().await;
             }
         }
-        let steps = std::mem::take(&mut self.durations);
-        self.update_state(|state| state.last_restart = steps);
+        let step_durations = std::mem::take(&mut self.durations);
+        self.update_state(|state| state.last_restart = step_durations);
     }
 
     /// Transfers leadership with a short timeout, because the other servers may be stopping too.
     pub(super) async fn transfer_leadership_quickly(&mut self) {
-        let limit = self.deadline().min(Instant::now() + QUICK_TIMEOUT);
-        let _ = timeout_at(limit, self.transfer_leadership(NextLeader::RestartsLast)).await;
+        let deadline = self.deadline().min(Instant::now() + QUICK_TIMEOUT);
+        let _ = timeout_at(
+            deadline,
+            self.transfer_leadership(NextLeader::FurthestFromRestart),
+        )
+        .await;
     }
 
     /// Transfers leadership if this server is the leader. Returns whether another server took over.
     pub(super) async fn transfer_leadership(&mut self, choice: NextLeader) -> bool {
         let started = Instant::now();
-        // Only connections through a per-Pod Service can hang after a restart.
+        // With a Kubernetes client, `transfer` prefers servers that have not just restarted,
+        // because connections to a restarted server's Service can hang. That matters only with
+        // per-Pod Services.
         let kube = self
             .context
             .kube
             .client()
             .ok()
             .filter(|_| self.state.outlives_pod);
-        let transferred = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
-        let text = match &transferred {
+        let transfer_result = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
+        let text = match &transfer_result {
             Ok(None) => return false,
             Ok(Some(name)) => format!("leadership transferred to {name}"),
             Err(error) => format!("leadership not transferred: {error}"),
         };
         self.record_step("leadership", &text, started);
-        transferred.is_ok()
+        transfer_result.is_ok()
     }
 
     /// Removes this Pod from its per-Pod Service, so that connections from peers are refused

@@ -236,8 +236,8 @@ impl PodWorld {
                     }
                 }
                 ShutdownStep::KeepVote(why) => facts.keep_vote_reason = Some(why),
-                ShutdownStep::YieldToOtherLeaves => {
-                    facts.yielding_since.get_or_insert(now);
+                ShutdownStep::WaitForOthersToLeave => {
+                    facts.waiting_for_leaves_since.get_or_insert(now);
                     return Some(ShutdownStage::Deciding(facts));
                 }
                 ShutdownStep::Finish(Verdict::Leave) => {

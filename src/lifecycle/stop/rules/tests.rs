@@ -1,6 +1,6 @@
 //! Simulates shutdowns second by second, and checks the verdict and when it is reached.
 
-use super::ShutdownStep::{KeepVote, TakeLock, TransferLeadership, Wait, YieldToOtherLeaves};
+use super::ShutdownStep::{KeepVote, TakeLock, TransferLeadership, Wait, WaitForOthersToLeave};
 use super::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
 use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
 use super::*;
@@ -26,7 +26,7 @@ fn healthy() -> Observation {
 /// The server that holds the restart lock, and never releases it.
 const STUCK_LOCK_HOLDER: &str = "consul-0";
 
-fn held() -> LockResult {
+fn held_by_other() -> LockResult {
     LockResult::HeldBy(STUCK_LOCK_HOLDER.to_owned())
 }
 
@@ -50,22 +50,25 @@ fn simulate(
     let (mut progress, mut observed) = (ShutdownProgress::new(params, Duration::ZERO), healthy());
     for second in 0..200 {
         let now = Duration::from_secs(second);
-        for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
+        for (_, change) in changes
+            .iter()
+            .filter(|(from_second, _)| *from_second == second)
+        {
             change(&mut observed);
         }
         progress.record(observed.clone(), now);
         loop {
             match next_step(&progress) {
                 Wait => break,
-                YieldToOtherLeaves => {
-                    progress.yielding_since.get_or_insert(now);
+                WaitForOthersToLeave => {
+                    progress.waiting_for_leaves_since.get_or_insert(now);
                     break;
                 }
                 TransferLeadership(_) => progress.record_transfer(false, progress.now),
                 TakeLock => {
-                    let is_free = progress.overdue_holder() == Some(STUCK_LOCK_HOLDER);
+                    let can_take_over = progress.overdue_holder() == Some(STUCK_LOCK_HOLDER);
                     progress.record_lock(
-                        if is_free {
+                        if can_take_over {
                             LockResult::Taken
                         } else {
                             lock.clone()
@@ -77,7 +80,7 @@ fn simulate(
                     }
                 }
                 KeepVote(why) => progress.keep_vote_reason = Some(why),
-                ShutdownStep::Finish(last) => return (last, second),
+                ShutdownStep::Finish(verdict) => return (verdict, second),
             }
         }
     }
@@ -89,9 +92,9 @@ type VerdictCase<'a> = (&'a str, &'a [(u64, ObservationChange)], Verdict, u64);
 
 #[track_caller]
 fn assert_verdicts(params: &ShutdownParams, lock: LockResult, cases: &[VerdictCase]) {
-    for (case, changes, step, second) in cases {
-        let found = simulate(params.clone(), lock.clone(), changes);
-        assert_eq!(found, (*step, *second), "{case}");
+    for (case, changes, verdict, second) in cases {
+        let outcome = simulate(params.clone(), lock.clone(), changes);
+        assert_eq!(outcome, (*verdict, *second), "{case}");
     }
 }
 
@@ -123,16 +126,16 @@ const TWO_VOTERS: ObservationChange = |it| it.cluster.peers = Some(servers(&[0, 
 #[test]
 fn leave_waits_until_the_remaining_voters_have_a_quorum() {
     let uninstalled: ObservationChange = |it| it.is_uninstalled = true;
-    let last: ObservationChange = |it| {
+    let only_voter: ObservationChange = |it| {
         it.cluster.peers = Some(servers(&[2, 9]));
         it.cluster.non_voters = servers(&[9]);
     };
-    let returns: ObservationChange = |it| *it = healthy();
+    let recovers: ObservationChange = |it| *it = healthy();
     let all_stop: ObservationChange = |it| it.siblings = AllTerminating;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[], Leave, 2),
         ("it leads, with the lock", &[(0, IS_LEADER)], Leave, 2),
-        ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
+        ("one returns", &[(0, ONE_IS_DOWN), (7, recovers)], Leave, 7),
         ("one stays down", &[(0, ONE_IS_DOWN)], GiveUp, 15),
         ("one has lagged", &[(0, ONE_LAGS), (5, RECOVERS)], Leave, 7),
         ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
@@ -152,11 +155,16 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
         ("one is never promoted", &[(0, NON_VOTER_JOINS)], Leave, 15),
         (
             "replacements are promoted late",
-            &[(0, last), (22, returns)],
+            &[(0, only_voter), (22, recovers)],
             Leave,
             22,
         ),
-        ("replacements are never promoted", &[(0, last)], GiveUp, 25),
+        (
+            "replacements are never promoted",
+            &[(0, only_voter)],
+            GiveUp,
+            25,
+        ),
         (
             "all stop",
             &[(1, all_stop)],
@@ -165,8 +173,8 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
         ),
     ];
     assert_verdicts(&in_pod(), LockResult::Taken, cases);
-    let held = simulate(in_pod(), held(), &[]);
-    assert_eq!(held, (Restart, 15));
+    let outcome = simulate(in_pod(), held_by_other(), &[]);
+    assert_eq!(outcome, (Restart, 15));
 }
 
 #[test]
@@ -281,16 +289,16 @@ fn forced_leave_ignores_terminating_siblings() {
     };
     let all_stop: ObservationChange = |it| it.siblings = AllTerminating;
     for change in [IS_FIRST, FIRST_DOWN, all_stop] {
-        let found = simulate(must_leave.clone(), held(), &[(0, change)]);
-        assert_eq!(found, (Leave, 15));
+        let outcome = simulate(must_leave.clone(), held_by_other(), &[(0, change)]);
+        assert_eq!(outcome, (Leave, 15));
     }
 }
 
 #[test]
 fn leader_without_the_lock_leaves_last() {
     let (leads, stays) = ((0, IS_LEADER), Stay(StayReason::Last));
-    let last: ObservationChange = |it| it.cluster.peers = Some(servers(&[2]));
-    let alone: ObservationChange = |it| it.cluster.others.clear();
+    let only_peer: ObservationChange = |it| it.cluster.peers = Some(servers(&[2]));
+    let others_exit: ObservationChange = |it| it.cluster.others.clear();
     let follows: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Leader(at(0));
     let cases: &[(_, &[_], _, _)] = &[
         (
@@ -303,11 +311,11 @@ fn leader_without_the_lock_leaves_last() {
         ("gossip is inconclusive", &[leads], Leave, 11),
         (
             "all others leave",
-            &[leads, (8, last), (9, alone)],
+            &[leads, (8, only_peer), (9, others_exit)],
             stays,
             9,
         ),
-        ("they keep running", &[leads, (8, last)], stays, 11),
+        ("they keep running", &[leads, (8, only_peer)], stays, 11),
     ];
     assert_verdicts(&in_pod(), LockResult::Skipped, cases);
 }
@@ -349,7 +357,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
     assert_verdicts(&replaced, LockResult::Taken, cases);
-    let hurried = ShutdownParams {
+    let short_grace = ShutdownParams {
         grace_period: Duration::from_secs(10),
         ..replaced
     };
@@ -357,7 +365,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
         ("they stay healthy", &[], Leave, 2),
         ("one is down", &[(1, ONE_IS_DOWN)], stays, 1),
     ];
-    assert_verdicts(&hurried, LockResult::Taken, cases);
+    assert_verdicts(&short_grace, LockResult::Taken, cases);
 }
 
 #[test]
@@ -368,7 +376,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
     };
     let no_leave = (0, NO_PENDING_LEAVE);
     let exited: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Refused;
-    let moved: ObservationChange = |it| it.siblings = Siblings::AddressesChanged;
+    let addresses_changed: ObservationChange = |it| it.siblings = Siblings::AddressesChanged;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[no_leave], Restart, 0),
         ("the agent has exited", &[(0, exited)], NoCluster, 0),
@@ -460,7 +468,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ),
         (
             "other addresses changed too",
-            &[(0, ONE_IS_DOWN), (0, moved)],
+            &[(0, ONE_IS_DOWN), (0, addresses_changed)],
             Restart,
             2,
         ),
@@ -482,25 +490,25 @@ fn restart_waits_for_the_lock_and_a_majority() {
             15,
         ),
     ];
-    assert_verdicts(&restart, held(), cases);
+    assert_verdicts(&restart, held_by_other(), cases);
     assert_eq!(
         simulate(restart, LockResult::Unknown, &[no_leave]),
         (Restart, 5)
     );
 }
 
-/// This server leads, and neither follower has its last entry.
+/// This server is the leader, and neither follower has its last entry.
 const STALLED_LEADER: ObservationChange = |it| {
     it.cluster = views::healthy(3, 2, 2);
     it.cluster.last_log = Some((1, 12));
 };
-/// Server 0 leads, and neither follower has its last entry.
-const STALLED_OTHER_LEADER: ObservationChange = |it| report(it, 0).last_log = Some((1, 12));
+/// Server 0 is the leader, and neither follower has its last entry.
+const STALLED_OTHER_LEADER: ObservationChange = |it| status_of(it, 0).last_log = Some((1, 12));
 /// Server 0 has resigned, but this server still reports it as the leader.
 const RESIGNED: ObservationChange = |it| {
     it.cluster = healthy().cluster;
-    for report in it.cluster.others.values_mut() {
-        report.leader = None;
+    for status in it.cluster.others.values_mut() {
+        status.leader = None;
     }
 };
 const ELECTION: ObservationChange = |it| {
@@ -515,7 +523,7 @@ const RESTORED: ObservationChange = |it| {
     it.cluster.last_log = Some((1, 14));
 };
 
-fn report(observation: &mut Observation, server: u8) -> &mut ServerStatus {
+fn status_of(observation: &mut Observation, server: u8) -> &mut ServerStatus {
     observation.cluster.others.get_mut(&at(server)).unwrap()
 }
 
@@ -540,86 +548,97 @@ fn rollout() -> ShutdownParams {
 #[test]
 fn restart_stops_waiting_when_the_cluster_cannot_commit() {
     let (no_leave, stalled) = ((0, NO_PENDING_LEAVE), (0, STALLED_LEADER));
-    let down: ObservationChange = |it| it.down = servers(&[1]);
+    let one_refuses_connections: ObservationChange = |it| it.down = servers(&[1]);
     let appends: ObservationChange = |it| it.cluster.last_log = Some((1, 20));
-    let replicates: ObservationChange = |it| report(it, 0).last_log = Some((1, 10));
+    let replicates: ObservationChange = |it| status_of(it, 0).last_log = Some((1, 10));
     let old_snapshot: ObservationChange = |it| it.snapshots = vec![snapshot(9, false)];
     let resigning: Vec<_> = (0..120)
         .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
         .chain([no_leave])
         .collect();
-    let gives_up = RestartWithoutQuorum;
+    let no_quorum = RestartWithoutQuorum;
     let cases: &[VerdictCase] = &[
-        ("leader", &[no_leave, stalled], gives_up, 10),
+        ("leader", &[no_leave, stalled], no_quorum, 10),
         (
             "only its log grows",
             &[no_leave, stalled, (5, appends)],
-            gives_up,
+            no_quorum,
             10,
         ),
         (
             "last commit at 5 s",
             &[no_leave, stalled, (5, replicates)],
-            gives_up,
+            no_quorum,
             15,
         ),
         (
             "old snapshot",
             &[no_leave, stalled, (0, old_snapshot)],
-            gives_up,
+            no_quorum,
             10,
         ),
         (
             "scale-down pending",
             &[(0, PENDING_LEAVE), stalled],
-            gives_up,
+            no_quorum,
             10,
         ),
         (
             "one follower is stalled and one is down",
-            &[no_leave, stalled, (0, ONE_IS_DOWN), (0, down)],
-            gives_up,
+            &[
+                no_leave,
+                stalled,
+                (0, ONE_IS_DOWN),
+                (0, one_refuses_connections),
+            ],
+            no_quorum,
             10,
         ),
         (
             "some queries are lost",
             &[no_leave, stalled, (4, ONE_IS_DOWN), (12, STALLED_LEADER)],
-            gives_up,
+            no_quorum,
             12,
         ),
         (
             "follower",
             &[no_leave, (0, STALLED_OTHER_LEADER)],
-            gives_up,
+            no_quorum,
             30,
         ),
-        ("leaders keep resigning", &resigning, gives_up, 30),
+        ("leaders keep resigning", &resigning, no_quorum, 30),
     ];
     assert_verdicts(&rollout(), LockResult::Taken, cases);
-    assert_verdicts(&rollout(), held(), cases);
+    assert_verdicts(&rollout(), held_by_other(), cases);
     let blocked = [no_leave, (0, IS_LEADER), (0, LEADER_BLOCKED)];
-    assert_eq!(simulate(rollout(), held(), &blocked), (Restart, 10));
+    assert_eq!(
+        simulate(rollout(), held_by_other(), &blocked),
+        (Restart, 10)
+    );
     let at_pod_ip = ShutdownParams {
         mode: ShutdownMode::Leave,
         ..rollout()
     };
-    assert_eq!(simulate(at_pod_ip, held(), &[stalled]), (GiveUp, 10));
+    assert_eq!(
+        simulate(at_pod_ip, held_by_other(), &[stalled]),
+        (GiveUp, 10)
+    );
 }
 
 #[test]
 fn restart_keeps_waiting_without_evidence_of_a_stall() {
     let (no_leave, stalled) = ((0, NO_PENDING_LEAVE), (0, STALLED_LEADER));
-    let down: ObservationChange = |it| it.down = servers(&[1]);
+    let one_refuses_connections: ObservationChange = |it| it.down = servers(&[1]);
     let unknown_log: ObservationChange = |it| {
         it.cluster = views::healthy(3, 2, 2);
         it.cluster.others.remove(&at(0));
-        report(it, 1).last_log = None;
+        status_of(it, 1).last_log = None;
     };
     let unknown_own_log: ObservationChange =
-        |it| (it.cluster.last_log, report(it, 1).leader) = (None, None);
+        |it| (it.cluster.last_log, status_of(it, 1).leader) = (None, None);
     let trickles: ObservationChange = |it| {
         it.cluster.last_log = Some((1, 999));
-        report(it, 0).last_log.as_mut().unwrap().1 += 1;
+        status_of(it, 0).last_log.as_mut().unwrap().1 += 1;
     };
     let slow: Vec<_> = [no_leave, stalled]
         .into_iter()
@@ -628,10 +647,18 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
     let uploading: ObservationChange = |it| it.has_temp_snapshot = true;
     let cases: [(_, &[_]); 10] = [
         ("snapshot upload", &[no_leave, stalled, (0, uploading)]),
-        ("idle follower", &[no_leave, (0, ONE_IS_DOWN), (0, down)]),
+        (
+            "idle follower",
+            &[no_leave, (0, ONE_IS_DOWN), (0, one_refuses_connections)],
+        ),
         (
             "idle leader",
-            &[no_leave, (0, IS_LEADER), (0, ONE_IS_DOWN), (0, down)],
+            &[
+                no_leave,
+                (0, IS_LEADER),
+                (0, ONE_IS_DOWN),
+                (0, one_refuses_connections),
+            ],
         ),
         (
             "this server completes the majority",
@@ -657,16 +684,16 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         ),
     ];
     for (case, changes) in cases {
-        let found = simulate(rollout(), LockResult::Taken, changes);
-        assert_eq!(found, (RestartWithoutQuorum, 115), "{case}");
+        let outcome = simulate(rollout(), LockResult::Taken, changes);
+        assert_eq!(outcome, (RestartWithoutQuorum, 115), "{case}");
     }
 }
 
 #[test]
 fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
     let installed: ObservationChange = |it| {
-        for report in it.cluster.others.values_mut() {
-            report.last_log = Some((1, 14));
+        for status in it.cluster.others.values_mut() {
+            status.last_log = Some((1, 14));
         }
     };
     let restore = [
@@ -677,8 +704,14 @@ fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
         (40, RESTORED),
         (80, installed),
     ];
-    assert_eq!(simulate(rollout(), held(), &restore), (Restart, 82));
-    assert_eq!(simulate(scale_down(), held(), &restore), (Leave, 82));
+    assert_eq!(
+        simulate(rollout(), held_by_other(), &restore),
+        (Restart, 82)
+    );
+    assert_eq!(
+        simulate(scale_down(), held_by_other(), &restore),
+        (Leave, 82)
+    );
 }
 
 fn scale_down() -> ShutdownParams {
@@ -693,12 +726,12 @@ fn scale_down() -> ShutdownParams {
 #[test]
 fn scaled_down_server_outwaits_a_stall_to_leave() {
     for stall in [STALLED_LEADER, STALLED_OTHER_LEADER] {
-        let found = simulate(
+        let outcome = simulate(
             scale_down(),
             LockResult::Taken,
             &[(0, stall), (90, RECOVERS)],
         );
-        assert_eq!(found, (Leave, 92));
+        assert_eq!(outcome, (Leave, 92));
     }
 }
 
@@ -714,8 +747,8 @@ fn throttled_lock_requests_are_retried_until_20_s_remain() {
             grace_period: Duration::from_secs(grace),
             ..rollout()
         };
-        let found = simulate(params, lock.clone(), &[(0, NO_PENDING_LEAVE)]);
-        assert_eq!(found, (Restart, second), "{grace} {lock:?}");
+        let outcome = simulate(params, lock.clone(), &[(0, NO_PENDING_LEAVE)]);
+        assert_eq!(outcome, (Restart, second), "{grace} {lock:?}");
     }
 }
 
@@ -758,7 +791,7 @@ fn is_any_shutdown_late(surplus: u64) -> bool {
                 LockResult::Skipped,
                 LockResult::Unknown,
                 LockResult::Throttled,
-                held(),
+                held_by_other(),
             ])
             .unwrap();
         let schedule = [0, 0, 3, grace, grace]
@@ -780,9 +813,9 @@ fn shutdown_finishes_within_any_grace_period() {
 fn api_failures_do_not_delay_the_lock_takeover() {
     let mut progress = ShutdownProgress::new(in_pod(), Duration::ZERO);
     for (second, lock) in [
-        (0, held()),
+        (0, held_by_other()),
         (7, LockResult::Unknown),
-        (8, held()),
+        (8, held_by_other()),
         (15, LockResult::Unknown),
     ] {
         progress.record(healthy(), Duration::from_secs(second));
