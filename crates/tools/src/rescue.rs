@@ -3,15 +3,16 @@
 //!
 //! Raft recovers on its own as long as a majority of the voters have their data and can reach each
 //! other. A rescue therefore removes or reports whatever prevents that. It forces a leader only if
-//! the majority is lost, and first fences the lost voters so that they cannot return.
+//! the majority is lost, and first fences the lost voters, that is, keeps them from ever starting
+//! with their old data.
 //!
 //! No set of rules covers everything that can happen to a disk. As a safety net, every readable
 //! disk is saved before anything changes, and choosing between two data sets is left to the
 //! operator.
 //!
-//! [`plan`] and [`next`] are pure functions of the cluster view, which the model in `tests/votes`
-//! also exercises. `commands.rs` translates actions into commands, and `run.rs` collects views and
-//! executes steps.
+//! A *view* is the cluster's state as collected at one moment. [`plan`] and [`next`] are pure
+//! functions of a view, so the model in `tests/votes` can exercise them too. `commands.rs`
+//! translates actions into commands, and `run.rs` collects views and executes steps.
 
 mod action;
 mod annotation;

@@ -26,9 +26,9 @@ impl RescueWorld {
             | Action::SnapshotAgent(_) => {}
             Action::Adopt {
                 servers,
-                stopped,
+                to_suspend,
                 source,
-            } => self.adopt(servers, stopped, saved[ordinal(source)].as_ref().unwrap()),
+            } => self.adopt(servers, to_suspend, saved[ordinal(source)].as_ref().unwrap()),
             Action::RemoveFile { server, .. } => {
                 self.servers[ordinal(server)].fault = None;
                 self.restart_after_change(ordinal(server));
@@ -77,8 +77,8 @@ impl RescueWorld {
 
     /// Replaces the data and restarts the servers one at a time, while the leaders keep
     /// replicating.
-    fn adopt(&mut self, servers: &[String], stopped: &[String], data: &SimDisk) {
-        for server in stopped {
+    fn adopt(&mut self, servers: &[String], to_suspend: &[String], data: &SimDisk) {
+        for server in to_suspend {
             self.servers[ordinal(server)].stop();
         }
         for at in servers.iter().map(|it| ordinal(it)) {

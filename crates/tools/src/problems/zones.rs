@@ -16,7 +16,7 @@ const ENOUGH_ZONES: usize = 3;
 
 /// Whether the Pods have a topology spread constraint or a preferred anti-affinity for this
 /// topology key.
-pub fn prefers_spread(pod: &PodSpec, label: &str) -> bool {
+pub fn prefers_spread(pod: &PodSpec, topology_key: &str) -> bool {
     let mut constraints = pod.topology_spread_constraints.iter().flatten();
     let rules = pod
         .affinity
@@ -28,12 +28,12 @@ pub fn prefers_spread(pod: &PodSpec, label: &str) -> bool {
             .iter()
             .flatten()
     });
-    constraints.any(|rule| rule.topology_key == label)
-        || preferred.any(|rule| rule.pod_affinity_term.topology_key == label)
+    constraints.any(|rule| rule.topology_key == topology_key)
+        || preferred.any(|rule| rule.pod_affinity_term.topology_key == topology_key)
 }
 
 /// Whether any rule, required or preferred, spreads the Pods by this topology key.
-pub fn spreads(pod: &PodSpec, label: &str) -> bool {
+pub fn spreads(pod: &PodSpec, topology_key: &str) -> bool {
     let affinity = pod.affinity.as_ref();
     let required = affinity
         .and_then(|affinity| affinity.pod_anti_affinity.as_ref())
@@ -42,8 +42,8 @@ pub fn spreads(pod: &PodSpec, label: &str) -> bool {
                 .required_during_scheduling_ignored_during_execution
                 .as_ref()
         });
-    prefers_spread(pod, label)
-        || required.is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == label))
+    prefers_spread(pod, topology_key)
+        || required.is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == topology_key))
 }
 
 /// Returns a node or zone whose failure would lose quorum, and the servers in it.
@@ -54,15 +54,17 @@ pub fn single_point_of_failure(
     let replicas = view.servers.len();
     view.servers.iter().filter_map(place_of).find_map(|place| {
         let servers = view.server_names_where(|server| place_of(server) == Some(place));
-        let here = servers.len();
-        // With exactly half of the servers in one place, moving one may not help: see
-        // `EvenServers`.
+        let count = servers.len();
+        // A place with exactly half of the servers is not reported, because moving one server may
+        // not help. The `EvenServers` check covers that case.
         let is_too_many =
-            here > 1 && 2 * here != replicas && !is_majority(replicas - here, replicas);
+            count > 1 && 2 * count != replicas && !is_majority(replicas - count, replicas);
         is_too_many.then_some((place, servers))
     })
 }
 
+/// Reports a zone whose failure would lose quorum, if the servers could be spread over enough zones
+/// to avoid that.
 pub fn same_zone(view: &ClusterState) -> Option<Finding> {
     let zones: BTreeSet<_> = view
         .objects
@@ -77,15 +79,18 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
     }
     let (zone, servers) = single_point_of_failure(view, |server| server.zone.as_ref())?;
     let rule = constraint(&view.objects.stateful_set.selector);
-    let move_one = "# a volume cannot move between zones. While all servers are healthy, replace \
-                    the volume of one server in this zone: \
-                    docs/runbook.md#a-disk-or-node-is-permanently-lost";
+    let move_advice = "# a volume cannot move between zones. While all servers are healthy, \
+                       replace the volume of one server in this zone: \
+                       docs/runbook.md#a-disk-or-node-is-permanently-lost";
     let fix = if spreads(&view.objects.pod_spec, ZONE) {
-        move_one.to_owned()
+        move_advice.to_owned()
     } else {
         let patch = view.patch_pods(&json!({"spec": {"topologySpreadConstraints": [rule]}}));
-        let value = format!("add to server.topologySpreadConstraints: {rule}");
-        format!("{}\n{move_one}", view.chart_value_or(&value, patch))
+        let chart_advice = format!("add to server.topologySpreadConstraints: {rule}");
+        format!(
+            "{}\n{move_advice}",
+            view.chart_value_or(&chart_advice, patch)
+        )
     };
     Some(Finding::new(
         format!("zone/{zone}"),
@@ -115,19 +120,19 @@ pub(super) mod tests {
     pub const CASES: &[CheckCase] = &[
         (
             "SameZone",
-            |view| zones(view, &["a", "a", "b", "c"]),
-            |view| zones(view, &["a", "b", "c", "a"]),
+            |view| set_zones(view, &["a", "a", "b", "c"]),
+            |view| set_zones(view, &["a", "b", "c", "a"]),
         ),
         (
             "SameZone",
-            |view| zones(view, &["a", "a", "a", "b", "c"]),
+            |view| set_zones(view, &["a", "a", "a", "b", "c"]),
             // With two zones, one always holds a majority.
-            |view| zones(view, &["a", "a", "b"]),
+            |view| set_zones(view, &["a", "a", "b"]),
         ),
     ];
 
     /// Adds one node per entry in `zones`, and places the servers on the first ones.
-    fn zones(view: &mut ClusterState, zones: &[&str]) {
+    fn set_zones(view: &mut ClusterState, zones: &[&str]) {
         let node = |(number, zone): (usize, &&str)| {
             let labels = json!({"kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone});
             typed(json!({"metadata": {"name": format!("node{number}"), "labels": labels}}))

@@ -12,7 +12,8 @@ use std::net::IpAddr;
 pub enum Consent {
     /// Allows losing writes that only some of the servers have stored.
     LoseWrites,
-    /// Allows discarding a cluster that is smaller in every category of data.
+    /// Allows discarding one side of a split cluster if it has less data than the side that is
+    /// kept: fewer KV entries, services, tokens or other objects, and no more of any kind.
     LoseSmallerCluster,
     /// Allows creating a new management token by resetting the ACL bootstrap.
     ResetAcl,
@@ -27,12 +28,12 @@ pub enum Action {
     SaveStopped(String),
     /// Terminates the agents, so that their containers restart.
     Restart(Vec<String>),
-    /// Gives the servers of another cluster the saved data of `source`, moving their own data
-    /// aside. The agents in `stopped` are suspended first, so that their old leader cannot append
-    /// to the new data.
+    /// Merges a split cluster: moves the data of `servers` aside, and replaces it with the data
+    /// saved from `source`. The agents in `to_suspend` are suspended first, so that their old
+    /// leader cannot append to the new data.
     Adopt {
         servers: Vec<String>,
-        stopped: Vec<String>,
+        to_suspend: Vec<String>,
         source: String,
     },
     /// Removes a file that holds no Consul data but prevents the agent from starting.
@@ -66,7 +67,7 @@ pub enum Action {
     /// entries.
     SnapshotLog(String),
     /// Has the running agent take a snapshot of its applied state. Consul does this periodically
-    /// anyway, so it is safe to keep if the rescue is aborted.
+    /// anyway, so nothing needs undoing if the rescue is aborted.
     SnapshotAgent(String),
     /// Makes a server the only member of its cluster, using `peers.json`. `lost` lists the servers
     /// whose data is lost.
@@ -79,7 +80,7 @@ pub enum Action {
     /// Deletes the cluster marker, so that empty servers can bootstrap a new cluster.
     RemoveMarker,
     /// Pauses rollouts and corrects `bootstrap_expect=1` in the StatefulSet.
-    CorrectExpect,
+    FixBootstrapExpect,
     /// Deletes a Pod, so that it is recreated from the latest template.
     RecreatePod(String),
     /// Restores the StatefulSet's original update strategy.
@@ -89,8 +90,9 @@ pub enum Action {
     RemovePeersJson(String),
     /// Removes the Raft peer with this node ID.
     RemovePeer(String),
-    /// Replaces the catalog entry left by a server's predecessor.
-    Register(String),
+    /// Replaces a server's catalog entry, which still has the node ID of the lost server that it
+    /// replaced.
+    ReplaceCatalogEntry(String),
     /// Removes a failed node from gossip.
     Prune(String),
     /// Creates a management token to replace a lost one.
@@ -100,7 +102,8 @@ pub enum Action {
 }
 
 /// The kinds of action that a rescue records in an annotation on the StatefulSet, so that a later
-/// run can resume. Their stored names are a fixed format: earlier versions reject any others.
+/// run can resume. Do not change or add a stored name: earlier versions of convene reject names
+/// that they do not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Milestone {
     Adopt,
@@ -111,7 +114,7 @@ pub enum Milestone {
     RollBack,
     ForceLeader,
     /// Correcting `bootstrap_expect=1`.
-    Expect,
+    BootstrapExpect,
 }
 
 /// What a step can lose. It must be shown to the operator before the step runs.
@@ -125,11 +128,11 @@ pub enum Loss {
     WritesAndIntentions(Vec<String>),
     /// Entries that the server dropped at its last start, but still has in its log.
     DroppedAtStart,
-    /// Entries that only a minority of the logs contain. Holds their description.
-    Entries(String),
-    /// Nothing, provided that no disk was restored from an older copy. Holds the reason why that
-    /// could not be verified.
-    Unknown(String),
+    /// Raft entries that only a minority of the logs contain. Holds a description for the operator.
+    MinorityEntries(String),
+    /// Newer writes, but only if a disk was restored from an older copy. Holds the reason why such
+    /// a restore cannot be ruled out.
+    Unverified(String),
     /// All data of the cluster formed by these servers.
     Cluster(Vec<String>),
     /// All data currently in Consul.
@@ -149,7 +152,7 @@ pub struct RescueStep {
 /// The reason why the rescue cannot take a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocker {
-    /// The problem. Also printed while waiting.
+    /// What is wrong. Printed both while the rescue waits and when it gives up.
     pub problem: String,
     /// What the operator can do. Lines that start with a space are commands.
     pub advice: String,
@@ -168,7 +171,7 @@ pub enum Needs {
     /// The problem may clear on its own, so a retry can help.
     Time,
     /// The servers or the Kubernetes API could not be queried.
-    Access,
+    Connectivity,
     /// The operator has to decide or fix something.
     Operator,
 }
@@ -183,8 +186,8 @@ impl Action {
         }
     }
 
-    /// How long the action may need to take effect. During that time it is not retried, and the
-    /// rescue does not give up.
+    /// How long the action may need to take effect. During that time the rescue neither retries the
+    /// action nor gives up.
     pub fn settle_time(&self) -> SignedDuration {
         SignedDuration::from_secs(match self {
             Self::Save(_)
@@ -194,10 +197,11 @@ impl Action {
             | Self::SnapshotAgent(_)
             | Self::ShareKeys { .. }
             | Self::NewToken
-            | Self::CorrectExpect => 0,
-            Self::RemovePeersJson(_) | Self::RemovePeer(_) | Self::Register(_) | Self::Prune(_) => {
-                5
-            }
+            | Self::FixBootstrapExpect => 0,
+            Self::RemovePeersJson(_)
+            | Self::RemovePeer(_)
+            | Self::ReplaceCatalogEntry(_)
+            | Self::Prune(_) => 5,
             Self::Join { .. } | Self::Restore | Self::ResumeRollouts => 20,
             _ => 60,
         })
@@ -221,7 +225,10 @@ impl Action {
         !self.is_read_only()
             && !matches!(
                 self,
-                Self::RemovePeersJson(_) | Self::Register(_) | Self::Prune(_) | Self::NewToken
+                Self::RemovePeersJson(_)
+                    | Self::ReplaceCatalogEntry(_)
+                    | Self::Prune(_)
+                    | Self::NewToken
             )
     }
 
@@ -236,7 +243,7 @@ impl Action {
                 | Self::ReplaceDisk(_)
                 | Self::ForceLeader { .. }
                 | Self::RemoveMarker
-                | Self::CorrectExpect
+                | Self::FixBootstrapExpect
                 | Self::RecreatePod(_)
                 | Self::Restore
         )
@@ -250,7 +257,7 @@ impl Action {
             Self::ShareKeys { .. } => Some(Milestone::Keyring),
             Self::RollBack { .. } => Some(Milestone::RollBack),
             Self::ForceLeader { .. } => Some(Milestone::ForceLeader),
-            Self::CorrectExpect => Some(Milestone::Expect),
+            Self::FixBootstrapExpect => Some(Milestone::BootstrapExpect),
             _ => None,
         }
     }
@@ -265,7 +272,7 @@ impl Milestone {
             Self::Keyring => "Keyring",
             Self::RollBack => "Undo",
             Self::ForceLeader => "Lead",
-            Self::Expect => "Expect",
+            Self::BootstrapExpect => "Expect",
         };
         name.to_owned()
     }
@@ -289,7 +296,10 @@ impl Consent {
         );
         match self {
             Self::LoseWrites => {
-                format!("{advice}\nLater steps may then lose more writes without confirmation.")
+                format!(
+                    "{advice}\nWith this flag, the rescue also does not stop before later steps that \
+                     can lose more writes."
+                )
             }
             Self::LoseSmallerCluster => advice,
             Self::ResetAcl => format!(
@@ -304,8 +314,8 @@ impl Loss {
     pub fn consent(&self) -> Option<Consent> {
         match self {
             // Passing `--restore` is itself the consent to replace the current data.
-            Self::Nothing | Self::Unknown(_) | Self::DroppedAtStart | Self::CurrentData => None,
-            Self::Writes(_) | Self::WritesAndIntentions(_) | Self::Entries(_) => {
+            Self::Nothing | Self::Unverified(_) | Self::DroppedAtStart | Self::CurrentData => None,
+            Self::Writes(_) | Self::WritesAndIntentions(_) | Self::MinorityEntries(_) => {
                 Some(Consent::LoseWrites)
             }
             Self::Cluster(_) => Some(Consent::LoseSmallerCluster),
@@ -322,17 +332,18 @@ impl Loss {
             ),
             Self::WritesAndIntentions(servers) => format!(
                 "{}. It also loses the intentions, proxies and configuration entries written \
-                 since Consul's last snapshot, because no new snapshot can be taken. The saved \
-                 data still has them: docs/runbook.md#intentions-are-missing-after-a-recovery",
+                 since Consul's last snapshot, because no new snapshot can be taken. The copy \
+                 that the rescue saves first still contains those entries: \
+                 docs/runbook.md#intentions-are-missing-after-a-recovery",
                 Self::Writes(servers.clone()).text()
             ),
-            Self::DroppedAtStart => "nothing in this server's current state. If Consul dropped \
-                                     intentions at this server's last start, only the saved data \
-                                     preserves them: \
+            Self::DroppedAtStart => "nothing that this server currently serves. But if Consul \
+                                     dropped intentions at the server's last start, they then \
+                                     remain only in the copy that the rescue saves first: \
                                      docs/runbook.md#intentions-are-missing-after-a-recovery"
                 .to_owned(),
-            Self::Entries(writes) => format!("{writes}. The data is saved first"),
-            Self::Unknown(why) => format!(
+            Self::MinorityEntries(writes) => format!("{writes}. The data is saved first"),
+            Self::Unverified(why) => format!(
                 "nothing, unless a disk was restored from an older copy, in which case newer \
                  writes can be lost. That cannot be ruled out: {why}"
             ),
@@ -341,9 +352,8 @@ impl Loss {
                 servers.join(", ")
             ),
             Self::CurrentData => {
-                "all data currently in Consul, because your snapshot replaces it. \
-                              The current data is saved first, except for writes that arrive \
-                              during the restore"
+                "all data currently in Consul, because your snapshot replaces it. The current \
+                 data is saved first, except for writes that arrive during the restore"
                     .to_owned()
             }
             Self::Acl => {
@@ -381,7 +391,9 @@ impl Blocker {
     /// A blocker for Pods that Kubernetes is still starting or stopping. `None` if `servers` is
     /// empty.
     pub(super) fn slow_pods(servers: &[&Server]) -> Option<Self> {
-        servers.first()?;
+        if servers.is_empty() {
+            return None;
+        }
         let mut problem = "Kubernetes is still working on these Pods:".to_owned();
         for server in servers {
             problem += &format!("\n  {} {}", server.name, server.progress());
@@ -410,7 +422,7 @@ impl Blocker {
         match self.needs {
             Needs::AllServers => Code::Negative,
             Needs::Time => Code::TryAgain,
-            Needs::Access => Code::Unavailable,
+            Needs::Connectivity => Code::Unavailable,
             Needs::Operator => Code::NeedsOperator,
         }
     }

@@ -16,8 +16,9 @@ const ABANDONED_AFTER: SignedDuration = SignedDuration::from_secs(600);
 /// StatefulSet.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Records who is rescuing the cluster, and the action about to run. If another operator's rescue
-/// is in progress, writes nothing and returns their name.
+/// Records on the StatefulSet `name` who is rescuing the cluster, and the milestone of the action
+/// about to run. If another operator's rescue is in progress, writes nothing and returns their
+/// name.
 pub async fn write(
     kube: &Kube,
     name: &str,
@@ -27,7 +28,7 @@ pub async fn write(
     loop {
         match try_write(kube, name, milestone).await {
             Err(error) if attempts < MAX_ATTEMPTS && !error.is_forbidden() => attempts += 1,
-            written => return Ok(written?),
+            result => return Ok(result?),
         }
     }
 }
@@ -37,10 +38,10 @@ async fn try_write(
     name: &str,
     milestone: Option<Milestone>,
 ) -> Result<Option<String>, Error> {
-    let missing = Error::Missing {
+    let missing_error = Error::Missing {
         name: name.to_owned(),
     };
-    let view = view_of(kube.get(name).await?.ok_or(missing)?);
+    let view = view_of(kube.get(name).await?.ok_or(missing_error)?);
     let mut record = view.rescue.clone().unwrap_or_default();
     if record.by != current_operator() && view.is_within(ABANDONED_AFTER, record.at) {
         return Ok(Some(record.by));
@@ -84,6 +85,8 @@ pub async fn remove(kube: &Kube, view: &ClusterState) -> Result<(), Error> {
     patch(kube, view, &Value::Null, None).await
 }
 
+/// Sets the annotation to `record`, or removes it if `record` is null. With a resource `version`,
+/// fails if the StatefulSet has changed since that version.
 async fn patch(
     kube: &Kube,
     view: &ClusterState,

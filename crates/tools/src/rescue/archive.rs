@@ -25,24 +25,24 @@ pub enum ArchiveContent {
 pub fn content(file: &Path) -> io::Result<ArchiveContent> {
     let mut file = BufReader::new(File::open(file)?);
     let is_compressed = file.fill_buf()?.starts_with(GZIP_MAGIC);
-    let names = if is_compressed {
+    let paths = if is_compressed {
         let mut archive = tar::Archive::new(MultiGzDecoder::new(file));
-        let names = names(archive.entries()?)?;
-        require_end(archive.into_inner())?;
-        names
+        let paths = entry_paths(archive.entries()?)?;
+        require_end_marker(archive.into_inner())?;
+        paths
     } else {
         // Seeking reads only the headers.
         let mut archive = tar::Archive::new(file);
-        let names = names(archive.entries_with_seek()?)?;
-        require_end(archive.into_inner())?;
-        names
+        let paths = entry_paths(archive.entries_with_seek()?)?;
+        require_end_marker(archive.into_inner())?;
+        paths
     };
     let is_snapshot = SNAPSHOT_FILES
         .iter()
-        .all(|name| names.contains(&name.into()));
+        .all(|name| paths.contains(&name.into()));
     Ok(if is_compressed && is_snapshot {
         ArchiveContent::Snapshot
-    } else if names.iter().any(|name| name.starts_with("raft")) {
+    } else if paths.iter().any(|path| path.starts_with("raft")) {
         ArchiveContent::SavedData
     } else {
         ArchiveContent::Other
@@ -64,15 +64,15 @@ pub fn replay(file: &Path) -> io::Result<Replay> {
     Replay::from_files(&files)
 }
 
-fn names(entries: tar::Entries<impl Read>) -> io::Result<Vec<PathBuf>> {
+fn entry_paths(entries: tar::Entries<impl Read>) -> io::Result<Vec<PathBuf>> {
     entries
         .map(|entry| Ok(entry?.path()?.into_owned()))
         .collect()
 }
 
-/// Checks for the second zero block; iterating over the entries stops at the first. Reading to the
-/// end also verifies the gzip checksum.
-fn require_end(mut rest: impl Read) -> io::Result<()> {
+/// Fails unless `rest` contains the second of the two zero blocks that end an archive. Iterating
+/// over the entries consumes only the first. Reading to the end also verifies the gzip checksum.
+fn require_end_marker(mut rest: impl Read) -> io::Result<()> {
     if io::copy(&mut rest, &mut io::sink())? < TAR_BLOCK_SIZE {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
     use flate2::{Compression, read::GzEncoder};
 
-    fn packed(names: &[&str]) -> Vec<u8> {
+    fn tar_of(names: &[&str]) -> Vec<u8> {
         let mut archive = tar::Builder::new(Vec::new());
         for name in names {
             let mut header = tar::Header::new_ustar();
@@ -112,17 +112,17 @@ mod tests {
 
     #[test]
     fn identifies_complete_archives_and_rejects_truncated_ones() {
-        let saved = packed(&["raft/peers.info", "raft/wal/1.wal"]);
+        let saved = tar_of(&["raft/peers.info", "raft/wal/1.wal"]);
         for (bytes, expected) in [
             (
-                compressed(&packed(&SNAPSHOT_FILES)),
+                compressed(&tar_of(&SNAPSHOT_FILES)),
                 ArchiveContent::Snapshot,
             ),
             (
-                compressed(&packed(&SNAPSHOT_FILES[..2])),
+                compressed(&tar_of(&SNAPSHOT_FILES[..2])),
                 ArchiveContent::Other,
             ),
-            (packed(&SNAPSHOT_FILES), ArchiveContent::Other),
+            (tar_of(&SNAPSHOT_FILES), ArchiveContent::Other),
             (compressed(&saved), ArchiveContent::SavedData),
             (saved, ArchiveContent::SavedData),
         ] {

@@ -36,8 +36,8 @@ const SAVE_DEADLINE_SECS: u32 = 3600;
 /// `kubectl exec` can drop output that is still in flight when the command exits
 /// (kubernetes/kubernetes#124571), so `cat` keeps the command running until stdin is closed.
 const TAR: &str = "{ tar c -h raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; } && cat";
-/// Writes `$0` to `raft/peers.new`. Without `peers.info`, Consul deletes `peers.json` without
-/// reading it. The `rm` keeps both writes from following a symlink.
+/// Writes `$0` to `raft/peers.new`. Also creates `peers.info`, because without that file Consul
+/// deletes `peers.json` unread. The `rm` keeps both writes from following a symlink.
 const STAGE_PEERS: &str =
     r#"rm -f raft/peers.info raft/peers.new && touch raft/peers.info && echo "$0" >raft/peers.new"#;
 /// A script that writes a snapshot of the whole log to `raft.snapshot`, tagged with
@@ -55,7 +55,7 @@ pub enum StepCommand {
     /// Downloads the data of several servers concurrently.
     Save(Vec<Archive>),
     /// Pauses the GitOps controller that manages the StatefulSet. A failure is not fatal.
-    Pause(Vec<String>),
+    PauseGitOps(Vec<String>),
     /// Prepares a helper Pod that mounts a stopped server's volume.
     Mount(Vec<String>),
     /// Deletes the helper Pod. Runs even if an earlier command failed.
@@ -122,7 +122,7 @@ impl StepCommand {
 
 impl Archive {
     /// The temporary path used until the download is verified to be complete.
-    pub fn incomplete(&self) -> PathBuf {
+    pub fn incomplete_path(&self) -> PathBuf {
         self.file.with_added_extension("incomplete")
     }
 }
@@ -134,7 +134,7 @@ impl CommandBuilder<'_> {
         let view = self.view;
         let stateful_set = &format!("statefulset/{}", view.name);
         let suffix = format!("before-rescue-{}", view.now.as_second());
-        let aside = format!("raft.{suffix}");
+        let aside_name = format!("raft.{suffix}");
         let leader = view.leader().map(|leader| leader.name.as_str());
         Some(match action {
             Action::Save(servers) => vec![StepCommand::Save(
@@ -147,18 +147,18 @@ impl CommandBuilder<'_> {
                 .collect(),
             Action::MoveKeyringAside(server) => {
                 let rename = format!(r#"for f in serf/*.keyring; do mv "$f" "$f.{suffix}"; done"#);
-                self.on_disk(server, &rename)?
+                self.change_disk_and_restart(server, &rename)?
             }
             Action::CheckRecovery { server, lost } => {
                 vec![self.recover(view.server(server)?, lost, &[])]
             }
             Action::Adopt {
                 servers,
-                stopped,
+                to_suspend,
                 source,
-            } => self.adopt(servers, stopped, source, &aside),
+            } => self.adopt(servers, to_suspend, source, &aside_name),
             Action::RemoveFile { server, file } => {
-                self.on_disk(server, &format!("rm -f {file}"))?
+                self.change_disk_and_restart(server, &format!("rm -f {file}"))?
             }
             Action::CreatePod(server) => self.create_pod(view.server(server)?),
             Action::BindPod { server, node } => {
@@ -166,14 +166,14 @@ impl CommandBuilder<'_> {
                     "apiVersion": "v1", "kind": "Binding", "metadata": {"name": server},
                     "target": {"kind": "Node", "name": node},
                 });
-                self.apply(
+                self.kubectl_with_file(
                     &["create", "-f"],
                     server,
                     &format!("binds {server} to {node}"),
                     binding,
                 )
             }
-            Action::Scale(count) => self.with_pause(vec![self.kubectl(&[
+            Action::Scale(count) => self.with_gitops_pause(vec![self.kubectl(&[
                 "scale",
                 stateful_set,
                 &format!("--replicas={count}"),
@@ -195,7 +195,7 @@ impl CommandBuilder<'_> {
             } => {
                 let mut delete = vec!["pod"];
                 delete.extend(servers.iter().map(String::as_str));
-                self.with_pause(vec![
+                self.with_gitops_pause(vec![
                     self.kubectl(&[
                         "rollout",
                         "undo",
@@ -205,9 +205,10 @@ impl CommandBuilder<'_> {
                     run(self.delete(&delete)),
                 ])
             }
-            Action::MoveDataAside(server) => {
-                self.on_disk(server, &format!("{{ [ ! -e raft ] || mv raft {aside}; }}"))?
-            }
+            Action::MoveDataAside(server) => self.change_disk_and_restart(
+                server,
+                &format!("{{ [ ! -e raft ] || mv raft {aside_name}; }}"),
+            )?,
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::SnapshotLog(server) => self.snapshot_log(view.server(server)?)?,
             Action::SnapshotAgent(server) => vec![StepCommand::Snapshot {
@@ -223,11 +224,13 @@ impl CommandBuilder<'_> {
             Action::RemoveMarker => {
                 vec![run(self.delete(&["configmap", &marker_name(&view.name)]))]
             }
-            Action::CorrectExpect => {
-                // A rolling update would replace the leader even if the others are not voters yet.
-                let pause = self.strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
-                let correct = match template_with_corrected_expect(view) {
-                    Some(template) => self.apply(
+            Action::FixBootstrapExpect => {
+                // Pause rollouts first: a rolling update would replace the leader even if the other
+                // servers are not voters yet.
+                let pause =
+                    self.set_update_strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
+                let fix_template = match template_with_corrected_expect(view) {
+                    Some(template) => self.kubectl_with_file(
                         &["patch", stateful_set, "--type=merge", "--patch-file"],
                         "expect",
                         "contains the new Pod template",
@@ -235,17 +238,18 @@ impl CommandBuilder<'_> {
                     ),
                     None => vec![self.kubectl(&["rollout", "undo", stateful_set])],
                 };
-                self.with_pause([vec![pause], correct].concat())
+                self.with_gitops_pause([vec![pause], fix_template].concat())
             }
             Action::RecreatePod(server) => vec![run(self.delete(&["pod", server]))],
-            Action::ResumeRollouts => vec![self.strategy(view.paused_strategy()?)],
+            Action::ResumeRollouts => vec![self.set_update_strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
-                let snapshots = format!(
+                let remove_snapshots = format!(
                     r#"for f in raft/snapshots/*/{RECOVERY_SNAPSHOT_FLAG_FILE}; do [ ! -e "$f" ] || rm -r "${{f%/*}}"; done"#
                 );
-                vec![run(
-                    self.script(server, &[&snapshots, "rm -f raft/peers.json"])
-                )]
+                vec![run(self.script(
+                    server,
+                    &[&remove_snapshots, "rm -f raft/peers.json"],
+                ))]
             }
             Action::RemovePeer(id) => vec![call(
                 leader?,
@@ -253,7 +257,9 @@ impl CommandBuilder<'_> {
                 &format!("/v1/operator/raft/peer?id={id}"),
                 "",
             )],
-            Action::Register(server) => register(view.server(server)?, leader?)?,
+            Action::ReplaceCatalogEntry(server) => {
+                replace_catalog_entry(view.server(server)?, leader?)?
+            }
             Action::Prune(node) => {
                 let path = format!("/v1/agent/force-leave/{}?prune", percent_encoded(node));
                 vec![call(leader?, Method::PUT, &path, "")]
@@ -290,16 +296,17 @@ impl CommandBuilder<'_> {
             .shell(server, container, &self.in_data_dir(server, commands))
     }
 
+    /// Returns a shell script that changes to the server's data directory and runs `commands`.
     fn in_data_dir(&self, server: &str, commands: &[&str]) -> String {
-        let data = match self.view.server(server) {
+        let data_dir = match self.view.server(server) {
             Some(server) if server.disk.get().is_some() => server.settings.data_dir.clone(),
             _ => self.view.objects.data_path(),
         };
-        format!("cd {}{AND}{}", quoted(&data), commands.join(AND))
+        format!("cd {}{AND}{}", quoted(&data_dir), commands.join(AND))
     }
 
     /// Writes `content` to a file, and runs `kubectl` with `words` followed by its path.
-    fn apply(
+    fn kubectl_with_file(
         &self,
         words: &[&str],
         name: &str,
@@ -320,20 +327,20 @@ impl CommandBuilder<'_> {
     }
 
     /// Prefixes StatefulSet changes with a pause of the GitOps controller that would revert them.
-    fn with_pause(&self, mut commands: Vec<StepCommand>) -> Vec<StepCommand> {
+    fn with_gitops_pause(&self, mut commands: Vec<StepCommand>) -> Vec<StepCommand> {
         if let Some(controller) = GitOpsController::of(self.view) {
             commands.insert(
                 0,
                 controller
                     .pause(self.view)
-                    .map_or_else(StepCommand::Hint, StepCommand::Pause),
+                    .map_or_else(StepCommand::Hint, StepCommand::PauseGitOps),
             );
         }
         commands
     }
 
     /// Returns the command that sets the StatefulSet's update strategy.
-    pub fn strategy(&self, strategy: &Value) -> StepCommand {
+    pub fn set_update_strategy(&self, strategy: &Value) -> StepCommand {
         let change = json!({"spec": {"updateStrategy": strategy}});
         let stateful_set = format!("statefulset/{}", self.view.name);
         self.kubectl(&["patch", &stateful_set, "-p", &change.to_string()])
@@ -356,7 +363,7 @@ impl CommandBuilder<'_> {
                 .view
                 .kubectl
                 .shell_with_input(server, container, &script),
-            file: self.versioned_path(server, self.history.saves(server) + 1, "tar"),
+            file: self.versioned_path(server, self.history.save_count(server) + 1, "tar"),
             size: (self.view.server(server)).and_then(|server| server.disk.get()?.raft_size),
         }
     }
@@ -378,14 +385,14 @@ impl CommandBuilder<'_> {
         ])
     }
 
-    /// Stages the copy first, which is slow but harmless. Then suspends the agents in `stopped`,
-    /// and only then swaps in the new data.
+    /// Unpacks the data of `source` on each server first, which is slow but harmless. Then suspends
+    /// the agents in `to_suspend`, and only then swaps in the new data.
     fn adopt(
         &self,
         servers: &[String],
-        stopped: &[String],
+        to_suspend: &[String],
         source: &String,
-        aside: &str,
+        aside_name: &str,
     ) -> Vec<StepCommand> {
         let unpack = "tar x -C raft.new raft";
         let container = &self.view.objects.container.name;
@@ -396,27 +403,28 @@ impl CommandBuilder<'_> {
                     .view
                     .kubectl
                     .shell_with_input(server, container, &script),
-                input: Some(self.versioned_path(source, self.history.saves(source), "tar")),
+                input: Some(self.versioned_path(source, self.history.save_count(source), "tar")),
             }
         });
-        let stop = stopped
+        let suspend = to_suspend
             .iter()
             .map(|server| run(self.script(server, &[&format!("kill -STOP {AGENT_PID}")])));
         let replace = servers.iter().map(|server| {
-            let swap = format!("mv raft {aside} && mv raft.new/raft . && rmdir raft.new");
+            let swap = format!("mv raft {aside_name} && mv raft.new/raft . && rmdir raft.new");
             // A suspended process only reacts to SIGKILL.
-            let kill = if stopped.contains(server) {
+            let kill = if to_suspend.contains(server) {
                 format!("kill -KILL {AGENT_PID}")
             } else {
                 quit_agent()
             };
             run(self.script(server, &[&swap, &kill]))
         });
-        copy.chain(stop).chain(replace).collect()
+        copy.chain(suspend).chain(replace).collect()
     }
 
-    /// Returns the `convene recover` command. It knows less about the voters than `convene rescue`
-    /// does, so lost voters are also identified by their Raft address, which every version accepts.
+    /// Returns the `convene recover` command, with the lost voters in `--stopped`. `convene
+    /// recover` cannot always match a voter to a server name as `convene rescue` can, so such
+    /// voters are also listed by their Raft address, which every version of the command accepts.
     fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> StepCommand {
         let (view, container) = (self.view, &self.view.objects.container);
         let addresses = view.voters_of(server).into_iter().filter_map(|voter| {
@@ -431,14 +439,14 @@ impl CommandBuilder<'_> {
                 .filter(|address| !needs_no_address && !lost.contains(address))
         });
         let names: Vec<_> = lost.iter().cloned().chain(addresses).collect();
-        let stopped = format!("--stopped={}", names.join(","));
+        let stopped_flag = format!("--stopped={}", names.join(","));
         let exec = ["exec", &server.name, "-c", &container.name, "--"];
         self.kubectl(
             &[
                 &exec[..],
                 &[convene_program(container), "recover"],
                 flags,
-                &[&stopped],
+                &[&stopped_flag],
             ]
             .concat(),
         )
@@ -452,7 +460,8 @@ impl CommandBuilder<'_> {
         let script = format!("{{ {}; }}", lines.join("\n         "));
         let mut take_snapshot = self.script(&server.name, &[&script]);
         take_snapshot.push(single_peer_json(server)?);
-        // An OOM kill can terminate the container while `kubectl` appears to succeed.
+        // Check that the snapshot exists, because an OOM kill can terminate the container while
+        // `kubectl` appears to succeed.
         let check = self.script(&server.name, &["ls raft.snapshot"]);
         Some(vec![run(take_snapshot), run(check)])
     }
@@ -481,7 +490,7 @@ impl CommandBuilder<'_> {
     /// Runs a command in a server's data directory and restarts the server. If its container is not
     /// running, a helper Pod mounts the volume. The server's Pod owns the helper, so both are
     /// deleted together.
-    fn on_disk(&self, name: &str, command: &str) -> Option<Vec<StepCommand>> {
+    fn change_disk_and_restart(&self, name: &str, command: &str) -> Option<Vec<StepCommand>> {
         let server = self.view.server(name)?;
         if server.disk.get().is_some() {
             let script: &[&str] = if server.lacks_agent {
@@ -504,7 +513,8 @@ impl CommandBuilder<'_> {
             CHANGE_DEADLINE_SECS,
         )?;
         let description = format!("mounts the disk, and runs: {command}");
-        let mut commands = self.apply(&["create", "-f"], &helper, &description, helper_pod);
+        let mut commands =
+            self.kubectl_with_file(&["create", "-f"], &helper, &description, helper_pod);
         commands.extend([
             self.kubectl(&[
                 "wait",
@@ -536,7 +546,8 @@ impl CommandBuilder<'_> {
             .arguments(&["create", "-f", &file.to_string_lossy()]);
         let timeout = format!("--timeout={}m", SLOW_POD_TIMEOUT.as_mins());
         let wait = ["wait", "pod", &helper, "--for=condition=Ready", &timeout];
-        let [list, print] = ["ls -d raft", TAR].map(|command| self.in_data_dir(server, &[command]));
+        let [check_raft, stream_tar] =
+            ["ls -d raft", TAR].map(|command| self.in_data_dir(server, &[command]));
         let delete = self.delete(&["pod", &helper, "--ignore-not-found"]);
         Some(vec![
             StepCommand::Write {
@@ -548,12 +559,12 @@ impl CommandBuilder<'_> {
             StepCommand::Mount(delete.clone()),
             StepCommand::Mount(create),
             StepCommand::Mount(view.kubectl.arguments(&wait)),
-            StepCommand::Mount(view.kubectl.shell(&helper, HELPER_CONTAINER, &list)),
+            StepCommand::Mount(view.kubectl.shell(&helper, HELPER_CONTAINER, &check_raft)),
             StepCommand::Save(vec![Archive {
                 server: server.to_owned(),
                 arguments: view
                     .kubectl
-                    .shell_with_input(&helper, HELPER_CONTAINER, &print),
+                    .shell_with_input(&helper, HELPER_CONTAINER, &stream_tar),
                 file: self.directory.join(format!("{server}.stopped.tar")),
                 size: None,
             }]),
@@ -659,7 +670,7 @@ impl CommandBuilder<'_> {
                 "ownerReferences": [owner],
             },
         });
-        self.apply(
+        self.kubectl_with_file(
             &["create", "-f"],
             &server.name,
             "is the Pod that the StatefulSet would create",
@@ -697,7 +708,7 @@ fn call(server: &str, method: Method, path: &str, body: &str) -> StepCommand {
 }
 
 /// Replaces a server's catalog entry. The leader would do the same, but can take up to a minute.
-fn register(server: &Server, leader: &str) -> Option<Vec<StepCommand>> {
+fn replace_catalog_entry(server: &Server, leader: &str) -> Option<Vec<StepCommand>> {
     let name = &server.node_name;
     let entry = json!({
         "Node": name, "ID": server.node_id, "Address": server.addresses.first()?,
@@ -724,7 +735,8 @@ fn register(server: &Server, leader: &str) -> Option<Vec<StepCommand>> {
 mod tests {
     use super::*;
 
-    /// Runs a script in a data directory whose `raft` is a symlink to `disk`. Returns its stdout.
+    /// Runs a script in a data directory whose `raft` is a symlink to `disk`, and whose `peers.new`
+    /// is a symlink to the file `other`. `$0` is `PEERS`. Returns the script's stdout.
     fn run_on_linked_raft(root: &Path, script: &str) -> Vec<u8> {
         let setup = "mkdir data disk && echo log >disk/raft.db && echo mine >other && \
                      ln -s ../other disk/peers.new && ln -s ../disk data/raft && cd data";

@@ -26,12 +26,12 @@ const TIMEOUT: Duration = Duration::from_secs(SLOW_POD_TIMEOUT.unsigned_abs().as
 const MAX_ATTEMPTS: usize = 5;
 /// The exit code of `kubectl exec` when the container terminates, which is expected after a command
 /// kills the agent.
-const KILLED: i32 = 137;
+const EXIT_KILLED: i32 = 137;
 /// The exit code of `snapshot-log.sh` when it could not start an additional agent, and so never
 /// tried to recover the copy of the log.
-const NO_SECOND_AGENT: i32 = 69;
-/// How long a download may stall before it is considered over. A corrupt archive has no end marker
-/// to wait for.
+const EXIT_NO_SECOND_AGENT: i32 = 69;
+/// How long to wait for more data before ending a download. Without this limit, the rescue would
+/// keep waiting for the end marker of a corrupt archive.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -66,7 +66,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
     match command {
         StepCommand::Save(archives) => save_all(archives).await?,
         StepCommand::Kubectl { arguments, input } => run(arguments, input.as_deref()).await?,
-        StepCommand::Pause(arguments) | StepCommand::CleanUp(arguments) => {
+        StepCommand::PauseGitOps(arguments) | StepCommand::CleanUp(arguments) => {
             run(arguments, None).await?
         }
         StepCommand::Mount(arguments) => {
@@ -76,7 +76,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             })?
         }
         StepCommand::Hint(_) => {}
-        StepCommand::Write { file, content, .. } => write!(create(file)?, "{content:#}")?,
+        StepCommand::Write { file, content, .. } => write!(create_private(file)?, "{content:#}")?,
         StepCommand::Call {
             server,
             method,
@@ -88,7 +88,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
                 .await?;
         }
         StepCommand::Snapshot { server, path, file } => {
-            snapshot(&api(collector, server)?, path, file).await?
+            download_snapshot(&api(collector, server)?, path, file).await?
         }
         StepCommand::Restore { server, file } => {
             api(collector, server)?
@@ -114,7 +114,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             let AclBootstrap::Token(token) = response else {
                 return Err(io::Error::other("Consul rejected the ACL bootstrap reset").into());
             };
-            create(file)?.write_all(token.0.as_bytes())?;
+            create_private(file)?.write_all(token.0.as_bytes())?;
             collector.set_token(token);
         }
     }
@@ -138,8 +138,8 @@ async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), ActionErr
     let output =
         kubectl::run_with_timeout(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await?;
     match output.status.code() {
-        Some(0 | KILLED) => Ok(()),
-        Some(NO_SECOND_AGENT) => Err(ActionError {
+        Some(0 | EXIT_KILLED) => Ok(()),
+        Some(EXIT_NO_SECOND_AGENT) => Err(ActionError {
             kind: ActionErrorKind::NoSecondAgent,
             ..kubectl::failure(&output).into()
         }),
@@ -150,19 +150,19 @@ async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), ActionErr
 /// Streams the output of `kubectl` to a file. Its stdin stays open until the whole archive has
 /// arrived, which keeps the remote command running.
 async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
-    let (input, stdin_writer) = io::pipe()?;
+    let (stdin_reader, stdin_writer) = io::pipe()?;
     let mut command = kubectl::command(arguments);
-    command.stdin(input).stdout(create(file)?);
-    let mut running = pin!(kubectl::run_with_timeout(&mut command, DATA_TIMEOUT));
+    command.stdin(stdin_reader).stdout(create_private(file)?);
+    let mut process = pin!(kubectl::run_with_timeout(&mut command, DATA_TIMEOUT));
     let output = tokio::select! {
-        output = &mut running => output?,
+        output = &mut process => output?,
         () = wait_for_download(file) => {
             drop(stdin_writer);
-            running.await?
+            process.await?
         }
     };
     match output.status.code() {
-        Some(0 | KILLED) => Ok(()),
+        Some(0 | EXIT_KILLED) => Ok(()),
         _ => Err(kubectl::failure(&output)),
     }
 }
@@ -226,18 +226,18 @@ impl Drop for PartialFile {
     }
 }
 
-/// Downloads an archive, retrying if the connection drops. `kubectl exec` does not always report
-/// that.
+/// Downloads an archive, and retries if it is incomplete. The archive itself is checked, because
+/// `kubectl exec` does not always report a dropped connection.
 async fn save(archive: &Archive) -> io::Result<()> {
-    let incomplete = PartialFile(archive.incomplete());
+    let partial_file = PartialFile(archive.incomplete_path());
     let mut cause = String::new();
     for _ in 0..MAX_ATTEMPTS {
-        match download(&archive.arguments, &incomplete.0).await {
-            Ok(()) if content_of(&incomplete.0).await.is_ok() => {
-                return fs::rename(&incomplete.0, &archive.file);
+        match download(&archive.arguments, &partial_file.0).await {
+            Ok(()) if content_of(&partial_file.0).await.is_ok() => {
+                return fs::rename(&partial_file.0, &archive.file);
             }
             Ok(()) => {}
-            Err(error) if error.kind() != io::ErrorKind::TimedOut && incomplete.has_data() => {
+            Err(error) if error.kind() != io::ErrorKind::TimedOut && partial_file.has_data() => {
                 cause = format!(" ({error})");
             }
             Err(error) => return Err(error),
@@ -250,12 +250,12 @@ async fn save(archive: &Archive) -> io::Result<()> {
     )))
 }
 
-async fn snapshot(api: &Remote, path: &str, file: &Path) -> Result<(), ActionError> {
+async fn download_snapshot(api: &Remote, path: &str, file: &Path) -> Result<(), ActionError> {
     let snapshot = api.snapshot(path, DATA_TIMEOUT).await?;
-    let incomplete = PartialFile(file.with_added_extension("incomplete"));
-    create(&incomplete.0)?.write_all(&snapshot)?;
-    match content_of(&incomplete.0).await {
-        Ok(ArchiveContent::Snapshot) => Ok(fs::rename(&incomplete.0, file)?),
+    let partial_file = PartialFile(file.with_added_extension("incomplete"));
+    create_private(&partial_file.0)?.write_all(&snapshot)?;
+    match content_of(&partial_file.0).await {
+        Ok(ArchiveContent::Snapshot) => Ok(fs::rename(&partial_file.0, file)?),
         _ => Err(incomplete_download(file).into()),
     }
 }
@@ -270,7 +270,7 @@ fn incomplete_download(file: &Path) -> io::Error {
 }
 
 /// Creates a file that only its owner can read, because saved data and tokens are secrets.
-fn create(file: &Path) -> io::Result<File> {
+fn create_private(file: &Path) -> io::Result<File> {
     if let Some(directory) = file.parent() {
         DirBuilder::new()
             .recursive(true)

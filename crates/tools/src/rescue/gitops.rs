@@ -14,8 +14,9 @@ pub enum GitOpsController<'a> {
 impl<'a> GitOpsController<'a> {
     pub fn of(view: &'a ClusterState) -> Option<Self> {
         let label = |name| view.objects.label(name);
-        let tracked = label("argocd.argoproj.io/tracking-id").and_then(|id| id.split(':').next());
-        if let Some(application) = tracked.or(label("argocd.argoproj.io/instance")) {
+        let tracking_application =
+            label("argocd.argoproj.io/tracking-id").and_then(|id| id.split(':').next());
+        if let Some(application) = tracking_application.or(label("argocd.argoproj.io/instance")) {
             return Some(Self::ArgoCd { application });
         }
         if let Some(name) = label("helm.toolkit.fluxcd.io/name") {
@@ -47,7 +48,8 @@ impl<'a> GitOpsController<'a> {
                 &format!("{FLUX_RECONCILE}=disabled"),
                 "--overwrite",
             ])),
-            // The last `--namespace` flag takes precedence.
+            // `arguments` already adds Consul's namespace, but kubectl uses the last `--namespace`
+            // flag.
             Self::FluxHelmRelease { namespace, name } => Ok(view.kubectl.arguments(&[
                 "patch",
                 &format!("helmreleases.helm.toolkit.fluxcd.io/{name}"),

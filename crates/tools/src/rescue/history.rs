@@ -50,7 +50,7 @@ pub struct ActionAttempt {
     pub action: Action,
     /// When its commands finished.
     pub at: Timestamp,
-    pub failed: Option<ActionError>,
+    pub error: Option<ActionError>,
 }
 
 /// The state that a rescue carries from one view to the next.
@@ -62,12 +62,12 @@ pub struct RescueHistory {
     /// The losses that the operator accepted with a flag.
     pub(super) allowed: BTreeSet<Consent>,
     /// The losses shown in the initial plan, which `--yes` accepts.
-    pub(super) shown: Vec<Loss>,
+    pub(super) shown_losses: Vec<Loss>,
     /// The servers that were seen empty or had their data replaced. `--lost` does not apply to data
     /// that they received afterwards.
     pub(super) emptied: BTreeSet<String>,
-    /// The voters in the last two leaderless views. Two are kept because a new leader immediately
-    /// removes dead voters, possibly while the last view is still being collected.
+    /// The voters in the last two leaderless views. The last view alone may lack some, because a
+    /// leader that is elected while the view is being collected immediately removes dead voters.
     pub(super) recent_voters: [BTreeSet<String>; 2],
     /// A summary of each server's saved log, and when it was saved.
     pub(super) logs: BTreeMap<String, (Replay, Timestamp)>,
@@ -85,24 +85,30 @@ impl RescueHistory {
         let consent = loss.consent()?;
         let was_shown = match loss {
             Loss::Acl => false,
-            Loss::Writes(servers) if !servers.iter().all(|name| self.has_shown_disk(name)) => false,
-            Loss::WritesAndIntentions(_) => self.shown.contains(loss),
-            _ => self.shown.iter().any(|it| it.consent() == Some(consent)),
+            Loss::Writes(servers) if !servers.iter().all(|name| self.was_disk_loss_shown(name)) => {
+                false
+            }
+            Loss::WritesAndIntentions(_) => self.shown_losses.contains(loss),
+            _ => self
+                .shown_losses
+                .iter()
+                .any(|shown| shown.consent() == Some(consent)),
         };
         (!was_shown && !self.allowed.contains(&consent)).then_some(consent)
     }
 
     /// Whether the initial plan showed the loss of this server's disk.
-    fn has_shown_disk(&self, server: &String) -> bool {
-        self.shown.iter().any(|loss| {
+    fn was_disk_loss_shown(&self, server: &String) -> bool {
+        self.shown_losses.iter().any(|loss| {
             matches!(loss, Loss::Writes(servers) | Loss::WritesAndIntentions(servers) if servers.contains(server))
         })
     }
 
     /// Updates the history from a new view.
     pub fn observe(&mut self, view: &ClusterState) {
-        let empty = view.all().filter(|server| server.is_empty());
-        self.emptied.extend(empty.map(|server| server.name.clone()));
+        let empty_servers = view.all().filter(|server| server.is_empty());
+        self.emptied
+            .extend(empty_servers.map(|server| server.name.clone()));
         if view.all().any(Server::reports_leader) {
             self.leader_seen_at = view.now;
         } else {
@@ -120,8 +126,8 @@ impl RescueHistory {
             .any(|names| names.contains(&server.name))
     }
 
-    pub fn record_attempt(&mut self, action: Action, failed: Option<ActionError>, at: Timestamp) {
-        if failed.is_none() {
+    pub fn record_attempt(&mut self, action: Action, error: Option<ActionError>, at: Timestamp) {
+        if error.is_none() {
             match &action {
                 Action::MoveDataAside(server) | Action::ReplaceDisk(server) => {
                     self.emptied.insert(server.clone());
@@ -133,10 +139,10 @@ impl RescueHistory {
         self.milestones.extend(
             action
                 .milestone()
-                .filter(|_| failed.is_none())
+                .filter(|_| error.is_none())
                 .map(Milestone::stored_name),
         );
-        self.attempts.push(ActionAttempt { action, at, failed });
+        self.attempts.push(ActionAttempt { action, at, error });
         (self.last_action_at, self.waiting) = (at, None);
     }
 
@@ -185,19 +191,19 @@ impl RescueHistory {
     /// Whether the last attempt at `action` succeeded, and no server has reported a leader since.
     pub(super) fn is_done_since_leader(&self, action: &Action) -> bool {
         let last = self.attempts_at(action).next_back();
-        last.is_some_and(|attempt| attempt.failed.is_none() && attempt.at >= self.leader_seen_at)
+        last.is_some_and(|attempt| attempt.error.is_none() && attempt.at >= self.leader_seen_at)
     }
 
     /// This run's successful actions, in order.
     pub(super) fn successes(&self) -> impl DoubleEndedIterator<Item = &Action> {
         self.attempts
             .iter()
-            .filter(|attempt| attempt.failed.is_none())
+            .filter(|attempt| attempt.error.is_none())
             .map(|attempt| &attempt.action)
     }
 
     /// How many times a server's data has been saved.
-    pub(super) fn saves(&self, server: &String) -> usize {
+    pub(super) fn save_count(&self, server: &String) -> usize {
         self.successes()
             .filter(|action| matches!(action, Action::Save(servers) if servers.contains(server)))
             .count()
@@ -207,6 +213,6 @@ impl RescueHistory {
 impl ActionAttempt {
     /// Whether the action succeeded recently and may still take effect.
     pub(super) fn is_in_progress(&self, view: &ClusterState) -> bool {
-        self.failed.is_none() && view.is_within(self.action.settle_time(), self.at)
+        self.error.is_none() && view.is_within(self.action.settle_time(), self.at)
     }
 }

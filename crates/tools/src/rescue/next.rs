@@ -16,7 +16,7 @@ const MAX_ACTIONS: usize = 50;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RescueDecision {
     Do(RescueStep),
-    /// Call [`RescueHistory::record_wait`], then collect a new view.
+    /// The caller must call [`RescueHistory::record_wait`], and then collect a new view.
     Wait(Blocker),
     Healthy,
     Stop(Blocker),
@@ -29,7 +29,7 @@ pub fn begin(view: &ClusterState, request: &RescueRequest) -> RescueHistory {
         milestones: view
             .rescue
             .iter()
-            .flat_map(|note| note.done.clone())
+            .flat_map(|record| record.done.clone())
             .collect(),
         allowed: request.allowed.clone(),
         leader_seen_at: view.now,
@@ -38,7 +38,7 @@ pub fn begin(view: &ClusterState, request: &RescueRequest) -> RescueHistory {
     };
     history.observe(view);
     let steps = plan(view, request, &history).unwrap_or_default();
-    history.shown = steps.into_iter().map(|step| step.loss).collect();
+    history.shown_losses = steps.into_iter().map(|step| step.loss).collect();
     if !request.lost.is_empty() {
         history.allowed.insert(Consent::LoseWrites);
     }
@@ -61,16 +61,18 @@ pub fn next(
         },
         Err(blocker) => blocker,
     };
-    let has_time = view.is_within(blocker.timeout, history.waiting_since(&blocker, view.now))
+    let is_within_timeout = view
+        .is_within(blocker.timeout, history.waiting_since(&blocker, view.now))
         && view.is_within(MAX_IDLE, history.last_action_at);
-    // The cluster can look broken briefly after an action, so keep waiting. That does not apply to
-    // a healthy cluster that only needs the operator's consent.
-    let is_in_progress = history
+    // The cluster can look broken briefly after an action, so keep waiting until the action has had
+    // time to take effect. Waiting is pointless if the cluster is healthy and the rescue only needs
+    // the operator's consent.
+    let is_settling = history
         .attempts
         .last()
         .is_some_and(|attempt| attempt.is_in_progress(view))
         && !health_problems(view, history).is_empty();
-    if has_time || is_in_progress {
+    if is_within_timeout || is_settling {
         RescueDecision::Wait(blocker)
     } else {
         RescueDecision::Stop(blocker)
@@ -112,9 +114,12 @@ fn first_runnable_step(
 /// Explains why the cluster is unhealthy when no rule applies. `None` if it is healthy.
 pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) -> Option<Blocker> {
     let problems = health_problems(view, history);
-    problems.first()?;
+    if problems.is_empty() {
+        return None;
+    }
     let causes = causes(view);
-    // A Pod that is merely slow may be reported as `PodNotRunning`.
+    // `PodNotRunning` also covers Pods that Kubernetes is still starting. If there is no other
+    // cause, wait for those Pods.
     if (causes.iter()).all(|(check, _)| check.problem == Problem::PodNotRunning)
         && let Some(blocker) = Blocker::slow_pods(&view.slow())
     {
@@ -127,13 +132,13 @@ pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) ->
     );
     let blocker = Blocker::needs_operator(problems.join("; "), advice.join("\n"));
     Some(if !causes.is_empty() {
-        let crashed = view
+        let crashed_server = view
             .servers
             .iter()
             .filter(|server| server.is_down() && server.starts > 1)
             .find(|server| known_cause(view, server).is_none());
-        let crashed = crashed.filter(|_| view.accepts_writes());
-        let hint = crashed.map(|server| {
+        let crashed_server = crashed_server.filter(|_| view.accepts_writes());
+        let hint = crashed_server.map(|server| {
             format!(
                 " If a server's data is corrupt, --lost={} lets it rejoin without data.",
                 server.name
@@ -147,7 +152,8 @@ pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) ->
     } else if view.accepts_writes() {
         blocker.with_timeout(180, Needs::AllServers)
     } else {
-        // A leader is never forced while a majority exists.
+        // There is no leader, but none can be forced while a majority of the voters have their
+        // data. Give those voters time to elect one.
         blocker.with_timeout(60, Needs::Operator)
     })
 }

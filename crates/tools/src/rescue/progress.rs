@@ -9,14 +9,14 @@ pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to print a line when there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The width of the bar, in characters.
-const WIDTH: u64 = 30;
+const BAR_WIDTH: u64 = 30;
 const MEGABYTE: u64 = 1_000_000;
 /// Moves the cursor to the start of the line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";
 
 pub struct SaveProgress<'a> {
     archives: &'a [Archive],
-    last_line: Instant,
+    last_line_at: Instant,
     has_bar: bool,
 }
 
@@ -24,7 +24,7 @@ impl<'a> SaveProgress<'a> {
     pub fn new(archives: &'a [Archive]) -> Self {
         Self {
             archives,
-            last_line: Instant::now(),
+            last_line_at: Instant::now(),
             has_bar: false,
         }
     }
@@ -39,9 +39,9 @@ impl<'a> SaveProgress<'a> {
         if io::stderr().is_terminal() {
             let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
             self.has_bar = true;
-        } else if self.last_line.elapsed() >= LINE_INTERVAL {
+        } else if self.last_line_at.elapsed() >= LINE_INTERVAL {
             print(&line);
-            self.last_line = Instant::now();
+            self.last_line_at = Instant::now();
         }
     }
 }
@@ -55,7 +55,7 @@ impl Drop for SaveProgress<'_> {
 }
 
 fn saved_bytes(archive: &Archive) -> u64 {
-    let metadata = archive.incomplete().metadata();
+    let metadata = archive.incomplete_path().metadata();
     let metadata = metadata.or_else(|_| archive.file.metadata());
     metadata.map_or(0, |metadata| metadata.len())
 }
@@ -66,8 +66,14 @@ fn line(saved: u64, total: Option<u64>) -> String {
     let Some(total) = total.map(|total| total.max(saved).max(1)) else {
         return format!("   {megabytes} MB");
     };
-    let bar: String = (0..WIDTH)
-        .map(|at| if at < saved * WIDTH / total { '#' } else { '.' })
+    let bar: String = (0..BAR_WIDTH)
+        .map(|column| {
+            if column < saved * BAR_WIDTH / total {
+                '#'
+            } else {
+                '.'
+            }
+        })
         .collect();
     format!("   [{bar}] {megabytes} of {} MB", total / MEGABYTE)
 }
@@ -78,13 +84,13 @@ mod tests {
 
     #[test]
     fn bar_is_proportional_to_saved_bytes() {
-        for (saved, total, full) in [
+        for (saved, total, filled_width) in [
             (0, Some(0), 0),
             (50, Some(100), 15),
             (101, Some(100), 30),
             (50, None, 0),
         ] {
-            assert_eq!(line(saved, total).matches('#').count(), full);
+            assert_eq!(line(saved, total).matches('#').count(), filled_width);
         }
     }
 }

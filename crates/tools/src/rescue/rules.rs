@@ -1,6 +1,7 @@
 //! The rules that plan a rescue. The first rule that applies wins.
 //!
-//! A rule returns no steps if it does not apply, and a blocker if no later rule may run.
+//! A rule returns no steps if it does not apply. It returns a blocker if it cannot proceed and
+//! later rules must not run either.
 
 mod adopt;
 mod finish;
@@ -62,16 +63,16 @@ pub fn plan(
         steps.retain(|step| is_required(step) || !history.is_exhausted(&step.action));
         let steps = prepend_saves(&situation, steps);
         if let Some(step) = steps.iter().find(|step| history.is_exhausted(&step.action)) {
-            let failed = history
+            let last_error = history
                 .attempts_at(&step.action)
                 .rev()
-                .find_map(|attempt| attempt.failed.clone());
+                .find_map(|attempt| attempt.error.clone());
             let blocker = Blocker::needs_operator(
                 format!(
                     "a required step did not succeed in {MAX_ATTEMPTS} attempts: {}",
                     step.reason
                 ),
-                failed.map(|failed| failed.message).unwrap_or_default(),
+                last_error.map(|error| error.message).unwrap_or_default(),
             );
             return Err(Blocker {
                 manual_steps: steps,
@@ -95,16 +96,21 @@ fn prepend_saves(situation: &Situation, steps: Vec<RescueStep>) -> Vec<RescueSte
     if !steps.iter().any(|step| step.action.needs_save()) {
         return steps;
     }
-    let stopped = start::save_stopped(situation, &steps);
-    let running = save(situation, &steps);
-    running.into_iter().chain(stopped).chain(steps).collect()
+    let save_stopped = start::save_stopped(situation, &steps);
+    let save_running = save(situation, &steps);
+    save_running
+        .into_iter()
+        .chain(save_stopped)
+        .chain(steps)
+        .collect()
 }
 
 /// Returns a step that saves every server not yet saved in this run.
 fn save(situation: &Situation, steps: &[RescueStep]) -> Option<RescueStep> {
     let mut unsaved = situation.unsaved();
     // For non-destructive steps, skip unreadable disks, because a join must also work in images
-    // without a shell. Also skip followers that were empty, which hold only a copy.
+    // without a shell. Also skip followers that were empty earlier in this run, because they hold
+    // only a copy of the leader's data.
     if !steps.iter().any(|step| step.action.is_destructive()) {
         unsaved.retain(|server| {
             let is_copy =
@@ -112,7 +118,9 @@ fn save(situation: &Situation, steps: &[RescueStep]) -> Option<RescueStep> {
             server.disk.get().is_some() && !is_copy
         });
     }
-    unsaved.first()?;
+    if unsaved.is_empty() {
+        return None;
+    }
     let reason = format!(
         "save the data of {} before anything can be lost",
         names(unsaved.clone())

@@ -250,7 +250,7 @@ impl Rescue<'_> {
             }
             if let Err(error) = self.run(command, signals).await {
                 (self.print)(&wrapped(&format!("   failed: {}", error.message), "     "));
-                if !matches!(command, StepCommand::Pause(_) | StepCommand::CleanUp(_)) {
+                if !matches!(command, StepCommand::PauseGitOps(_) | StepCommand::CleanUp(_)) {
                     failed = Some(error);
                 }
             }
@@ -299,7 +299,7 @@ impl Rescue<'_> {
         // Give Kubernetes time to reflect an action. A save has no effect to wait for.
         let has_saved = self.history.waiting.is_none()
             && self.history.attempts.last().is_some_and(|attempt| {
-                attempt.failed.is_none() && attempt.action.settle_time().is_zero()
+                attempt.error.is_none() && attempt.action.settle_time().is_zero()
             });
         if !has_saved {
             sleep(COLLECT_INTERVAL).await;

@@ -161,7 +161,7 @@ fn helper_pod_inherits_server_resources_and_service_account() {
 fn milestones_keep_their_stored_names() {
     use super::action::Milestone::*;
     assert_eq!(
-        [Adopt, Start, Keyring, RollBack, ForceLeader, Expect].map(|it| it.stored_name()),
+        [Adopt, Start, Keyring, RollBack, ForceLeader, BootstrapExpect].map(|it| it.stored_name()),
         ["Adopt", "Start", "Keyring", "Undo", "Lead", "Expect"]
     );
 }

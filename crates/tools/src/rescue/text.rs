@@ -115,7 +115,7 @@ fn command(command: &StepCommand) -> String {
                 .collect();
             return lines.join(" &&\n");
         }
-        StepCommand::Pause(arguments)
+        StepCommand::PauseGitOps(arguments)
         | StepCommand::Mount(arguments)
         | StepCommand::CleanUp(arguments) => {
             return kubectl(arguments, []);
@@ -233,7 +233,7 @@ pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<Strin
         ),
         (history.has_milestone(Milestone::RollBack), undo),
         (
-            history.has_milestone(Milestone::Expect),
+            history.has_milestone(Milestone::BootstrapExpect),
             format!(
                 "set bootstrap_expect to {replicas}: with 1, an empty server bootstraps its own \
                  cluster"
@@ -283,16 +283,16 @@ pub fn left_behind(commands: &CommandBuilder) -> Vec<String> {
         ));
     }
     if let Some(strategy) = view.paused_strategy() {
-        let resume = command(&commands.strategy(strategy));
+        let resume = command(&commands.set_update_strategy(strategy));
         lines.push(format!(
             "Rollouts are paused. The next rescue resumes them, or run this once all servers are \
              voters:\n{resume}"
         ));
     }
     if let Some(controller) = GitOpsController::of(view).filter(|_| {
-        [Milestone::Start, Milestone::RollBack, Milestone::Expect]
-            .into_iter()
-            .any(|milestone| commands.history.has_milestone(milestone))
+        [Milestone::Start, Milestone::RollBack, Milestone::BootstrapExpect]
+        .into_iter()
+        .any(|milestone| commands.history.has_milestone(milestone))
     }) {
         lines.push(format!(
             "Once your manifest is corrected, resume reconciliation:\n {}",

@@ -25,8 +25,8 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     }
     situation.require_known(&view.servers)?;
-    let present = situation.servers_with_present_data();
-    if present.is_empty() {
+    let servers_with_data = situation.servers_with_present_data();
+    if servers_with_data.is_empty() {
         let advice = if view.extra.is_empty() {
             String::new()
         } else {
@@ -37,15 +37,15 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
             advice,
         ));
     }
-    let chosen = situation.newest(&present)?;
+    let chosen = situation.newest(&servers_with_data)?;
     // If the newest log is a copy of a voter's log, choose that voter instead.
-    let original = present.iter().find(|other| {
+    let original = servers_with_data.iter().find(|other| {
         is_copy(situation, chosen, other)
             && situation
                 .view
                 .voters_of(other)
                 .iter()
-                .any(|it| it.is(other))
+                .any(|voter| voter.is(other))
     });
     let chosen = original.map_or(chosen, |original| *original);
     let voters = view.voters_of(chosen);
@@ -62,8 +62,8 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         ));
     }
     let mut steps = fence_others(situation, chosen)?;
-    let (new_claims, warning) = fence_unmounted(situation, chosen);
-    steps.extend(new_claims);
+    let (replace_disk_steps, warning) = fence_unmounted(situation, chosen);
+    steps.extend(replace_disk_steps);
     let mut lost = server_names(
         view.all()
             .filter(|server| situation.data(server) != ServerData::Present),
@@ -80,14 +80,14 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
             .into_iter()
             .filter_map(|voter| voter.identifiers().next()),
     );
-    let with_data = voters
+    let voters_with_data = voters
         .iter()
         .filter(|voter| situation.data_of_voter(voter) == ServerData::Present)
         .count();
     let (server, voter_count) = (chosen.name.clone(), voters.len());
     let reason = format!(
-        "only {with_data} of {voter_count} voters have their data, and {server} has the newest: \
-         make it the only member, so that the others can rejoin it{warning}"
+        "only {voters_with_data} of {voter_count} voters have their data, and {server} has the \
+         newest: make it the only member, so that the others can rejoin it{warning}"
     );
     steps.splice(..0, check_recovery(situation, chosen, &steps, &lost));
     let (preparation, replay_outcome) = replay::prepare(situation, chosen)?;
@@ -112,8 +112,8 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     }
 }
 
-/// Checks that the chosen server has room for its recovery snapshot. Without it, Consul crashes on
-/// every start.
+/// Returns a blocker if the chosen server may lack the space for its recovery snapshot. Consul
+/// would then crash on every start.
 fn space_blocker(chosen: &Server) -> Option<Blocker> {
     let disk = chosen.disk.get()?;
     let needed = space_for_recovery(disk.raft_size?, &disk.snapshot_sizes);
@@ -154,32 +154,32 @@ fn require_all_accounted_for(
     situation.require_known(view.extra.iter().filter(|extra| {
         extra.state != PodState::Missing || extra.claim().map(|claim| claim.created) > first_start
     }))?;
-    let unknown: Vec<_> = voters
+    let unknown_voters: Vec<_> = voters
         .iter()
         .filter(|voter| situation.data_of_voter(voter) == ServerData::Unknown)
         // Suggest the voter's most readable identifier for `--lost`. If its name now belongs to a
         // server with other data, suggest its node ID or address instead, because `--lost=NAME`
         // would discard that data too.
         .filter_map(|voter| {
-            let is_taken = view.server_of(voter).is_some_and(Server::has_data);
-            if is_taken {
+            let is_name_reused = view.server_of(voter).is_some_and(Server::has_data);
+            if is_name_reused {
                 voter.identifiers().last()
             } else {
                 voter.identifiers().next()
             }
         })
         .collect();
-    if unknown.is_empty() {
+    if unknown_voters.is_empty() {
         return Ok(());
     }
     Err(Blocker::needs_operator(
         format!(
             "these voters are not running here, but may be alive elsewhere: {}",
-            unknown.join(", ")
+            unknown_voters.join(", ")
         ),
         format!(
             "Only if their data is permanently lost, set --lost={}",
-            unknown.join(",")
+            unknown_voters.join(",")
         ),
     ))
 }
@@ -187,13 +187,13 @@ fn require_all_accounted_for(
 /// Returns the steps that leave `chosen` as the only server able to start with data.
 fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     let view = situation.view;
-    let has_marker = is_fenced_by_marker(situation, chosen);
+    let marker_fences = is_fenced_by_marker(situation, chosen);
     let mut others: Vec<_> = view
         .servers
         .iter()
         .filter(|other| other.name != chosen.name && may_have_data(situation, other))
         .filter(|other| !is_copy(situation, other, chosen))
-        .filter(|other| !has_marker || situation.is_declared_lost(other))
+        .filter(|other| !marker_fences || situation.is_declared_lost(other))
         .collect();
     if others
         .iter()
@@ -211,7 +211,7 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     for server in others {
         match fence(situation, server)? {
             Some(step) => steps.push(step),
-            None if has_marker => {}
+            None if marker_fences => {}
             // This server's data cannot be fenced. If it comes back, the emptied servers would vote
             // for it. Its Raft configuration is unknown, so those votes may be a majority.
             None => {
@@ -228,8 +228,9 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     Ok(steps)
 }
 
-/// Whether the cluster marker fences the other servers' data. That requires a marker, and that
-/// `chosen` uses convene, which never starts an agent on data that predates a recovery.
+/// Whether the cluster marker fences the other servers' data. It does if a marker exists and
+/// `chosen` uses convene: the recovery is recorded in the marker, and convene never starts an agent
+/// on data that predates it.
 fn is_fenced_by_marker(situation: &Situation, chosen: &Server) -> bool {
     chosen.uses_convene() && situation.view.has_marker == Some(true)
 }
@@ -244,9 +245,10 @@ fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
         && !voters.iter().any(|voter| voter.reaches(server))
 }
 
-/// Replaces the PVCs of servers whose data was declared lost but cannot be moved aside, because the
-/// volume may just be unmounted or its ordinal is beyond the replica count. Returns those steps,
-/// and a warning about any servers whose PVC cannot be replaced.
+/// Replaces the PVCs of servers whose data was declared lost but cannot be moved aside. Such a
+/// server either looks empty, although its volume may just be unmounted, or has no Pod because its
+/// ordinal is beyond the replica count. Returns the steps, and a warning about any servers whose
+/// PVC cannot be replaced.
 fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, String) {
     let (view, mut steps, mut unfenced) = (situation.view, Vec::new(), Vec::new());
     if is_fenced_by_marker(situation, chosen) {
@@ -256,7 +258,12 @@ fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, 
         .servers
         .iter()
         .filter(|server| server.is_empty() && view.old_volume(server) == OldVolume::Unknown)
-        .map(|server| (server, server.claim().is_some_and(|it| it.is_replaceable)));
+        .map(|server| {
+            (
+                server,
+                server.claim().is_some_and(|claim| claim.is_replaceable),
+            )
+        });
     // These PVCs can always be deleted, because no Pod would be left waiting for a new volume.
     let beyond_replicas = view
         .extra
@@ -293,14 +300,14 @@ fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, 
 /// Fails if the server would bootstrap its own cluster once its data is removed.
 fn require_no_solo_bootstrap(situation: &Situation, server: &Server) -> Result<(), Blocker> {
     let view = situation.view;
-    let has_setting = if server.disk.get().is_some() {
+    let bootstraps_alone = if server.disk.get().is_some() {
         server.settings.bootstraps_alone
     } else {
         view.all().any(|other| other.settings.bootstraps_alone)
     };
-    // convene overrides this setting while a cluster exists.
+    // convene overrides `bootstrap_expect` while a cluster exists.
     if view.all().any(Server::uses_convene)
-        || !has_setting && template_with_corrected_expect(view).is_none()
+        || !bootstraps_alone && template_with_corrected_expect(view).is_none()
     {
         return Ok(());
     }
@@ -338,34 +345,35 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, B
         )));
     }
     require_no_solo_bootstrap(situation, server)?;
-    let aside = Action::MoveDataAside(name.clone());
+    let move_aside = Action::MoveDataAside(name.clone());
     if !situation.is_declared_lost(server) {
         require_restartable(server)?;
         let reason = format!(
             "{name} has no newer data, but could be elected as a second leader: move its data \
              aside"
         );
-        return Ok(Some(aside.because(reason)));
+        return Ok(Some(move_aside.because(reason)));
     }
-    let step = if can_reach_disk(situation.view, server) && !situation.history.is_exhausted(&aside)
-    {
-        aside.because(format!(
-            "you declared the data of {name} lost: move it aside, so that it cannot come back"
-        ))
-    } else if matches!(server.storage, Storage::Volume | Storage::Unknown) {
-        return Ok(None);
-    } else {
-        let node = server
-            .node
-            .as_ref()
-            .filter(|_| server.state == PodState::NodeUnreachable);
-        let node = node.map(|node| format!(". Make sure that node {node} is powered off"));
-        Action::ReplaceDisk(name.clone()).because(format!(
+    let step =
+        if can_reach_disk(situation.view, server) && !situation.history.is_exhausted(&move_aside) {
+            move_aside.because(format!(
+                "you declared the data of {name} lost: move it aside, so that it cannot come back"
+            ))
+        } else if matches!(server.storage, Storage::Volume | Storage::Unknown) {
+            return Ok(None);
+        } else {
+            let node = server
+                .node
+                .as_ref()
+                .filter(|_| server.state == PodState::NodeUnreachable);
+            let power_off_hint =
+                node.map(|node| format!(". Make sure that node {node} is powered off"));
+            Action::ReplaceDisk(name.clone()).because(format!(
             "you declared the data of {name} lost, and it is unreachable: give the server a new \
              volume, so that the old one cannot come back{}",
-            node.unwrap_or_default()
+            power_off_hint.unwrap_or_default()
         ))
-    };
+        };
     Ok(Some(step.loses(Loss::Writes(vec![name]))))
 }
 
@@ -376,10 +384,10 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     }
     let is_healthy = |server: &Server| server.reports_leader() && !view.has_diverged(server);
-    let voting = view
+    let healthy_voters = view
         .all()
         .filter(|server| is_healthy(server) && view.votes(server));
-    if !is_majority(voting.count(), view.voters().len()) {
+    if !is_majority(healthy_voters.count(), view.voters().len()) {
         return Ok(Vec::new());
     }
     let steps: Vec<_> = view
@@ -408,11 +416,11 @@ pub fn new_cluster(situation: &Situation) -> RuleResult {
         .servers
         .iter()
         .all(|server| server.uses_convene() && server.is_empty() && server.is_down());
-    let is_removed = situation
+    let is_marker_removed = situation
         .history
         .successes()
-        .any(|it| *it == Action::RemoveMarker);
-    if view.has_marker != Some(true) || situation.declared_lost.is_empty() || is_removed {
+        .any(|action| *action == Action::RemoveMarker);
+    if view.has_marker != Some(true) || situation.declared_lost.is_empty() || is_marker_removed {
         return Ok(Vec::new());
     }
     if !all_are_waiting || !is_all_lost(situation) {

@@ -86,10 +86,7 @@ pub fn join(situation: &Situation) -> RuleResult {
             hub.name
         )));
     } else {
-        (
-            isolated.clone(),
-            Loss::MinorityEntries(newest_entries(view, hub)),
-        )
+        (isolated.clone(), Loss::MinorityEntries(newest_entries(view, hub)))
     };
     let both = format!("{} and {}", names(joining.iter().copied()), hub.name);
     let remaining_note = if joining.len() < isolated.len() {

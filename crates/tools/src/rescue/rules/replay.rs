@@ -151,7 +151,7 @@ fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a
         .history
         .attempts_at(action)
         .next_back()?
-        .failed
+        .error
         .as_ref()
 }
 

@@ -32,7 +32,7 @@ fn reverted_change(situation: &Situation) -> Option<String> {
     let last = situation
         .history
         .successes()
-        .rfind(|action| matches!(action, Action::RollBack { .. } | Action::CorrectExpect))?;
+        .rfind(|action| matches!(action, Action::RollBack { .. } | Action::FixBootstrapExpect))?;
     if let Action::RollBack { from, .. } = last {
         // Every template change increments the revision number. The rollback itself created `from +
         // 1`, so a higher number is someone else's change.
@@ -59,9 +59,9 @@ mod tests {
             view.rollout.numbers.insert("new".into(), newest);
             assert_eq!(after(&view, roll_back(&[2])), expected);
         }
-        assert_eq!(after(&view, Action::CorrectExpect), Ok(()));
+        assert_eq!(after(&view, Action::FixBootstrapExpect), Ok(()));
         let pod = view.objects.stateful_set.template.spec.as_mut().unwrap();
         pod.containers[0].args = Some(vec!["-bootstrap-expect=1".into()]);
-        assert_eq!(after(&view, Action::CorrectExpect), Err(Needs::Operator));
+        assert_eq!(after(&view, Action::FixBootstrapExpect), Err(Needs::Operator));
     }
 }

@@ -21,7 +21,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
     // Never roll back the rescue's own correction of `bootstrap_expect`.
     if new.iter().all(|server| situation.is_declared_lost(server))
         || new.iter().any(|server| view.votes(server))
-        || situation.history.has_milestone(Milestone::Expect)
+        || situation.history.has_milestone(Milestone::BootstrapExpect)
     {
         return Ok(Vec::new());
     }
@@ -120,7 +120,7 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
         "recreate the Pods one at a time, next {}",
         first.name
     ));
-    if situation.history.has_milestone(Milestone::Expect) {
+    if situation.history.has_milestone(Milestone::BootstrapExpect) {
         return Ok(vec![recreate]);
     }
     let replicas = view.servers.len();
@@ -137,7 +137,7 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
         }
     };
     Ok(vec![
-        Action::CorrectExpect.because(format!("{problem}: {how}")),
+        Action::FixBootstrapExpect.because(format!("{problem}: {how}")),
         recreate,
     ])
 }

@@ -80,7 +80,7 @@ impl<'a> Situation<'a> {
                 let has_raft = server.disk.get().is_some_and(|disk| disk.has_raft);
                 server.has_data() || has_raft && !server.is_empty()
             })
-            .filter(|server| self.history.saves(&server.name) == 0)
+            .filter(|server| self.history.save_count(&server.name) == 0)
             .collect()
     }
 
@@ -111,7 +111,7 @@ impl<'a> Situation<'a> {
         if unread.is_empty() || self.view.accepts_writes() {
             return step;
         }
-        step.loses(Loss::Unknown(format!(
+        step.loses(Loss::Unverified(format!(
             "the log of {unread} was not compared"
         )))
     }
@@ -212,7 +212,7 @@ impl<'a> Situation<'a> {
             Some(server) if server.disk.get().is_some() => {
                 blocker.with_timeout(60, Needs::Operator)
             }
-            Some(_) => blocker.with_timeout(60, Needs::Access),
+            Some(_) => blocker.with_timeout(60, Needs::Connectivity),
         })
     }
 }

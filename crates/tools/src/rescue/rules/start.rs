@@ -63,7 +63,7 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
         .filter(|step| {
             // An unmountable volume must not keep the other servers from starting.
             situation.history.attempts_at(&step.action).all(|attempt| {
-                (attempt.failed.as_ref())
+                (attempt.error.as_ref())
                     .is_some_and(|failed| failed.kind != ActionErrorKind::NotMounted)
             })
         })

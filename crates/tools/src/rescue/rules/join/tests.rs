@@ -38,7 +38,7 @@ fn older_logs_join_an_election_only_after_the_loss_is_shown() {
     agent(&mut view, 2).last_log = Some((2, 105));
     assert_eq!(gives_up(view.clone()), (32, Needs::Operator));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[1], 2)]));
-    assert!(matches!(loss(&view), Loss::Entries(_)));
+    assert!(matches!(loss(&view), Loss::MinorityEntries(_)));
 }
 
 #[test]
@@ -50,12 +50,12 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
         loss(&view)
     };
     assert_eq!(loss_of(Some((2, 90))), Loss::Nothing);
-    assert!(matches!(loss_of(Some((1, 101))), Loss::Entries(_)));
-    assert!(matches!(loss_of(Some((1, 90))), Loss::Unknown(_)));
-    assert!(matches!(loss_of(None), Loss::Unknown(_)));
+    assert!(matches!(loss_of(Some((1, 101))), Loss::MinorityEntries(_)));
+    assert!(matches!(loss_of(Some((1, 90))), Loss::Unverified(_)));
+    assert!(matches!(loss_of(None), Loss::Unverified(_)));
     for replicas in 0..2 {
         let scaled = changed(leaderless(3), |view| scale(view, replicas));
-        assert!(matches!(loss(&scaled), Loss::Unknown(_)));
+        assert!(matches!(loss(&scaled), Loss::Unverified(_)));
     }
 }
 

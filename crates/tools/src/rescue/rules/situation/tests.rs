@@ -34,7 +34,7 @@ fn unresponsive_server_is_neither_present_nor_lost() {
     let forbidden = changed(slow, |view| {
         view.servers[1].disk = Known::Unknown("forbidden".into())
     });
-    assert_eq!(gives_up(forbidden), (60, Needs::Access));
+    assert_eq!(gives_up(forbidden), (60, Needs::Connectivity));
     assert_eq!(
         outcome(&changed(two_clusters(), |view| make_unresponsive(view, 2))),
         Err(Needs::Operator)
