@@ -66,8 +66,8 @@ fn main() -> ExitCode {
     let result = match runtime {
         Ok(runtime) => {
             if matches!(cli.command, Command::Run(_)) {
-                // Dropping the runtime joins its blocking threads, also after a panic, and those of
-                // `run` may be stuck on a hung disk.
+                // Never drop the runtime, even during a panic. Dropping it would wait for its
+                // blocking threads, which in `convene run` may be stuck on a hung disk.
                 ManuallyDrop::new(runtime).block_on(commands::dispatch(cli.command))
             } else {
                 runtime.block_on(commands::dispatch(cli.command))

@@ -26,15 +26,15 @@ use replay::ReplayBlocker;
 use restart_agent::{restart_agent, survives_restart};
 
 /// Recovers the cluster if all preconditions are met and `yes` is set. Returns false if a
-/// precondition fails. `stopped` lists the servers whose data the user has declared permanently
-/// lost.
+/// precondition fails. `declared_lost` lists the servers whose data the user has declared
+/// permanently lost with `--stopped`.
 pub async fn recover(
     context: &Context,
-    stopped: &[String],
+    declared_lost: &[String],
     yes: bool,
     print: impl Fn(String),
 ) -> Result<bool, Failure> {
-    let facts = gather_facts(context, stopped).await?;
+    let facts = gather_facts(context, declared_lost).await?;
     if let Some(leader) = facts.leader {
         print(format!(
             "AlreadyLed: this server reports leader {leader}, so there is nothing to recover. If \
@@ -42,7 +42,7 @@ pub async fn recover(
         ));
         return Ok(true);
     }
-    if is_prepared(context, &facts).await? {
+    if is_already_prepared(context, &facts).await? {
         print(
             "AlreadyPrepared: raft/peers.json exists, so this server becomes the only voter at \
              its next start"
@@ -65,11 +65,11 @@ pub async fn recover(
     if let Some(warning) = protection.warning() {
         print(warning);
     }
-    let this = &facts.this;
-    let log = replay::read(context)?;
-    let blocker = ReplayBlocker::of(&log, &protection);
+    let this_server = &facts.this_server;
+    let replay_log = replay::read(context)?;
+    let blocker = ReplayBlocker::of(&replay_log, &protection);
     if let Some(blocker) = blocker {
-        if !this.is_running {
+        if !this_server.is_running {
             return Err(blocker.refusal("No agent is running that could take a snapshot"));
         }
         print(blocker.describe_resolution());
@@ -82,23 +82,33 @@ pub async fn recover(
         );
         return Ok(true);
     }
-    let log = match blocker {
-        Some(blocker) => blocker.resolve(context, this, &protection, &print).await?,
+    let replay_log = match blocker {
+        Some(blocker) => {
+            blocker
+                .resolve(context, this_server, &protection, &print)
+                .await?
+        }
         None => {
-            print(agent_snapshot::save_backup(context, this, &log).await);
-            log
+            print(agent_snapshot::save_backup(context, this_server, &replay_log).await);
+            replay_log
         }
     };
-    let snapshot =
-        LogSnapshot::stage(context, &protection, &log, &this.node_id, &this.raft_peers).await?;
+    let snapshot = LogSnapshot::stage(
+        context,
+        &protection,
+        &replay_log,
+        &this_server.node_id,
+        &this_server.raft_peers,
+    )
+    .await?;
     // Check again: peers may have come back while the snapshots were being taken.
-    let fresh_facts = gather_facts(context, stopped).await?;
+    let fresh_facts = gather_facts(context, declared_lost).await?;
     let results = preconditions(&fresh_facts);
     if !all_met(&results) {
         return Ok(print_preconditions(&results, &print));
     }
     let needs_snapshot = matches!(protection, ReplayProtection::SnapshotBy(_));
-    if fresh_facts.this.log_end != this.log_end
+    if fresh_facts.this_server.log_end != this_server.log_end
         && (needs_snapshot || replay::read(context)?.would_crash())
     {
         print(
@@ -108,37 +118,43 @@ pub async fn recover(
         );
         return Ok(false);
     }
-    // Updating the cluster marker makes the peers' data stale. A running agent has to restart
-    // first, so in that case the update is left to its next start.
-    let marker = if this.is_running {
+    // Updating the cluster marker declares the peers' data stale, which must not happen before this
+    // agent has restarted. If it is still running, skip the marker and leave the update to the next
+    // start.
+    let marker = if this_server.is_running {
         MarkerStatus::Unused
     } else {
         read_marker(context).await
     };
-    let id = new_id();
-    let recorded = record_on(context, marker, |ledger| {
-        ledger.recover(&id, &this.node_id, &this.raft_peers, this.is_running)
+    let cluster_id = new_id();
+    let record_recovery = record_on(context, marker, |ledger| {
+        ledger.recover(
+            &cluster_id,
+            &this_server.node_id,
+            &this_server.raft_peers,
+            this_server.is_running,
+        )
     });
-    snapshot.install_with(recorded).await??;
+    snapshot.install_with(record_recovery).await??;
     print(
         "wrote raft/peers.json: this server becomes the only voter at its next start, and the \
          other servers then rejoin it"
             .to_owned(),
     );
-    if facts.this.is_running {
+    if facts.this_server.is_running {
         print(restart_agent(&context.config));
     }
     Ok(true)
 }
 
-/// Whether an earlier `convene recover` already prepared the recovery and the agent has exited. The
-/// preconditions cannot be checked again, because the peers' names may have been known only to the
-/// agent that exited. Always false if a cluster marker is in use, since the marker may still need
-/// updating.
-async fn is_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, Failure> {
+/// Whether an earlier `convene recover` already prepared the recovery and the agent has exited. In
+/// that case the preconditions cannot be checked again, because the peers' names may have been
+/// known only to the agent that exited. Always false if a cluster marker is in use, since the
+/// marker may still need updating.
+async fn is_already_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, Failure> {
     let volume = read_volume(&context.data)?;
     let mut views = facts.discovery.in_cluster();
-    Ok(!facts.this.is_running
+    Ok(!facts.this_server.is_running
         && volume.has_peers_json
         && volume.state.is_some_and(|state| state.recovery.is_some())
         && views.all(|(_, view)| view.leader.is_none())

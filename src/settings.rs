@@ -150,8 +150,8 @@ impl Config {
             Role::Client
         };
         let mut warnings = Vec::new();
-        let given_name = env_var("POD_NAME");
-        let is_pod_name_known = given_name.is_some() || !is_on_host_network();
+        let pod_name_from_env = env_var("POD_NAME");
+        let is_pod_name_known = pod_name_from_env.is_some() || !is_on_host_network();
         if !is_pod_name_known && role == Role::Server {
             warnings.push(
                 "set POD_NAME (fieldRef: metadata.name): with hostNetwork, convene cannot detect \
@@ -159,7 +159,7 @@ impl Config {
                     .to_owned(),
             );
         }
-        let pod_name = given_name.unwrap_or_else(|| {
+        let pod_name = pod_name_from_env.unwrap_or_else(|| {
             gethostname()
                 .unwrap_or_default()
                 .to_string_lossy()
@@ -170,15 +170,15 @@ impl Config {
         // Outside Kubernetes, a hostname such as `ip-10-0-1-23` only looks like it has an ordinal.
         let ordinal =
             Ordinal::of_pod(&pod_name).filter(|_| is_pod_name_known && namespace.is_some());
-        let given_ips = pod_ips(&mut warnings);
+        let ips_from_env = pod_ips(&mut warnings);
         // Outside of Kubernetes, Consul chooses among this host's addresses.
-        let consul_selects_address = given_ips.is_none() && namespace.is_none();
-        let (pod_ips, dual_stack_ipv6) = match given_ips {
-            Some(given) => (given, None),
+        let consul_selects_address = ips_from_env.is_none() && namespace.is_none();
+        let (pod_ips, dual_stack_ipv6) = match ips_from_env {
+            Some(ips) => (ips, None),
             None if consul_selects_address => (bound_ips(&agent), None),
             None => {
-                let mut routed = route_ips().into_iter();
-                (routed.next().into_iter().collect(), routed.next())
+                let mut source_ips = route_ips().into_iter();
+                (source_ips.next().into_iter().collect(), source_ips.next())
             }
         };
         warnings.extend(
@@ -214,7 +214,7 @@ impl Config {
             advertise,
             sources,
             has_unresolved_joins,
-            expect: expect(&agent),
+            expect: expected_servers(&agent),
             agent_client: agent_client(&agent),
             pod_ips,
             dual_stack_ipv6,
@@ -277,20 +277,25 @@ impl Config {
             .any(|source| source == Source::Pods(selector.clone()))
     }
 
-    /// The name of the bootstrap token Secret of HashiCorp's Helm chart, if convene may need it. A
-    /// Job in the chart creates it once there is a leader. The chart names the StatefulSet
+    /// Returns the name of the Secret that holds the ACL bootstrap token in HashiCorp's Helm chart,
+    /// if convene may need that token. A Job in the chart creates the Secret once there is a
+    /// leader. The release name is taken from the StatefulSet, which the chart names
     /// `<release>-server`.
     pub fn bootstrap_token_secret(&self) -> Option<String> {
         let has_acls = self.agent.boolean("acl.enabled");
-        let may_need =
+        let may_need_token =
             self.agent_client.token.is_none() && has_acls.unwrap_or(self.has_unread_files);
-        let stateful_set = &self.ordinal.as_ref().filter(|_| may_need)?.stateful_set;
+        let stateful_set = &self
+            .ordinal
+            .as_ref()
+            .filter(|_| may_need_token)?
+            .stateful_set;
         let release = stateful_set.strip_suffix("-server")?;
         Some(format!("{release}-bootstrap-acl-token"))
     }
 
     /// Whether the agent leaves the cluster on this signal. Always false on Kubernetes, where
-    /// convene overrides the user's settings and makes that decision.
+    /// convene overrides the user's settings and decides itself whether the agent leaves.
     pub fn leaves_on(&self, signal: Signal) -> bool {
         let is_set_to = |key: &str, value: bool| self.agent.boolean(key) == Some(value);
         self.namespace.is_none()
@@ -314,11 +319,11 @@ impl Config {
     }
 
     /// Whether autopilot should keep failed servers, unless the user configured otherwise. A
-    /// StatefulSet server with a per-Pod Service returns at the same address (`outlives_pod`),
+    /// StatefulSet server with a per-Pod Service returns at the same address (`has_stable_address`),
     /// whereas any other failed server may never return.
-    pub fn keeps_dead_servers(&self, outlives_pod: bool) -> bool {
+    pub fn keeps_dead_servers(&self, has_stable_address: bool) -> bool {
         self.role == Role::Server
-            && outlives_pod
+            && has_stable_address
             && self.ordinal.is_some()
             && !self.has_unread_files
             && self.agent.get("autopilot.cleanup_dead_servers").is_none()
@@ -337,12 +342,12 @@ impl Config {
 /// Whether a path is on a mounted volume rather than the container's root filesystem. The path need
 /// not exist.
 pub fn is_on_volume(path: &Path) -> bool {
-    let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|metadata| metadata.dev());
     path.ancestors().find_map(device) != device(Path::new("/"))
 }
 
 /// The number of servers for which the agent waits before it bootstraps a cluster.
-fn expect(agent: &AgentConfig) -> Option<u32> {
+fn expected_servers(agent: &AgentConfig) -> Option<u32> {
     if agent.boolean("bootstrap") == Some(true) {
         return Some(1);
     }
@@ -352,9 +357,13 @@ fn expect(agent: &AgentConfig) -> Option<u32> {
 
 /// Returns the discovery sources, and whether `retry_join` has entries that only Consul can
 /// resolve.
-fn sources(given: &[Source], agent: &AgentConfig, has_stateful_set: bool) -> (Vec<Source>, bool) {
-    if !given.is_empty() {
-        return (given.to_vec(), false);
+fn sources(
+    from_flags: &[Source],
+    agent: &AgentConfig,
+    has_stateful_set: bool,
+) -> (Vec<Source>, bool) {
+    if !from_flags.is_empty() {
+        return (from_flags.to_vec(), false);
     }
     let joins = agent.joins().into_iter().map(Source::from_retry_join);
     let joins: Vec<_> = joins.collect();

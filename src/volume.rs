@@ -124,11 +124,11 @@ pub struct DataDir {
 impl DataDir {
     /// Opens a data directory. In a Pod, a missing directory means that the volume is not mounted.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let this = Self {
+        let data_dir = Self {
             path: path.to_owned(),
         };
-        fs::read_dir(path).map_err(this.error("open the data directory", ""))?;
-        Ok(this)
+        fs::read_dir(path).map_err(data_dir.error("open the data directory", ""))?;
+        Ok(data_dir)
     }
 
     /// Reads the state file. Returns `None` if it is missing or damaged. Use
@@ -151,8 +151,8 @@ impl DataDir {
 
     /// Whether the state file was written or touched within the last `max_age`.
     pub fn state_is_recent(&self, max_age: Duration) -> bool {
-        let written = fs::metadata(self.path.join(STATE)).and_then(|file| file.modified());
-        written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age < max_age))
+        let modified_at = fs::metadata(self.path.join(STATE)).and_then(|file| file.modified());
+        modified_at.is_ok_and(|modified_at| modified_at.elapsed().is_ok_and(|age| age < max_age))
     }
 
     pub fn write_state(&self, state: &PersistedState) -> Result<(), Error> {
@@ -185,8 +185,9 @@ impl DataDir {
         Ok(exists("raft/raft.db")? || exists("raft/wal/wal-meta.db")?)
     }
 
-    /// Whether the Raft directory contains anything, even if it is only snapshots. An empty one may
-    /// be a symlink or a mount point that the user prepared.
+    /// Whether the Raft directory contains anything, even if it is only snapshots. An empty
+    /// directory does not count, because it may be a symlink or a mount point that the user
+    /// prepared.
     pub fn has_raft_files(&self) -> Result<bool, Error> {
         Ok(self
             .entries("raft")?
@@ -196,14 +197,14 @@ impl DataDir {
 
     /// Returns the volume's free space and size. `None` if the file system reports no size.
     pub fn capacity(&self) -> Option<Capacity> {
-        let found = statvfs(&self.path)
+        let stats = statvfs(&self.path)
             .ok()
-            .filter(|found| found.blocks() > 0)?;
+            .filter(|stats| stats.blocks() > 0)?;
         // The integer type of block counts is platform-specific.
         #[allow(clippy::useless_conversion)]
         Some(Capacity {
-            free: u64::from(found.blocks_available()) * found.fragment_size(),
-            size: u64::from(found.blocks()) * found.fragment_size(),
+            free: u64::from(stats.blocks_available()) * stats.fragment_size(),
+            size: u64::from(stats.blocks()) * stats.fragment_size(),
         })
     }
 
@@ -234,12 +235,12 @@ impl DataDir {
     pub fn last_raft_write(&self) -> Option<SystemTime> {
         self.paths("raft/wal")
             .chain([self.path.join("raft/raft.db")])
-            .chain(self.snapshots())
+            .chain(self.snapshot_state_files())
             .filter_map(|file| fs::metadata(file).ok()?.modified().ok())
             .max()
     }
 
-    fn snapshots(&self) -> impl Iterator<Item = PathBuf> {
+    fn snapshot_state_files(&self) -> impl Iterator<Item = PathBuf> {
         self.paths("raft/snapshots")
             .map(|directory| directory.join("state.bin"))
     }
@@ -256,7 +257,7 @@ impl DataDir {
     /// Moves Consul's state into a new directory below `convene/archive`, and returns its path. A
     /// symlink is moved as a link, so its target stays untouched.
     pub fn archive(&self) -> Result<PathBuf, Error> {
-        let target = new_archive();
+        let target = new_archive_path();
         self.create_directory(&target)?;
         for name in CONSUL_STATE {
             self.rename(name, &format!("{target}/{name}"))?;
@@ -267,7 +268,7 @@ impl DataDir {
     /// Copies the Raft data into a new directory below `convene/archive`, and returns the path of
     /// this directory.
     pub fn archive_copy(&self) -> Result<PathBuf, Error> {
-        Ok(self.copy_raft_data(&new_archive())?.path)
+        Ok(self.copy_raft_data(&new_archive_path())?.path)
     }
 
     /// Creates a data directory at `name` with a copy of the Raft data. A partial copy is removed
@@ -334,10 +335,10 @@ impl DataDir {
     }
 
     /// Renames a file or directory below the data directory, if it exists.
-    pub fn rename(&self, name: &str, new: &str) -> Result<(), Error> {
+    pub fn rename(&self, name: &str, new_name: &str) -> Result<(), Error> {
         if_exists(
             self.entry(name)
-                .and_then(|entry| entry.rename(&self.entry(new)?)),
+                .and_then(|entry| entry.rename(&self.entry(new_name)?)),
         )
         .map_err(self.error("rename", name))
         .map(drop)
@@ -421,8 +422,8 @@ impl DataDir {
             }
             entry.open_directory()
         };
-        // Do this for an existing directory too, because the image's entrypoint may have changed
-        // the owner of the data directory.
+        // Set the permissions of an existing directory too, because the image's entrypoint may have
+        // changed the owner of the data directory.
         self.inherit_permissions(&create().map_err(self.error("create", name))?);
         Ok(())
     }
@@ -436,18 +437,18 @@ impl DataDir {
     /// directory. The agent, or convene after the next rollout, may run as a different user. Errors
     /// are ignored, since the file may belong to someone else.
     fn inherit_permissions(&self, file: &File) {
-        let Ok(data) = fs::metadata(&self.path) else {
+        let Ok(data_dir) = fs::metadata(&self.path) else {
             return;
         };
         // Everyone may read, and may enter a directory. The write bits, and for a directory the
         // setgid bit, come from the data directory.
         let mode = if file.metadata().is_ok_and(|file| file.is_dir()) {
-            0o555 | data.mode() & 0o2222
+            0o555 | data_dir.mode() & 0o2222
         } else {
-            0o444 | data.mode() & 0o222
+            0o444 | data_dir.mode() & 0o222
         };
         let _ = file.set_permissions(Permissions::from_mode(mode));
-        let _ = fchown(file, Some(data.uid()), Some(data.gid()));
+        let _ = fchown(file, Some(data_dir.uid()), Some(data_dir.gid()));
     }
 
     /// Returns a closure for `map_err` that adds the action and the path to an I/O error.
@@ -466,7 +467,7 @@ impl DataDir {
 }
 
 /// Returns the path of a new archive directory, named after the current Unix time.
-fn new_archive() -> String {
+fn new_archive_path() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     format!("{ARCHIVE}/{}", now.unwrap_or_default().as_secs())
 }
@@ -492,10 +493,14 @@ pub fn create(path: &Path, as_another_user: bool) -> Result<(), Error> {
 /// Creates one directory and, if permitted, gives it the owner of its parent.
 fn create_in(parent: &Path, path: &Path, as_another_user: bool) -> std::io::Result<()> {
     fs::create_dir(path)?;
-    let inherited = fs::metadata(parent)?;
-    let _ = lchown(path, Some(inherited.uid()), Some(inherited.gid()));
+    let parent_metadata = fs::metadata(parent)?;
+    let _ = lchown(
+        path,
+        Some(parent_metadata.uid()),
+        Some(parent_metadata.gid()),
+    );
     if as_another_user {
-        fs::set_permissions(path, inherited.permissions())?;
+        fs::set_permissions(path, parent_metadata.permissions())?;
     }
     Ok(())
 }

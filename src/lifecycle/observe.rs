@@ -125,7 +125,7 @@ impl LocalAgent {
     pub fn new(config: &Config, advertise: Option<IpAddr>) -> Self {
         Self {
             agent: config.agent_client.clone(),
-            own: config.own_server_ports(advertise),
+            own: config.own_rpc_addresses(advertise),
             advertised: advertise.map(|ip| (ip, config.server_port).into()),
         }
     }

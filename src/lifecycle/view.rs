@@ -83,7 +83,7 @@ pub enum ReplicationStatus {
 pub enum Commits {
     /// A majority has the leader's whole log. This includes an idle cluster.
     Working,
-    /// No majority has entries beyond this one, and the leader is ahead, blocked or missing.
+    /// No majority has entries beyond this position, and the leader is ahead, blocked or missing.
     StalledAt(LogPosition),
     Unknown,
 }
@@ -140,22 +140,25 @@ impl ClusterView {
         if self.is_leader() {
             return self.last_log;
         }
-        self.leaders_report()?.last_log
+        self.status_from_leader()?.last_log
     }
 
-    fn leaders_report(&self) -> Option<&ServerStatus> {
+    /// The status that the leader itself reported. `None` if this server is the leader, or if no
+    /// leader responded.
+    fn status_from_leader(&self) -> Option<&ServerStatus> {
         self.others.get(&self.leader_status.leader()?)
     }
 
     pub fn replication_status(&self) -> ReplicationStatus {
-        match self.leaders_report() {
+        match self.status_from_leader() {
             _ if self.is_leader() => ReplicationStatus::Leader,
             None if self.leader_status == LeaderStatus::NoLeader => ReplicationStatus::NoLeader,
             Some(leader) if self.last_log.is_some() && self.last_log < leader.last_log => {
                 ReplicationStatus::Behind
             }
-            // A server that cannot persist entries steps down as soon as it is elected, but its
-            // followers still report it as the leader.
+            // The supposed leader does not report itself as the leader. A server that cannot
+            // persist entries steps down as soon as it is elected, but its followers still report
+            // it.
             Some(leader) if leader.leader != self.leader_status.leader() => {
                 ReplicationStatus::NoLeader
             }
@@ -178,8 +181,9 @@ impl DiskView {
     /// Whether the block device still completes writes. A pending fsync is then queued behind other
     /// I/O, such as a snapshot, and the disk is busy rather than hung.
     pub fn is_device_progressing(&self) -> bool {
-        // Shorter than the default timeout, so that a stray journal commit on an otherwise hung
-        // device does not restart the whole countdown.
+        // Shorter than the default `--disk-timeout`, so that a single completed write on an
+        // otherwise hung device, such as a journal commit, delays detection by less than a full
+        // timeout.
         const MAX_IDLE: Duration = Duration::from_secs(5);
         let max_idle = self.timeout.unwrap_or(MAX_IDLE).min(MAX_IDLE);
         self.device_idle.is_some_and(|idle| idle < max_idle)

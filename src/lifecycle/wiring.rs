@@ -53,15 +53,15 @@ pub fn diagnose_discovery(
         return Some(failure);
     }
     let expected = bootstrap_expect(config.expect, discovery.replicas);
-    // A single server needs no peers, Consul's cloud auto-join may find others, and a peer in a
-    // cluster proves that discovery works.
+    // Report nothing if this is the only server, if Consul's cloud auto-join may find other
+    // servers, or if a peer that is in a cluster proves that discovery works.
     if expected == Some(1) || config.has_unresolved_joins || discovery.in_cluster().next().is_some()
     {
         return None;
     }
     let with_address = |peer: &&Peer| !peer.addresses.is_empty();
-    let found = 1 + discovery.peers.iter().filter(with_address).count();
-    let has_enough = expected.map_or(found > 1, |expected| found >= expected as usize);
+    let found_count = 1 + discovery.peers.iter().filter(with_address).count();
+    let has_enough = expected.map_or(found_count > 1, |expected| found_count >= expected as usize);
     if !has_enough && !discovery.failures.is_empty() {
         let message = format!("discovery failed: {}", discovery.failures.join("; "));
         return Some(Failure::new(Reason::DiscoveryFailed, message));
@@ -73,7 +73,9 @@ pub fn diagnose_discovery(
         return Some(failure);
     }
     match expected {
-        Some(expected) if !has_enough => Some(too_few_servers(config, discovery, found, expected)),
+        Some(expected) if !has_enough => {
+            Some(too_few_servers(config, discovery, found_count, expected))
+        }
         None if !was_in_cluster => Some(Failure::new(
             Reason::ExpectUnknown,
             "no cluster exists yet, and this server does not know how many servers must form it: \
@@ -106,11 +108,15 @@ fn responds(peer: &Peer) -> bool {
 
 /// Reports a join address whose port is one of Consul's other ports instead of the gossip port.
 fn wrong_gossip_port(config: &Config, discovery: &Discovery) -> Option<Failure> {
-    // Outside Kubernetes, agents may share a host, so any port can be a peer's gossip port.
+    // Check only on Kubernetes. Elsewhere, agents may share a host, so any port can be a peer's
+    // gossip port.
     config.namespace.as_ref()?;
     let port = discovery.peers.first()?.serf_port?;
-    let all_use_it = discovery.peers.iter().all(|it| it.serf_port == Some(port));
-    if !all_use_it || port == config.serf_port {
+    let all_peers_use_port = discovery
+        .peers
+        .iter()
+        .all(|peer| peer.serf_port == Some(port));
+    if !all_peers_use_port || port == config.serf_port {
         return None;
     }
     let (setting, _) = OTHER_PORTS
@@ -188,23 +194,33 @@ fn peers_unreachable(config: &Config, discovery: &Discovery) -> Option<Failure> 
     Some(Failure::new(Reason::PeerUnreachable, message))
 }
 
-fn too_few_servers(config: &Config, discovery: &Discovery, found: usize, expected: u32) -> Failure {
-    let is_first_pod = config.ordinal.as_ref().is_some_and(|it| it.number == 0);
+fn too_few_servers(
+    config: &Config,
+    discovery: &Discovery,
+    found_count: usize,
+    expected: u32,
+) -> Failure {
+    let is_first_pod = config
+        .ordinal
+        .as_ref()
+        .is_some_and(|ordinal| ordinal.number == 0);
     let fix = match discovery.replicas {
         Some(replicas) if replicas < expected => format!(
             "The StatefulSet has only {replicas} replicas: scale it to {expected}, or set \
              --expect={replicas}"
         ),
-        _ if found == 1 && is_first_pod => "If this is the only Pod, set podManagementPolicy: \
+        _ if found_count == 1 && is_first_pod => {
+            "If this is the only Pod, set podManagementPolicy: \
              Parallel in the StatefulSet: with OrderedReady, Kubernetes waits for this Pod to be \
              ready, which needs the others. Otherwise look for Pending Pods, and compare --expect \
              with the replicas"
-            .to_owned(),
+                .to_owned()
+        }
         _ => "Look for Pending Pods, and make --expect or bootstrap_expect match the \
               StatefulSet's replicas"
             .to_owned(),
     };
-    let message = format!("found {found} of {expected} expected servers. {fix}");
+    let message = format!("found {found_count} of {expected} expected servers. {fix}");
     Failure::new(Reason::TooFewServers, message)
 }
 

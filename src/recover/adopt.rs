@@ -3,7 +3,9 @@
 
 use super::facts::discover_peers;
 use super::log_snapshot::{LogSnapshot, ReplayProtection};
-use super::preconditions::{PreconditionResult, others_found, print_preconditions};
+use super::preconditions::{
+    PreconditionResult, no_leader_if_discovery_succeeded, print_preconditions,
+};
 use super::replay::{self, ReplayBlocker};
 use crate::lifecycle::cluster::marker::{Marker, MarkerStatus, new_id};
 use crate::lifecycle::cluster::record::{RecordOutcome, read_marker, try_record};
@@ -30,9 +32,10 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
     }
     let has_raft_data = data.has_raft_data()?;
     let node_id = data.node_id()?.filter(|_| has_raft_data);
-    // If the server never joined a cluster, Consul 1.22.6 rejects `peers.json` on every start.
+    // Require data from a cluster member: if the server never joined a cluster, Consul 1.22.6
+    // rejects `peers.json` on every start.
     let was_in_cluster = state.as_ref().is_none_or(|state| state.in_cluster);
-    let has_data = if node_id.is_some() && was_in_cluster {
+    let cluster_data = if node_id.is_some() && was_in_cluster {
         PreconditionResult::Met("this volume contains Consul server data".to_owned())
     } else {
         PreconditionResult::Unmet(
@@ -44,7 +47,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
     let discovery = discover_peers(context, &[]).await;
     let reported_leader = discovery.in_cluster().find_map(|(_, view)| view.leader);
     let no_leader = match reported_leader {
-        None => others_found(&discovery),
+        None => no_leader_if_discovery_succeeded(&discovery),
         Some(leader) => PreconditionResult::Unmet(format!(
             "a cluster with leader {leader} already exists. To join it, start this server with \
              --adopt-volume=fresh, which archives the data on this volume"
@@ -56,7 +59,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         return Err(Failure::new(Reason::ClusterMarkerUnreadable, why));
     }
     let results = [
-        ("ClusterData", has_data),
+        ("ClusterData", cluster_data),
         ("NoLeader", no_leader),
         ("OnlyCopy", only_copy(context, marker.marker()).await),
     ];
@@ -76,10 +79,10 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         let snapshot = LogSnapshot::stage(context, &protection, &log, &node_id, &[]).await?;
         // Drop the gossip state first, so that the agent cannot rejoin the original cluster.
         data.delete_directory("serf")?;
-        let id = new_id();
-        let recorded = try_record(context, marker, |ledger| ledger.adopt(&id));
+        let cluster_id = new_id();
+        let record_adoption = try_record(context, marker, |ledger| ledger.adopt(&cluster_id));
         if let RecordOutcome::Retry(_) | RecordOutcome::Forbidden(_) =
-            snapshot.install_with(recorded).await??
+            snapshot.install_with(record_adoption).await??
         {
             return Err(Failure::new(
                 Reason::ClusterMarkerExists,
@@ -110,28 +113,29 @@ async fn only_copy(context: &Context, marker: Option<&Marker>) -> PreconditionRe
         );
     };
     let claim = context.pvc().await;
-    let other = marker
+    let other_claim = marker
         .owners
         .iter()
         .filter(|_| marker.formed)
         .find(|owner| claim.is_none_or(|claim| claim.uid != owner.uid));
-    match other {
+    match other_claim {
         None => PreconditionResult::Met(
             "no other volume of this StatefulSet holds cluster data".to_owned(),
         ),
-        Some(other) => PreconditionResult::Unmet(format!(
+        Some(other_claim) => PreconditionResult::Unmet(format!(
             "PersistentVolumeClaim {0} already holds cluster data. To join that cluster, start \
              this server with --adopt-volume=fresh, which archives the data on this volume. Only \
              if you do not need the data on {0}, delete that PVC and run this command again",
-            other.name
+            other_claim.name
         )),
     }
 }
 
 /// Whether the volume is known to be bound to a different PVC than at its last start.
-fn has_new_claim(old: &PersistedState, claim_uid: Option<&String>) -> bool {
-    old.claim_uid
+fn has_new_claim(state: &PersistedState, claim_uid: Option<&String>) -> bool {
+    state
+        .claim_uid
         .as_ref()
         .zip(claim_uid)
-        .is_some_and(|(old, new)| old != new)
+        .is_some_and(|(previous_uid, current_uid)| previous_uid != current_uid)
 }

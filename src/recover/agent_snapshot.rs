@@ -1,7 +1,7 @@
 //! Takes a snapshot through the running agent's API and saves it on the volume.
 //!
-//! Consul also keeps the snapshot internally, and never replays the log up to that index again. It
-//! contains only committed entries, so it is safe to keep if the recovery is cancelled.
+//! Consul also keeps the snapshot internally, and never replays the log up to that index again. The
+//! snapshot contains only committed entries, so nothing needs undoing if the recovery is cancelled.
 
 use super::this_server::ThisServer;
 use crate::lifecycle::context::Context;
@@ -21,40 +21,41 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Saves a best-effort backup snapshot if that is safe, and returns a status message. The recovery
 /// does not depend on it.
-pub async fn save_backup(context: &Context, this: &ThisServer, log: &Replay) -> String {
-    let why = if this.log_end.is_none() {
+pub async fn save_backup(context: &Context, this_server: &ThisServer, log: &Replay) -> String {
+    let why = if this_server.log_end.is_none() {
         "the agent does not respond"
     } else if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
         "the recovery may need the disk space"
     } else if log.has_droppable() == Some(true) && !has_stand_in_api(context) {
         "the agent's state may lack intentions that are in its log"
     } else {
-        return save(context, this).await;
+        return save(context, this_server).await;
     };
     format!("skipped the backup snapshot, because {why}")
 }
 
 /// Saves a snapshot, and returns a message with its path or the reason for the failure.
-pub async fn save(context: &Context, this: &ThisServer) -> String {
-    let (term, index) = this.log_end.unwrap_or_default();
+pub async fn save(context: &Context, this_server: &ThisServer) -> String {
+    let (term, index) = this_server.log_end.unwrap_or_default();
     let data = &context.data;
     let name = format!("recovery-{term}-{index}.snap");
-    let incomplete = format!("{name}.incomplete");
-    let saved = download(context, &incomplete).await;
-    let Err(error) = saved.and_then(|()| Ok(data.rename(&incomplete, &name)?)) else {
+    let temporary_name = format!("{name}.incomplete");
+    let saved = download(context, &temporary_name).await;
+    let Err(error) = saved.and_then(|()| Ok(data.rename(&temporary_name, &name)?)) else {
         return format!("saved a snapshot: {}", data.path.join(name).display());
     };
-    let _ = data.delete_file(&incomplete);
+    let _ = data.delete_file(&temporary_name);
     if error.downcast_ref().is_some_and(consul::Error::is_denied) {
         return "could not save a snapshot: a management token is required".to_owned();
     }
     format!("could not save a snapshot: {}", error_chain(&*error))
 }
 
-/// Streams the snapshot to a file, because this process shares its memory limit with the agent.
+/// Streams the snapshot to a file instead of buffering it, because this process shares the
+/// container's memory limit with the agent.
 async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
     let mut snapshot = context.config.agent_client.snapshot(TIMEOUT).await?;
-    // Snapshots contain secrets.
+    // Snapshots contain secrets, so only the owner may read the file.
     let mut file = context.data.create_private(name)?;
     while let Some(chunk) = snapshot.chunk().await? {
         file.write_all(&chunk)?;

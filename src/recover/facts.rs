@@ -1,7 +1,7 @@
 //! Gathers the input to the recovery preconditions: the state of this server and of its peers.
 
 use super::others::{OtherServer, PeerInspector};
-use super::this_server::{ThisServer, this_server};
+use super::this_server::{ThisServer, read_this_server};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::{Discovery, discover};
 use convene_consul::rpc::Connection;
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 
 #[derive(Debug, Default)]
 pub struct RecoveryFacts {
-    pub this: ThisServer,
+    pub this_server: ThisServer,
     /// The leader that the local agent reports.
     pub leader: Option<SocketAddr>,
     /// The result of querying the leader that a peer reports.
@@ -27,8 +27,8 @@ pub struct RecoveryFacts {
     pub discovery: Discovery,
 }
 
-/// The status of a leader that a peer reports. It may have failed seconds ago, so only its own
-/// response confirms it.
+/// The status of a leader that a peer reports. That leader may have failed seconds ago, so it
+/// counts as confirmed only if it responds itself.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub enum OtherLeader {
     #[default]
@@ -40,15 +40,18 @@ pub enum OtherLeader {
 }
 
 /// Queries this server's agent, Kubernetes and the other servers.
-pub async fn gather_facts(context: &Context, stopped: &[String]) -> Result<RecoveryFacts, Failure> {
-    let Some(this) = this_server(context).await? else {
+pub async fn gather_facts(
+    context: &Context,
+    declared_lost: &[String],
+) -> Result<RecoveryFacts, Failure> {
+    let Some(this_server) = read_this_server(context).await? else {
         return Ok(RecoveryFacts::default());
     };
     let agent = &context.config.agent_client;
-    let raft_peers: Vec<&RaftPeer> = this
+    let raft_peers: Vec<&RaftPeer> = this_server
         .raft_peers
         .iter()
-        .filter(|peer| peer.id != this.node_id)
+        .filter(|peer| peer.id != this_server.node_id)
         .collect();
     let discovery = discover_peers(context, &raft_peers).await;
     let members = agent.servers().await.unwrap_or_default();
@@ -56,21 +59,21 @@ pub async fn gather_facts(context: &Context, stopped: &[String]) -> Result<Recov
         std::fs::read(context.data.path.join(SERF_SNAPSHOT_FILE)).unwrap_or_default();
     let inspector = PeerInspector {
         context,
-        this: &this,
+        this_server: &this_server,
         discovery: &discovery,
         members: &members,
-        remembered: &parse_serf_snapshot(&String::from_utf8_lossy(&serf_snapshot)),
-        stopped,
+        past_members: &parse_serf_snapshot(&String::from_utf8_lossy(&serf_snapshot)),
+        declared_lost,
     };
     let others = inspector.inspect(&raft_peers).await?;
-    let other_leader = other_leader(context, &this, &discovery).await;
+    let other_leader = other_leader(context, &this_server, &discovery).await;
     Ok(RecoveryFacts {
         leader: own_leader(agent).await,
         other_leader,
         has_data: context.data.state()?.is_some_and(|state| state.in_cluster),
         others,
         discovery,
-        this,
+        this_server,
     })
 }
 
@@ -79,8 +82,8 @@ pub async fn gather_facts(context: &Context, stopped: &[String]) -> Result<Recov
 pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     let state = context.state();
     let mut config = context.config.clone();
-    // The fallback server count, for a StatefulSet that is unreadable or scaled to 0. Outside a Pod
-    // the servers' DNS names do not resolve, so the Raft peers are not counted there.
+    // Set the number of servers to look for if the StatefulSet is unreadable or scaled to 0.
+    // Outside a Pod the servers' DNS names do not resolve, so don't count `raft_peers` there.
     let saved_count = state.raft_peers.map(|peers| peers.len());
     let raft_count = is_in_pod().then_some(raft_peers.len() + 1);
     config.expect = saved_count
@@ -110,7 +113,11 @@ async fn own_leader(agent: &AgentClient) -> Option<SocketAddr> {
 
 /// Queries each leader that a peer reports, to find out whether it is alive and which cluster it
 /// leads.
-async fn other_leader(context: &Context, this: &ThisServer, discovery: &Discovery) -> OtherLeader {
+async fn other_leader(
+    context: &Context,
+    this_server: &ThisServer,
+    discovery: &Discovery,
+) -> OtherLeader {
     let mut confirmed = OtherLeader::Unconfirmed;
     for (_, view) in discovery.in_cluster() {
         let Some(leader) = view.leader else { continue };
@@ -120,7 +127,7 @@ async fn other_leader(context: &Context, this: &ThisServer, discovery: &Discover
         if !matches!(server.leader().await, Ok(Some(_))) {
             continue;
         }
-        if this.is_in_cluster_of(&mut server, view).await != Some(true) {
+        if this_server.is_in_cluster_of(&mut server, view).await != Some(true) {
             return OtherLeader::OfAnotherCluster;
         }
         confirmed = OtherLeader::OfThisCluster;

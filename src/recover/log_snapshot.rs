@@ -48,7 +48,7 @@ pub struct LogSnapshot<'a> {
 impl ReplayProtection {
     /// Determines the protection needed. `state` is the state file from the volume's last start.
     pub fn of(context: &Context, state: Option<&PersistedState>) -> Self {
-        if state.is_some_and(|state| state.node_name.is_some() && !state.by_init) {
+        if state.is_some_and(|state| state.node_name.is_some() && !state.is_prepared_by_init) {
             return Self::NotNeeded;
         }
         let consul = RunningAgent::find(&context.data.path)
@@ -65,9 +65,9 @@ impl ReplayProtection {
         }
     }
 
-    /// Returns the Consul binary that should snapshot this log, if any. Replaying a copy also
-    /// proves that Consul can recover the log, so an optional snapshot is skipped only if memory is
-    /// short.
+    /// Returns the Consul binary that should snapshot this log, if any. Even a log without entries
+    /// that Consul would drop gets a snapshot, unless memory is short, because replaying a copy
+    /// proves that Consul can recover the log.
     pub fn consul_for(&self, log: &Replay) -> Option<&Path> {
         match self {
             Self::SnapshotBy(consul)
@@ -94,9 +94,9 @@ impl ReplayProtection {
 }
 
 impl<'a> LogSnapshot<'a> {
-    /// Takes the snapshot if `protection` requires one. It records `peers` as its Raft
-    /// configuration, so it changes no voters without `peers.json`. If `peers` is empty, it records
-    /// only this server.
+    /// Takes the snapshot if `protection` requires one. The snapshot records `peers` as its Raft
+    /// configuration, so that only `peers.json` changes the voters. If `peers` is empty, the
+    /// snapshot records only this server.
     pub async fn stage(
         context: &'a Context,
         protection: &ReplayProtection,
@@ -105,12 +105,12 @@ impl<'a> LogSnapshot<'a> {
         peers: &[RaftPeer],
     ) -> Result<Self, Failure> {
         let Context { config, data, .. } = context;
-        let mut this = Self {
+        let mut snapshot = Self {
             data,
             directory: None,
         };
         let Some(consul) = protection.consul_for(log) else {
-            return Ok(this);
+            return Ok(snapshot);
         };
         let copy = data.copy_raft_data(LOG_COPY).map_err(snapshot_failure)?;
         if peers.is_empty() {
@@ -118,14 +118,16 @@ impl<'a> LogSnapshot<'a> {
         } else {
             peers_json::write_peers(&copy, peers)?;
         }
-        let words = agent_command(consul, &copy).map_err(snapshot_failure)?;
-        if let RecoveryOutcome::Failed(code) = apply_peers_json(&[], &words, &copy, config).await? {
+        let command = agent_command(consul, &copy).map_err(snapshot_failure)?;
+        if let RecoveryOutcome::Failed(code) =
+            apply_peers_json(&[], &command, &copy, config).await?
+        {
             return Err(snapshot_failure(format!("Consul exited with code {code}")));
         }
         let directory = peers_json::last_snapshot(&copy)?;
-        this.directory =
+        snapshot.directory =
             Some(directory.ok_or_else(|| snapshot_failure("Consul wrote no snapshot"))?);
-        Ok(this)
+        Ok(snapshot)
     }
 
     /// Moves the snapshot into Consul's snapshot directory and runs `record`, which writes
@@ -139,11 +141,11 @@ impl<'a> LogSnapshot<'a> {
             data.create_directory(SNAPSHOTS)?;
             data.rename(&staged, directory)?;
         }
-        let recorded = record.await;
+        let result = record.await;
         if !peers_json::exists(data)? {
             peers_json::delete_recovery_snapshots(data)?;
         }
-        Ok(recorded)
+        Ok(result)
     }
 }
 

@@ -46,29 +46,29 @@ impl OtherServer {
 /// The information from which the other servers' status is derived.
 pub struct PeerInspector<'a> {
     pub context: &'a Context,
-    pub this: &'a ThisServer,
+    pub this_server: &'a ThisServer,
     pub discovery: &'a Discovery,
     /// The local agent's gossip members, which map node IDs to names.
     pub members: &'a [Member],
     /// The members in Serf's snapshot on the volume, which maps past addresses to names.
-    pub remembered: &'a KnownMembers,
-    /// The servers whose data the user has declared permanently lost.
-    pub stopped: &'a [String],
+    pub past_members: &'a KnownMembers,
+    /// The servers whose data the user has declared permanently lost with `--stopped`.
+    pub declared_lost: &'a [String],
 }
 
 impl PeerInspector<'_> {
-    /// Returns the status of every other server. `listed` holds the peers in this server's Raft
+    /// Returns the status of every other server. `raft_peers` holds the peers in this server's Raft
     /// configuration.
-    pub async fn inspect(&self, listed: &[&RaftPeer]) -> Result<Vec<OtherServer>, Failure> {
+    pub async fn inspect(&self, raft_peers: &[&RaftPeer]) -> Result<Vec<OtherServer>, Failure> {
         let mut others = Vec::new();
-        for (raft, peer) in self.match_peers(listed) {
-            let ip = raft.address.ip();
+        for (raft_peer, peer) in self.match_peers(raft_peers) {
+            let ip = raft_peer.address.ip();
             let name = peer.map_or_else(|| ip.to_string(), |peer| peer.name.clone());
             others.push(OtherServer {
                 data: self.data_status(&name, Some(ip), peer).await,
                 name,
-                id: raft.id.clone(),
-                voter: raft.voter,
+                id: raft_peer.id.clone(),
+                voter: raft_peer.voter,
             });
         }
         // Add the servers that joined while this one was down, starting with those that respond.
@@ -105,71 +105,76 @@ impl PeerInspector<'_> {
 
     /// Matches each Raft peer to a discovered server. Without a per-Pod Service a Pod's address
     /// changes on every restart, so the node ID takes precedence and the address is a fallback.
-    fn match_peers<'a>(&'a self, listed: &[&'a RaftPeer]) -> Vec<(&'a RaftPeer, Option<&'a Peer>)> {
+    fn match_peers<'a>(
+        &'a self,
+        raft_peers: &[&'a RaftPeer],
+    ) -> Vec<(&'a RaftPeer, Option<&'a Peer>)> {
         let peers = &self.discovery.peers;
-        let mut found: Vec<_> = listed
+        let mut matches: Vec<_> = raft_peers
             .iter()
-            .map(|raft| (*raft, self.server_for(raft)))
+            .map(|raft_peer| (*raft_peer, self.server_for(raft_peer)))
             .collect();
         // If equally many StatefulSet servers and Raft peers remain unmatched, pair them up. The
         // order does not matter.
-        let unmatched_count = found.iter().filter(|(_, peer)| peer.is_none()).count();
+        let unmatched_count = matches.iter().filter(|(_, peer)| peer.is_none()).count();
         let unmatched: Vec<_> = peers
             .iter()
             .filter(|peer| has_name(peer))
             .filter(|peer| {
-                found
+                matches
                     .iter()
-                    .filter_map(|(_, used)| *used)
-                    .all(|used| used.name != peer.name)
+                    .filter_map(|(_, matched_peer)| *matched_peer)
+                    .all(|matched_peer| matched_peer.name != peer.name)
             })
             .collect();
         let counts_match = unmatched.len() == unmatched_count;
         let mut unmatched = unmatched.into_iter().filter(|_| counts_match);
-        for (raft, peer) in &mut found {
+        for (raft_peer, peer) in &mut matches {
             *peer = peer.or_else(|| unmatched.next());
             // Fall back to a server that responds at this address but has no known name.
-            *peer = peer.or_else(|| peers.iter().find(|peer| peer.is_at(raft.address.ip())));
+            *peer = peer.or_else(|| peers.iter().find(|peer| peer.is_at(raft_peer.address.ip())));
         }
-        found
+        matches
     }
 
     /// Finds the server for a Raft peer. In order of preference: the server with its node ID, a
     /// named or responsive server at its address, or the server that previously had that address.
-    fn server_for(&self, raft: &RaftPeer) -> Option<&Peer> {
+    fn server_for(&self, raft_peer: &RaftPeer) -> Option<&Peer> {
         let peers = &self.discovery.peers;
-        let named = |name: &String| peers.iter().find(|peer| peer.name == *name);
-        let by_id = self.name_of(raft, None).and_then(named);
+        let peer_named = |name: &String| peers.iter().find(|peer| peer.name == *name);
+        let by_id = self.name_of(raft_peer, None).and_then(peer_named);
         // Skip a server that responds with data: it may have replaced the address's previous owner.
-        let by_past_address = (self.name_of(raft, Some(self.remembered)).and_then(named))
-            .filter(|peer| peer.view().is_none());
+        let by_past_address = (self
+            .name_of(raft_peer, Some(self.past_members))
+            .and_then(peer_named))
+        .filter(|peer| peer.view().is_none());
         by_id
             .or_else(|| {
                 peers.iter().find(|peer| {
-                    peer.is_at(raft.address.ip()) && (has_name(peer) || peer.view().is_some())
+                    peer.is_at(raft_peer.address.ip()) && (has_name(peer) || peer.view().is_some())
                 })
             })
             .or(by_past_address)
     }
 
     /// Returns a Raft peer's node name. Looks up its node ID first, and then its address in
-    /// `remembered`, if that is given.
+    /// `past_members`, if that is given.
     fn name_of<'a>(
         &'a self,
-        raft: &RaftPeer,
-        remembered: Option<&'a KnownMembers>,
+        raft_peer: &RaftPeer,
+        past_members: Option<&'a KnownMembers>,
     ) -> Option<&'a String> {
         let members =
             (self.members.iter()).filter_map(|member| Some((member.tags.get("id")?, &member.name)));
-        let listed = (self.discovery.in_cluster())
+        let raft_servers = (self.discovery.in_cluster())
             .flat_map(|(_, view)| view.servers())
             .filter(|server| !server.is_nameless())
             .map(|server| (&server.id, &server.node));
         name_of_peer(
-            Some(&raft.id),
-            raft.address.ip(),
-            members.chain(listed),
-            remembered,
+            Some(&raft_peer.id),
+            raft_peer.address.ip(),
+            members.chain(raft_servers),
+            past_members,
         )
     }
 
@@ -185,7 +190,7 @@ impl PeerInspector<'_> {
         let address = peer
             .and_then(Peer::address)
             .map(|ip| SocketAddr::new(ip, context.config.server_port));
-        let is_stopped = self.is_stopped(name, raft_ip, peer);
+        let is_declared_lost = self.is_declared_lost(name, raft_ip, peer);
         let claim = claim_status(context, name).await;
         let volume = match claim {
             ClaimStatus::Deleted => OldVolume::Deleted,
@@ -199,8 +204,10 @@ impl PeerInspector<'_> {
                 return self.status_with_data(view, address).await;
             }
             // Trust `--stopped` outright only for an empty server. Any other may still be running.
-            _ if is_lost(volume, is_empty, is_stopped && is_empty) => return DataStatus::Lost,
-            (status, _) if !is_stopped => {
+            _ if is_lost(volume, is_empty, is_declared_lost && is_empty) => {
+                return DataStatus::Lost;
+            }
+            (status, _) if !is_declared_lost => {
                 let status =
                     status.map_or_else(|| "has no known address".to_owned(), ToString::to_string);
                 format!(
@@ -233,26 +240,31 @@ impl PeerInspector<'_> {
     }
 
     /// Whether `--stopped` lists this server, by name or by any of its addresses.
-    fn is_stopped(&self, name: &str, raft_ip: Option<IpAddr>, peer: Option<&Peer>) -> bool {
+    fn is_declared_lost(&self, name: &str, raft_ip: Option<IpAddr>, peer: Option<&Peer>) -> bool {
         let is_at = |ip: IpAddr| raft_ip == Some(ip) || peer.is_some_and(|peer| peer.is_at(ip));
-        self.stopped.iter().any(|stopped| {
+        self.declared_lost.iter().any(|entry| {
             // Also accept the node names that `consul members` prints.
-            let mut members = self.members.iter().filter(|member| member.name == *stopped);
-            stopped == name
-                || stopped.parse().is_ok_and(is_at)
+            let mut members = self.members.iter().filter(|member| member.name == *entry);
+            entry == name
+                || entry.parse().is_ok_and(is_at)
                 || members.any(|member| member.addr.parse().is_ok_and(is_at))
         })
     }
 
     /// Returns the status of a server that responds and has data.
     async fn status_with_data(&self, view: &PeerView, address: SocketAddr) -> DataStatus {
-        let Ok(mut server) = Connection::connect(&self.context.config.agent_client, address).await
+        let Ok(mut connection) =
+            Connection::connect(&self.context.config.agent_client, address).await
         else {
             return DataStatus::Intact(None);
         };
-        let log_end = server.last_log_position().await.ok();
+        let log_end = connection.last_log_position().await.ok();
         // Log positions from different clusters are not comparable.
-        match self.this.is_in_cluster_of(&mut server, view).await {
+        match self
+            .this_server
+            .is_in_cluster_of(&mut connection, view)
+            .await
+        {
             Some(false) => DataStatus::Unverified(
                 "has data from another cluster: back up both, and decide which one to keep"
                     .to_owned(),
@@ -323,8 +335,8 @@ async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::E
     };
     match kube.get::<Pod>(server).await {
         Err(error) if error.is_forbidden() => {
-            let set = if_allowed(kube.get::<StatefulSet>(stateful_set).await)?;
-            set.map_or(Ok(false), |_| Err(error))
+            let readable_stateful_set = if_allowed(kube.get::<StatefulSet>(stateful_set).await)?;
+            readable_stateful_set.map_or(Ok(false), |_| Err(error))
         }
         pod => Ok(pod?.is_some_and(|pod| pod::is_ready(&pod))),
     }

@@ -28,7 +28,9 @@ pub fn all_met(results: &[Precondition]) -> bool {
 pub fn print_preconditions(results: &[Precondition], print: &impl Fn(String)) -> bool {
     for (number, (precondition, result)) in (1..).zip(results) {
         print(match result {
-            PreconditionResult::Met(facts) => format!("{number}. {precondition}: yes, {facts}"),
+            PreconditionResult::Met(evidence) => {
+                format!("{number}. {precondition}: yes, {evidence}")
+            }
             PreconditionResult::Unmet(fix) => format!("{number}. {precondition}: NO, {fix}"),
         });
     }
@@ -37,9 +39,10 @@ pub fn print_preconditions(results: &[Precondition], print: &impl Fn(String)) ->
 
 /// Evaluates all preconditions, in the order in which they are printed.
 pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
-    let servers = facts.this.raft_peers.len();
-    if servers == 0 {
-        // convene persists the peer list only some time after the server becomes ready.
+    let server_count = facts.this_server.raft_peers.len();
+    if server_count == 0 {
+        // convene persists the peer list only some time after the server becomes ready, so a volume
+        // can have data but no peer list.
         let fix = if facts.has_data {
             "this volume has data but no record of the other servers: start this server, and run \
              `convene recover` in its own container"
@@ -53,7 +56,7 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
         (
             "ClusterData",
             PreconditionResult::Met(format!(
-                "this volume has data from a cluster of {servers} servers"
+                "this volume has data from a cluster of {server_count} servers"
             )),
         ),
         ("NoLeader", no_leader(facts)),
@@ -65,8 +68,8 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
 
 fn no_leader(facts: &RecoveryFacts) -> PreconditionResult {
     let mut views = facts.discovery.in_cluster();
-    let reported = views.find_map(|(peer, view)| Some((&peer.name, view.leader?)));
-    let problem = match (facts.leader, reported, &facts.other_leader) {
+    let peer_and_leader = views.find_map(|(peer, view)| Some((&peer.name, view.leader?)));
+    let problem = match (facts.leader, peer_and_leader, &facts.other_leader) {
         (Some(leader), ..) => format!("this server reports leader {leader} again"),
         (None, Some((_, leader)), OtherLeader::OfThisCluster) => {
             format!("this cluster has a leader at {leader}: restart this server to rejoin it")
@@ -78,14 +81,14 @@ fn no_leader(facts: &RecoveryFacts) -> PreconditionResult {
         (None, Some((peer, leader)), OtherLeader::Unconfirmed) => {
             format!("{peer} reports leader {leader}, which may have just failed: try again in 10 s")
         }
-        (None, None, _) => return others_found(&facts.discovery),
+        (None, None, _) => return no_leader_if_discovery_succeeded(&facts.discovery),
     };
     PreconditionResult::Unmet(problem)
 }
 
 /// The `NoLeader` result when no server reports a leader. It is met only if discovery succeeded,
 /// because an undiscovered server could be the leader.
-pub fn others_found(discovery: &Discovery) -> PreconditionResult {
+pub fn no_leader_if_discovery_succeeded(discovery: &Discovery) -> PreconditionResult {
     match discovery.failures.first() {
         Some(failure) => {
             PreconditionResult::Unmet(format!("could not find the other servers: {failure}"))
@@ -120,19 +123,22 @@ fn others_known(others: &[OtherServer]) -> PreconditionResult {
 }
 
 fn quorum_lost(facts: &RecoveryFacts) -> PreconditionResult {
-    let voters = facts
-        .this
+    let voter_count = facts
+        .this_server
         .raft_peers
         .iter()
         .filter(|peer| peer.voter)
         .count();
-    let lost = facts
+    let lost_count = facts
         .others
         .iter()
         .filter(|other| other.voter && !other.is_intact())
         .count();
-    let text = format!("{} of {voters} voters still have their data", voters - lost);
-    if is_majority(voters - lost, voters) {
+    let text = format!(
+        "{} of {voter_count} voters still have their data",
+        voter_count - lost_count
+    );
+    if is_majority(voter_count - lost_count, voter_count) {
         PreconditionResult::Unmet(format!(
             "{text}, which is enough to elect a leader without a recovery. Check their logs to \
              find out why there is none"
@@ -144,12 +150,12 @@ fn quorum_lost(facts: &RecoveryFacts) -> PreconditionResult {
 
 fn latest_data(facts: &RecoveryFacts) -> PreconditionResult {
     for OtherServer { name, id, data, .. } in &facts.others {
-        let DataStatus::Intact(theirs) = data else {
+        let DataStatus::Intact(other_log_end) = data else {
             continue;
         };
-        let own = (facts.this.log_end, &facts.this.node_id);
-        match newest(&[(*theirs, id), own], |log| log) {
-            Some(newest) if newest == own => {}
+        let own_log = (facts.this_server.log_end, &facts.this_server.node_id);
+        match newest(&[(*other_log_end, id), own_log], |log| log) {
+            Some(newest) if newest == own_log => {}
             Some(_) => {
                 return PreconditionResult::Unmet(format!(
                     "{name} has the same or newer data: run `convene recover` on that server"

@@ -48,7 +48,7 @@ impl ReplayBlocker {
     pub async fn resolve(
         self,
         context: &Context,
-        this: &ThisServer,
+        this_server: &ThisServer,
         protection: &ReplayProtection,
         print: &impl Fn(String),
     ) -> Result<Replay, Failure> {
@@ -58,15 +58,15 @@ impl ReplayBlocker {
                  saves it on your machine instead",
             ));
         }
-        let before = read(context)?;
-        let copy = context.data.archive_copy()?;
-        print(agent_snapshot::save(context, this).await);
+        let log_before = read(context)?;
+        let archive = context.data.archive_copy()?;
+        print(agent_snapshot::save(context, this_server).await);
         // Check the files, not the response: Consul can take a snapshot and then fail to send it.
         let log = read(context)?;
-        if log == before {
-            let _ = fs::remove_dir_all(copy);
+        if log == log_before {
+            let _ = fs::remove_dir_all(archive);
         } else {
-            print(format!("archived the Raft log in {}", copy.display()));
+            print(format!("archived the Raft log in {}", archive.display()));
         }
         match Self::of(&log, protection) {
             None => Ok(log),

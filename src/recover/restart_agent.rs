@@ -9,27 +9,28 @@ use nix::sys::signal::{Signal, kill};
 /// Checks that the data directory survives a container restart. Any volume does, including an
 /// emptyDir; the container's writable layer does not.
 pub fn survives_restart(config: &Config) -> PreconditionResult {
-    let data = config.data_dir.display();
+    let data_dir = config.data_dir.display();
     if !is_in_pod() || is_on_volume(&config.data_dir) {
-        return PreconditionResult::Met(format!("{data} survives a restart of the agent"));
+        return PreconditionResult::Met(format!("{data_dir} survives a restart of the agent"));
     }
     let namespace = config.namespace.as_deref().unwrap_or("default");
     let pod = &config.pod_name;
     PreconditionResult::Unmet(format!(
-        "{data} is not on a volume, so a restart would delete all data. First copy the data to \
-         your machine: kubectl -n {namespace} exec {pod} -- tar c -C {data} . >{pod}.tar. Then \
-         put it on a volume, and mount the volume at {data}"
+        "{data_dir} is not on a volume, so a restart would delete all data. First copy the data to \
+         your machine: kubectl -n {namespace} exec {pod} -- tar c -C {data_dir} . >{pod}.tar. Then \
+         put it on a volume, and mount the volume at {data_dir}"
     ))
 }
 
 /// Terminates the agent, whether or not it is PID 1, and returns a message with the result or the
 /// manual step to take. The Pod must not be deleted, because an emptyDir would go with it.
 pub fn restart_agent(config: &Config) -> String {
-    let agent = RunningAgent::find(&config.data_dir).map(|agent| agent.pid);
-    // SIGTERM could make the agent leave the cluster. SIGQUIT never does, and also works on PID 1.
-    if let Some(agent) = agent
-        && (config.namespace.is_some() || agent.as_raw() == 1)
-        && kill(agent, Signal::SIGQUIT).is_ok()
+    let agent_pid = RunningAgent::find(&config.data_dir).map(|agent| agent.pid);
+    // Use SIGQUIT, which also works on PID 1 and never makes the agent leave the cluster. SIGTERM
+    // could.
+    if let Some(pid) = agent_pid
+        && (config.namespace.is_some() || pid.as_raw() == 1)
+        && kill(pid, Signal::SIGQUIT).is_ok()
     {
         return "terminated the agent: its container will restart".to_owned();
     }

@@ -1,3 +1,5 @@
+//! Tests the recovery preconditions, and when a prepared recovery is cancelled.
+
 use super::others::{DataStatus, OtherServer};
 use super::preconditions::PreconditionResult;
 use super::this_server::ThisServer;
@@ -31,14 +33,14 @@ fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
     };
     let others: Vec<OtherServer> = (1..).zip(statuses).map(other).collect();
     let raft_peers = (0..=statuses.len() as u8).map(raft_peer).collect();
-    let this = ThisServer {
+    let this_server = ThisServer {
         node_id: "0".to_owned(),
         log_end: Some((2, 100)),
         raft_peers,
         ..ThisServer::default()
     };
     RecoveryFacts {
-        this,
+        this_server,
         others,
         ..RecoveryFacts::default()
     }
@@ -86,10 +88,10 @@ fn preconditions_depend_on_peer_data_and_quorum() {
         assert_unmet(&facts(&statuses), &unmet);
     }
     let mut offline = facts(&[lost(), lost()]);
-    offline.this.log_end = None;
+    offline.this_server.log_end = None;
     assert_unmet(&offline, &[]);
     let mut offline = facts(&[lost(), lost(), lost(), intact(1, 1)]);
-    offline.this.log_end = None;
+    offline.this_server.log_end = None;
     assert_unmet(&offline, &["LatestData"]);
 }
 
@@ -98,7 +100,7 @@ fn only_one_of_two_servers_with_equal_logs_may_recover() {
     let lost = || DataStatus::Lost;
     let mut facts = facts(&[lost(), lost(), DataStatus::Intact(Some((2, 100)))]);
     assert_unmet(&facts, &[]);
-    (facts.this.node_id, facts.others[2].id) = ("3".to_owned(), "0".to_owned());
+    (facts.this_server.node_id, facts.others[2].id) = ("3".to_owned(), "0".to_owned());
     assert_unmet(&facts, &["LatestData"]);
 }
 
@@ -109,12 +111,12 @@ fn server_without_cluster_data_cannot_recover() {
 
 #[test]
 fn any_leader_or_discovery_failure_blocks_recovery() {
-    let mut found = facts(&[DataStatus::Lost, DataStatus::Lost]);
+    let mut recovery_facts = facts(&[DataStatus::Lost, DataStatus::Lost]);
     let view = PeerView {
         leader: Some(raft_peer(3).address),
         ..PeerView::default()
     };
-    found.discovery.peers.push(Peer {
+    recovery_facts.discovery.peers.push(Peer {
         name: "consul-server-3".to_owned(),
         addresses: BTreeSet::new(),
         service: Vec::new(),
@@ -123,23 +125,23 @@ fn any_leader_or_discovery_failure_blocks_recovery() {
         node_name: None,
         status: PeerStatus::InCluster(view),
     });
-    assert_unmet(&found, &["NoLeader"]);
-    found = RecoveryFacts {
+    assert_unmet(&recovery_facts, &["NoLeader"]);
+    recovery_facts = RecoveryFacts {
         leader: Some(raft_peer(0).address),
         discovery: Discovery::default(),
-        ..found
+        ..recovery_facts
     };
-    assert_unmet(&found, &["NoLeader"]);
-    found.leader = None;
-    found.discovery = Discovery {
+    assert_unmet(&recovery_facts, &["NoLeader"]);
+    recovery_facts.leader = None;
+    recovery_facts.discovery = Discovery {
         failures: vec!["no answer".to_owned()],
         ..Discovery::default()
     };
-    assert_unmet(&found, &["NoLeader"]);
+    assert_unmet(&recovery_facts, &["NoLeader"]);
 }
 
 #[test]
-fn server_that_left_does_not_count_as_a_quorum_against_its_recovery() {
+fn own_vote_cancels_a_recovery_only_if_this_server_is_a_voter() {
     let state = PersistedState {
         recovery: Some(PendingRecovery {
             id: "new".to_owned(),

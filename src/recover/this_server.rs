@@ -30,13 +30,17 @@ pub struct ThisServer {
 impl ThisServer {
     /// Whether another server's data belongs to the same cluster, or `None` if unknown. The
     /// connection must not be reused afterwards.
-    pub async fn is_in_cluster_of(&self, server: &mut Connection, view: &PeerView) -> Option<bool> {
-        let own = Membership {
+    pub async fn is_in_cluster_of(
+        &self,
+        connection: &mut Connection,
+        view: &PeerView,
+    ) -> Option<bool> {
+        let own_membership = Membership {
             cluster_id: self.cluster_id.as_deref(),
             node_ids: self.raft_peers.iter().map(|peer| &*peer.id).collect(),
         };
-        let cluster_id = server.cluster_id().await.ok();
-        own.is_same_cluster(&Membership {
+        let cluster_id = connection.cluster_id().await.ok();
+        own_membership.is_same_cluster(&Membership {
             cluster_id: cluster_id.as_deref(),
             ..view.membership()
         })
@@ -44,7 +48,7 @@ impl ThisServer {
 }
 
 /// Queries the local agent, falling back to the data directory. Returns `None` if there is no data.
-pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
+pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
     let Context { config, data, .. } = context;
     let (agent_self, is_running) = match query_agent_self(&config.agent_client).await {
         Ok(agent_self) => (Some(agent_self), true),
@@ -67,10 +71,10 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
         }
         None if data.has_raft_data()? => {
             // Prefer the Raft files: with `convene init`, the state file can lag by five minutes.
-            let saved = data.state()?.and_then(|state| state.raft_peers);
-            let peers = match (saved, &files) {
+            let saved_peers = data.state()?.and_then(|state| state.raft_peers);
+            let peers = match (saved_peers, &files) {
                 (_, Ok(files)) if !files.peers.is_empty() => files.peers.clone(),
-                (Some(saved), _) => saved,
+                (Some(saved_peers), _) => saved_peers,
                 (None, Ok(_)) => Vec::new(),
                 (None, Err(error)) => {
                     return Err(Failure::from_error(Reason::DataDirUnusable, error));

@@ -98,7 +98,10 @@ pub(super) fn apply_env_overrides(mut agent_client: AgentClient) -> AgentClient 
 }
 
 fn is_own_address(ip: IpAddr) -> bool {
-    ip.is_loopback() || interfaces().iter().any(|(_, own)| *own == ip)
+    ip.is_loopback()
+        || interfaces()
+            .iter()
+            .any(|(_, interface_ip)| *interface_ip == ip)
 }
 
 #[cfg(test)]
@@ -130,7 +133,7 @@ mod tests {
         for (name, ip) in interfaces.iter().filter(|(_, ip)| ip.is_ipv4()) {
             let template = format!("-client={{{{ GetInterfaceIP \"{name}\" }}}}");
             let command = ["consul", "agent", &template].map(OsString::from).to_vec();
-            let first = interfaces
+            let first_ip = interfaces
                 .iter()
                 .find(|(other, _)| other == name)
                 .map(|(_, ip)| *ip);
@@ -140,7 +143,7 @@ mod tests {
                 Endpoint::tcp(
                     false,
                     Host {
-                        name: first.unwrap_or(*ip).to_string(),
+                        name: first_ip.unwrap_or(*ip).to_string(),
                         port: Some(8500)
                     },
                     ""

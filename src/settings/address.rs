@@ -34,20 +34,21 @@ impl Config {
 
     /// Whether the effective `bind_addr`, set by the user or by convene, is an IPv6 address.
     pub fn binds_ipv6(&self) -> bool {
-        let given = self.agent.text("bind_addr");
-        let given = given.and_then(|text| text.trim_matches(['[', ']']).parse::<IpAddr>().ok());
-        given.map_or_else(|| self.uses_ipv6(), |ip| ip.is_ipv6())
+        let bind_addr = self.agent.text("bind_addr");
+        let bind_addr =
+            bind_addr.and_then(|text| text.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+        bind_addr.map_or_else(|| self.uses_ipv6(), |ip| ip.is_ipv6())
     }
 
     /// Keeps Consul's default `bind_addr` on an IPv6 server that has already run with it. Consul
     /// derives the IP family of virtual IPs from this setting, so `::` would change them.
     pub(super) fn preserve_virtual_ip_family(&mut self) {
-        // Without either `advertise_addr` or `bind_addr`, Consul does not start on IPv6.
-        let needs_no_bind = self.role == Role::Server
+        // On IPv6, Consul needs `advertise_addr` to start without `bind_addr`.
+        let can_start_without_bind = self.role == Role::Server
             && self.uses_ipv6()
             && self.agent.get("advertise_addr").is_some()
             && self.agent.get("bind_addr").is_none();
-        if needs_no_bind && ran_without_bind(&self.data_dir) == Some(true) {
+        if can_start_without_bind && ran_without_bind(&self.data_dir) == Some(true) {
             self.agent.put("bind_addr", "0.0.0.0".into());
             self.warnings.push(
                 "this server keeps its virtual IPs in IPv4, but a server with a new disk would \
@@ -60,11 +61,11 @@ impl Config {
     /// Returns this server's addresses: the Pod IPs and any configured address. An address that
     /// only Consul can resolve is included once the agent is listening.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
-        let bound = self.agent.text("bind_addr");
-        let is_unresolved = bound.is_some_and(|bound| address(bound).is_none());
-        let found = is_unresolved.then(|| Listeners::find(self.serf_port, &self.data_dir));
-        let found = found.and_then(|found| found.agent_ip);
-        found
+        let bind_addr = self.agent.text("bind_addr");
+        let is_unresolved = bind_addr.is_some_and(|bind_addr| address(bind_addr).is_none());
+        let listeners = is_unresolved.then(|| Listeners::find(self.serf_port, &self.data_dir));
+        let listening_ip = listeners.and_then(|listeners| listeners.agent_ip);
+        listening_ip
             .filter(|ip| !ip.is_unspecified())
             .map_or_else(|| self.pod_ips.clone(), |ip| vec![ip])
             .into_iter()
@@ -75,7 +76,7 @@ impl Config {
 
     /// Returns the RPC addresses at which peers may list this server, including `advertise`. The
     /// port matters because two servers can share an IP address.
-    pub fn own_server_ports(&self, advertise: Option<IpAddr>) -> BTreeSet<SocketAddr> {
+    pub fn own_rpc_addresses(&self, advertise: Option<IpAddr>) -> BTreeSet<SocketAddr> {
         self.own_addresses()
             .into_iter()
             .chain(advertise)
@@ -103,27 +104,27 @@ pub(super) fn advertise(
         let Some(text) = agent.text(key) else {
             continue;
         };
-        let given = address(text);
-        if given.is_some_and(|ip| ip.is_unspecified() || pod_ips.contains(&ip)) {
+        let configured_ip = address(text);
+        if configured_ip.is_some_and(|ip| ip.is_unspecified() || pod_ips.contains(&ip)) {
             continue;
         }
-        if given.is_none() {
+        if configured_ip.is_none() {
             warnings.push(format!(
                 "only Consul can evaluate the template in {key}: set -advertise=ADDRESS, so that \
                  convene knows the address too"
             ));
         }
-        return Advertise::Given(given);
+        return Advertise::Given(configured_ip);
     }
     Advertise::Auto
 }
 
-/// Returns the host addresses that the agent may use. If `bind_addr` is set, the remaining ones may
-/// belong to other servers.
+/// Returns the host addresses that the agent may use. If `bind_addr` is set, returns only that
+/// address, because the host's other addresses may belong to other servers.
 pub(super) fn bound_ips(agent: &AgentConfig) -> Vec<IpAddr> {
-    let bound = agent.text("bind_addr").and_then(address);
-    let bound = bound.filter(|ip| !ip.is_unspecified());
-    bound.map_or_else(host_ips, |ip| vec![ip])
+    let bind_ip = agent.text("bind_addr").and_then(address);
+    let bind_ip = bind_ip.filter(|ip| !ip.is_unspecified());
+    bind_ip.map_or_else(host_ips, |ip| vec![ip])
 }
 
 /// Parses an IP address, optionally in brackets, or a go-sockaddr template. Returns the first of
@@ -145,8 +146,9 @@ pub(super) fn address(text: &str) -> Option<IpAddr> {
 
 /// Evaluates a go-sockaddr template against `interfaces`. `None` if only Consul can evaluate it.
 ///
-/// The result is needed before the agent can be queried. A `bind_addr` template usually yields the
-/// Pod IP, in which case the server must advertise its per-Pod Service instead.
+/// convene needs the result before the agent starts, so it cannot query the agent. A `bind_addr`
+/// template usually yields the Pod IP, and convene must recognize that to advertise the per-Pod
+/// Service instead.
 fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
     if let Some(name) = template.strip_prefix("GetInterfaceIP") {
         let name = name.trim().trim_matches(['"', '`']);
@@ -157,22 +159,22 @@ fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
     }
     // Most Pods have a single non-loopback IPv4 address, which any template that does not select
     // loopback must yield.
-    let mut others = interfaces
+    let mut candidates = interfaces
         .iter()
         .map(|(_, ip)| *ip)
         .filter(|ip| ip.is_ipv4() && !ip.is_loopback());
-    others
+    candidates
         .next()
-        .filter(|_| others.next().is_none() && !template.contains("loopback"))
+        .filter(|_| candidates.next().is_none() && !template.contains("loopback"))
 }
 
 /// Returns the name and address of each network interface, once per address.
 pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
-    let found = nix::ifaddrs::getifaddrs()
+    let addresses = nix::ifaddrs::getifaddrs()
         .into_iter()
         .flatten()
-        .filter_map(|found| {
-            let address = found.address?;
+        .filter_map(|interface| {
+            let address = interface.address?;
             let v4 = address
                 .as_sockaddr_in()
                 .map(|address| IpAddr::V4(address.ip()));
@@ -181,9 +183,9 @@ pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
                     .as_sockaddr_in6()
                     .map(|address| IpAddr::V6(address.ip()))
             })?;
-            Some((found.interface_name, ip))
+            Some((interface.interface_name, ip))
         });
-    found.collect()
+    addresses.collect()
 }
 
 /// Parses `POD_IPS` or `POD_IP`. An invalid value is only a warning, because Consul does not read

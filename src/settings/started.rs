@@ -37,16 +37,17 @@ impl Config {
         state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
-        // `convene init` cannot inspect the agent's container, so a fully parsed command takes
-        // precedence.
-        let is_command_known = running
+        // `convene init` cannot inspect the agent's container, so the settings that it saved may be
+        // incomplete. Ignore them if the running agent's config is fully readable and unchanged.
+        let is_running_config_reliable = running
             .as_ref()
             .is_some_and(|running| running.is_config_current && running.read_errors.is_empty());
-        let by_init = state.is_some_and(|state| state.by_init);
+        let is_prepared_by_init = state.is_some_and(|state| state.is_prepared_by_init);
         let init_mismatch = running
             .as_ref()
-            .and_then(|running| running.check_prepared(data_dir, by_init));
-        let saved = state.filter(|state| !(state.by_init && is_command_known));
+            .and_then(|running| running.check_prepared(data_dir, is_prepared_by_init));
+        let saved =
+            state.filter(|state| !(state.is_prepared_by_init && is_running_config_reliable));
         // A state file without a node name was not written at startup, and can only belong to a
         // server.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
@@ -79,7 +80,8 @@ impl Config {
         let Some(mut agent_client) = saved.and_then(|state| state.agent_client.clone()) else {
             return config;
         };
-        // The state file may hold a previous Pod's IP, which another agent may have reused.
+        // The state file may hold a previous Pod's IP, which another agent may have reused. Use the
+        // address from the config in that case.
         if !is_on_this_host(&agent_client.local) {
             agent_client.local = config.agent_client.local;
             agent_client.listener_of = config.agent_client.listener_of;
@@ -92,9 +94,9 @@ impl Config {
     /// `CONSUL_HTTP_ADDR` must point to it.
     pub fn for_sync(state: Option<&PersistedState>, data_dir: &Path) -> Result<Self, String> {
         let mut config = Self::for_started_agent(None, state, data_dir);
-        let given = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
-        if let Some(given) = given {
-            config.agent_client.local = given;
+        let endpoint = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
+        if let Some(endpoint) = endpoint {
+            config.agent_client.local = endpoint;
             config.agent_client.listener_of = None;
         }
         config.agent_client.is_remote = !is_on_this_host(&config.agent_client.local);
@@ -112,7 +114,8 @@ impl Config {
         let has_api_settings =
             running.is_some() || state.is_some_and(|state| state.agent_client.is_some());
         let mut config = Self::from_running_or_saved(args, running, state, data_dir);
-        // Use the Consul CLI's TLS settings, such as `CONSUL_CACERT`.
+        // Without an agent or a state file, connect to the servers with the Consul CLI's TLS
+        // settings, such as `CONSUL_CACERT`.
         if !has_api_settings && config.agent_client.tls != Tls::default() {
             config.agent_client.servers_tls = Some(config.agent_client.tls.clone());
         }
@@ -133,9 +136,9 @@ fn known_settings(
         Some(running) if running.read_errors.is_empty() => KnownSettings::Complete(running.config),
         Some(running) => KnownSettings::Partial(running.config),
         None => {
-            let mut role = AgentConfig::default();
-            role.put("server", is_server.into());
-            KnownSettings::Partial(role)
+            let mut role_only = AgentConfig::default();
+            role_only.put("server", is_server.into());
+            KnownSettings::Partial(role_only)
         }
     }
 }

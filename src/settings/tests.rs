@@ -1,3 +1,5 @@
+//! Tests how the config is derived from the agent's command and from the state file.
+
 use super::address::host_ips;
 use super::*;
 use crate::volume::PersistedState;
@@ -15,18 +17,19 @@ pub(super) fn agent(words: &str) -> AgentConfig {
 
 #[test]
 fn bind_address_excludes_other_host_addresses() {
-    let own = |words: &str| Config::new(&DiscoveryArgs::default(), agent(words)).own_addresses();
+    let own_addresses =
+        |words: &str| Config::new(&DiscoveryArgs::default(), agent(words)).own_addresses();
     let (first, second) = ("127.0.0.1", "127.0.0.2");
     assert_eq!(
-        own("-server -bind=127.0.0.1"),
+        own_addresses("-server -bind=127.0.0.1"),
         BTreeSet::from([first.parse().unwrap()])
     );
     assert_eq!(
-        own("-server -bind=127.0.0.1 -advertise=127.0.0.2"),
+        own_addresses("-server -bind=127.0.0.1 -advertise=127.0.0.2"),
         BTreeSet::from([first, second].map(|ip| ip.parse().unwrap()))
     );
     assert_eq!(
-        own("-server -bind=0.0.0.0"),
+        own_addresses("-server -bind=0.0.0.0"),
         host_ips().into_iter().collect()
     );
 }
@@ -90,20 +93,20 @@ fn another_server_may_share_the_address() {
         &DiscoveryArgs::default(),
         agent("-bind=127.0.0.2 -server-port=8310"),
     );
-    let own = config.own_server_ports(None);
-    assert!(own.contains(&SocketAddr::from(([127, 0, 0, 2], 8310))));
-    assert!(!own.contains(&SocketAddr::from(([127, 0, 0, 2], 8300))));
+    let rpc_addresses = config.own_rpc_addresses(None);
+    assert!(rpc_addresses.contains(&SocketAddr::from(([127, 0, 0, 2], 8310))));
+    assert!(!rpc_addresses.contains(&SocketAddr::from(([127, 0, 0, 2], 8300))));
 }
 
 #[test]
 fn chart_token_is_needed_unless_acls_are_known_to_be_disabled() {
-    let saved = |words: &str| PersistedState {
+    let state_with_flags = |words: &str| PersistedState {
         agent: Some(agent(words).without_secrets()),
         ..PersistedState::default()
     };
     for (state, expected) in [
-        (saved("-server"), false),
-        (saved("-server -hcl=acl{enabled=true}"), true),
+        (state_with_flags("-server"), false),
+        (state_with_flags("-server -hcl=acl{enabled=true}"), true),
         // The settings are not known.
         (PersistedState::default(), true),
     ] {
@@ -130,7 +133,7 @@ fn state_file_without_agent_settings_overrides_nothing() {
     assert_eq!((config.node_name.as_str(), config.server_port), ("a", 8310));
     let config = Config::for_started_agent(None, Some(&state), Path::new("/tmp"));
     assert_eq!((config.role, config.server_port), (Role::Server, 8300));
-    // Unknown values round-trip unchanged.
+    // Empty and zero values, which mean "unknown", are written back unchanged.
     let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
     assert_eq!(
         (&written["server_port"], &written["raft_peers"]),
@@ -142,12 +145,12 @@ fn state_file_without_agent_settings_overrides_nothing() {
 fn settings_changed_after_startup_are_ignored() {
     let words = ["consul", "agent", "-bind=127.0.0.3", "-data-dir=/tmp"];
     let running = || AgentCommand::read(words.map(OsString::from).to_vec()).ok();
-    let started = PersistedState {
+    let state_at_startup = PersistedState {
         agent: Some(agent("-bind=127.0.0.2").without_secrets()),
         ..PersistedState::default()
     };
     for (state, expected) in [
-        (started, "127.0.0.2"),
+        (state_at_startup, "127.0.0.2"),
         (PersistedState::default(), "127.0.0.3"),
     ] {
         let config = Config::for_started_agent(running(), Some(&state), Path::new("/tmp"));

@@ -142,7 +142,7 @@ impl Shutdown<'_> {
             .kube
             .client()
             .ok()
-            .filter(|_| self.state.outlives_pod);
+            .filter(|_| self.state.has_stable_address);
         let transfer_result = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
         let text = match &transfer_result {
             Ok(None) => return false,
@@ -156,7 +156,7 @@ impl Shutdown<'_> {
     /// Removes this Pod from its per-Pod Service, so that connections from peers are refused
     /// immediately instead of hanging.
     async fn remove_from_service(&mut self) {
-        let has_service = self.state.outlives_pod && self.progress.params.is_in_pod;
+        let has_service = self.state.has_stable_address && self.progress.params.is_in_pod;
         let Some(address) = self.local.advertised.filter(|_| has_service) else {
             return;
         };

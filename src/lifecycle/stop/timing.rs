@@ -1,7 +1,8 @@
 //! The timeouts of a shutdown, and how they divide up the grace period.
 //!
-//! No wait uses the last 5 s of the grace period, and every step is cancelled at the [`deadline`].
-//! That reserves 3 s for stopping the agent. Only a leave in progress may use that time.
+//! Waiting ends 5 s before the grace period does, and any step that is still running is cancelled
+//! at the [`deadline`], which leaves 3 s for stopping the agent. Only a leave in progress may run
+//! past the deadline.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ pub const STOP_RESERVE: Duration = Duration::from_secs(5);
 pub const LEAVE_RESERVE: Duration = Duration::from_secs(10);
 /// How long the Kubernetes API may fail before the shutdown continues without it.
 pub const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests that are rejected with 429 are retried until this much of the grace period remains.
+/// Kubernetes API requests that are throttled (HTTP 429) are retried until this much of the grace
+/// period remains.
 const THROTTLE_RESERVE: Duration = Duration::from_secs(20);
 /// How long to wait for peers when the node may be shutting down, or all servers may be stopping.
 pub const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +31,8 @@ pub const REMOVAL_TIME: Duration = Duration::from_secs(6);
 /// The steps get this much time even if the grace period is too short for them.
 const MIN_DEADLINE: Duration = Duration::from_secs(1);
 
-/// The time after which every step except a leave in progress is cancelled.
+/// Returns the time, measured from the start of the shutdown, at which every step except a leave in
+/// progress is cancelled.
 pub fn deadline(grace_period: Duration) -> Duration {
     grace_period
         .saturating_sub(KILL_AFTER + REPORT_TIMEOUT)

@@ -9,7 +9,8 @@ use convene_kubernetes::stateful_set::Ordinal;
 use std::ffi::OsString;
 use std::net::{IpAddr, TcpListener};
 
-/// The first Pod of a StatefulSet with `--expect=3`.
+/// Returns the config of the first Pod of a StatefulSet, with `--expect=3` and this discovery
+/// source.
 fn config(source: &str) -> Config {
     let words = ["consul", "agent", "-server", "-data-dir=/tmp"].map(OsString::from);
     let command = AgentCommand::read(words.to_vec()).unwrap();
@@ -23,7 +24,7 @@ fn config(source: &str) -> Config {
 }
 
 /// A working discovery that returns this server, and one peer for each status.
-fn found(statuses: &[PeerStatus]) -> Discovery {
+fn discovery_with(statuses: &[PeerStatus]) -> Discovery {
     let peers = (1..).zip(statuses).map(|(number, status)| Peer {
         name: format!("consul-{number}"),
         addresses: [IpAddr::from([127, 0, 0, number])].into(),
@@ -43,18 +44,18 @@ fn found(statuses: &[PeerStatus]) -> Discovery {
 fn without_self(statuses: &[PeerStatus]) -> Discovery {
     Discovery {
         includes_self: false,
-        ..found(statuses)
+        ..discovery_with(statuses)
     }
 }
 
-fn at_port(port: u16, mut discovery: Discovery) -> Discovery {
+fn with_gossip_port(port: u16, mut discovery: Discovery) -> Discovery {
     for peer in &mut discovery.peers {
         peer.serf_port = Some(port);
     }
     discovery
 }
 
-fn failed(discovery: Discovery) -> Discovery {
+fn with_lookup_failure(discovery: Discovery) -> Discovery {
     Discovery {
         failures: vec!["forbidden".to_owned()],
         ..discovery
@@ -72,7 +73,7 @@ fn each_mistake_has_its_reason_and_names_the_setting() {
     const SELECTOR: &str = "k8s:app=consul";
     let one_replica = Discovery {
         replicas: Some(1),
-        ..found(&[])
+        ..discovery_with(&[])
     };
     let cases = [
         ("dns:consull", without_self(&[]), NoServerFound, "consull"),
@@ -83,24 +84,42 @@ fn each_mistake_has_its_reason_and_names_the_setting() {
         (SELECTOR, without_self(&[REFUSED]), NoServerFound, "labels"),
         (
             SELECTOR,
-            failed(without_self(&[])),
+            with_lookup_failure(without_self(&[])),
             DiscoveryFailed,
             "forbidden",
         ),
-        (DNS, found(&[]), TooFewServers, "podManagementPolicy"),
-        (SELECTOR, found(&[]), TooFewServers, "podManagementPolicy"),
-        (DNS, found(&[NEW]), TooFewServers, "--expect"),
-        ("statefulset", one_replica, TooFewServers, "--expect=1"),
-        (DNS, found(&[TIMED_OUT; 2]), PeerUnreachable, "8300"),
         (
             DNS,
-            at_port(8300, found(&[NEW; 2])),
+            discovery_with(&[]),
+            TooFewServers,
+            "podManagementPolicy",
+        ),
+        (
+            SELECTOR,
+            discovery_with(&[]),
+            TooFewServers,
+            "podManagementPolicy",
+        ),
+        (DNS, discovery_with(&[NEW]), TooFewServers, "--expect"),
+        ("statefulset", one_replica, TooFewServers, "--expect=1"),
+        (
+            DNS,
+            discovery_with(&[TIMED_OUT; 2]),
+            PeerUnreachable,
+            "8300",
+        ),
+        (
+            DNS,
+            with_gossip_port(8300, discovery_with(&[NEW; 2])),
             GossipUnreachable,
             "8301",
         ),
         (
             DNS,
-            at_port(8500, found(&[PeerStatus::InCluster(PeerView::default())])),
+            with_gossip_port(
+                8500,
+                discovery_with(&[PeerStatus::InCluster(PeerView::default())]),
+            ),
             GossipUnreachable,
             "8301",
         ),
@@ -115,17 +134,17 @@ fn each_mistake_has_its_reason_and_names_the_setting() {
 #[test]
 fn correct_wiring_has_no_diagnosis() {
     for discovery in [
-        found(&[NEW; 2]),
+        discovery_with(&[NEW; 2]),
         // The other Pods are still starting.
-        found(&[REFUSED; 2]),
-        found(&[PeerStatus::Empty, TIMED_OUT]),
+        discovery_with(&[REFUSED; 2]),
+        discovery_with(&[PeerStatus::Empty, TIMED_OUT]),
         // The peers run in another StatefulSet, or use another gossip port.
         without_self(&[NEW; 2]),
-        at_port(9301, found(&[NEW; 2])),
+        with_gossip_port(9301, discovery_with(&[NEW; 2])),
         // Another source found all servers.
-        failed(found(&[NEW; 2])),
+        with_lookup_failure(discovery_with(&[NEW; 2])),
         // An existing cluster has lost a server.
-        found(&[PeerStatus::InCluster(PeerView::default())]),
+        discovery_with(&[PeerStatus::InCluster(PeerView::default())]),
     ] {
         let diagnosis = diagnose_discovery(&config("dns:consul"), &discovery, false);
         assert_eq!(diagnosis, None, "{discovery:?}");
@@ -158,7 +177,8 @@ fn only_a_new_cluster_needs_expect() {
         ..config("dns:consul")
     };
     let reason = |was_in_cluster| {
-        diagnose_discovery(&config, &found(&[NEW; 2]), was_in_cluster).map(|it| it.reason)
+        diagnose_discovery(&config, &discovery_with(&[NEW; 2]), was_in_cluster)
+            .map(|failure| failure.reason)
     };
     assert_eq!(reason(false), Some(Reason::ExpectUnknown));
     assert_eq!(reason(true), None);
@@ -175,7 +195,16 @@ async fn gossip_is_unreachable_only_if_no_running_peer_accepts_a_connection() {
         ([PeerStatus::Empty, NEW], Some(Reason::GossipUnreachable)),
         ([PeerStatus::Empty, PeerStatus::Empty], None),
     ] {
-        let diagnosis = diagnose(&config, &at_port(port, found(&statuses)), false).await;
-        assert_eq!(diagnosis.map(|it| it.reason), expected, "{statuses:?}");
+        let diagnosis = diagnose(
+            &config,
+            &with_gossip_port(port, discovery_with(&statuses)),
+            false,
+        )
+        .await;
+        assert_eq!(
+            diagnosis.map(|failure| failure.reason),
+            expected,
+            "{statuses:?}"
+        );
     }
 }

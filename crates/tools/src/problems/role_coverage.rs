@@ -109,7 +109,7 @@ pub(super) mod tests {
     #[test]
     fn seven_servers_exceed_both_the_role_and_the_services() {
         let mut view = deploy_server(7);
-        roles(&mut view, [role("consul-server", 0..5)]);
+        set_roles(&mut view, [role("consul-server", 0..5)]);
         assert_eq!(reasons(&view), ["ServerNotInRole", "ServerAddress"]);
         let (_, finding) = findings(&view).remove(0);
         assert!(

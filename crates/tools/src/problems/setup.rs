@@ -264,7 +264,9 @@ pub fn lacks_token(view: &ClusterState) -> bool {
         let denies_anonymous = agent
             .runtime_config
             .as_ref()
-            .map_or(agent.is_write_denied, |runtime_config| !runtime_config.allows_anonymous_access);
+            .map_or(agent.is_write_denied, |runtime_config| {
+                !runtime_config.allows_anonymous_access
+            });
         denies_anonymous && !server.settings.has_default_token
     });
     let Some(env_from_names) = variables_from_env_from(view) else {

@@ -87,7 +87,7 @@ fn every_fix_is_valid_shell_syntax() {
                 script += &format!("{line}\n");
             } else {
                 // Interactive zsh does not recognize comments, and would wait for a closing quote.
-                assert!(!line.contains(special), "{line}");
+                assert!(!line.contains(shell_metacharacters), "{line}");
             }
         }
     }

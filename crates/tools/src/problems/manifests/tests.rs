@@ -51,7 +51,7 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "DataNotPersistent",
-        |view| volume(view, json!({"name": "data", "ephemeral": {}})),
+        |view| replace_pvc_with(view, json!({"name": "data", "ephemeral": {}})),
         |view| replace_pvc_with(view, json!({"name": "data", "hostPath": {"path": "/data"}})),
     ),
     (
@@ -130,7 +130,11 @@ pub const CASES: &[CheckCase] = &[
         |view| pause_for_rescue(view, "RollingUpdate"),
         |view| pause_for_rescue(view, "OnDelete"),
     ),
-    ("CpuLimit", |view| set_cpu_limit(view, "500m"), |view| set_cpu_limit(view, "2")),
+    (
+        "CpuLimit",
+        |view| set_cpu_limit(view, "500m"),
+        |view| set_cpu_limit(view, "2"),
+    ),
 ];
 
 pub const FIXES: &[FixCase] = &[
