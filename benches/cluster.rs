@@ -17,7 +17,7 @@ use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use support::bench::locks::{self, LostSessions};
-use support::bench::sides::{self, Side};
+use support::bench::setups::{self, BenchSetup};
 use support::bench::{Spread, choose, conclude, setting};
 use support::command::variable;
 use support::namespace::TestNamespace;
@@ -74,7 +74,7 @@ const ROWS: [ClusterScenario; 11] = [
 
 /// The setups to compare. Those based on `deploy/server` have targets, and the number is the target
 /// for the median formation time in seconds.
-const SIDES: [(&str, Option<f64>); 10] = [
+const SETUPS: [(&str, Option<f64>); 10] = [
     ("convene", Some(7.0)),
     ("init-container", Some(10.0)),
     ("locks", Some(7.0)),
@@ -127,7 +127,7 @@ const TABLES: [(&str, Figure); 7] = [
 
 /// One run of a measurement.
 struct ClusterRun {
-    side: &'static str,
+    setup: &'static str,
     row: ClusterScenario,
     /// Seconds until all servers were Ready voters, or infinity if they never were.
     seconds: f64,
@@ -157,7 +157,7 @@ struct Summary {
 fn main() -> ExitCode {
     let rounds: usize = setting("CONVENE_BENCH_RUNS", 5);
     let concurrency: usize = setting("CONVENE_BENCH_AT_ONCE", 1);
-    let sides = sides::chosen(&SIDES.map(|(name, _)| name));
+    let setups = setups::chosen(&SETUPS.map(|(name, _)| name));
     let names = choose("CONVENE_BENCH_ROWS", &ROWS.map(ClusterScenario::name));
     // The formation always runs, since every other measurement needs its cluster.
     let rows: Vec<ClusterScenario> = ROWS
@@ -168,26 +168,26 @@ fn main() -> ExitCode {
         concurrency == 1 || !rows.contains(&ClusterScenario::Drain),
         "CONVENE_BENCH_AT_ONCE: a drained node would disturb all clusters"
     );
-    let clusters = Mutex::new(sides.repeat(rounds).into_iter());
+    let clusters = Mutex::new(setups.repeat(rounds).into_iter());
     let next = || clusters.lock().unwrap().next();
     let runs = in_parallel(0..concurrency, |_| {
-        let runs = std::iter::from_fn(next).flat_map(|side| measure_cluster(side, &rows));
+        let runs = std::iter::from_fn(next).flat_map(|setup| measure_cluster(setup, &rows));
         runs.collect::<Vec<_>>()
     });
     let runs: Vec<ClusterRun> = runs.into_iter().flatten().collect();
-    let sides: Vec<&str> = sides.iter().map(|side| side.name).collect();
+    let setups: Vec<&str> = setups.iter().map(|setup| setup.name).collect();
     for (title, figure) in TABLES {
-        print_table(title, figure, &runs, &sides);
+        print_table(title, figure, &runs, &setups);
     }
     println!("Medians and ranges of {rounds} runs, {concurrency} at a time.");
     conclude(&missed_targets(&runs))
 }
 
 /// Creates a cluster, and runs the measurements until one fails.
-fn measure_cluster(side: &Side, rows: &[ClusterScenario]) -> Vec<ClusterRun> {
-    let mut servers = side.servers();
+fn measure_cluster(setup: &BenchSetup, rows: &[ClusterScenario]) -> Vec<ClusterRun> {
+    let mut servers = setup.create_namespace();
     servers.deadline = TIMEOUT;
-    let manifest = side.manifest(&servers, &[]);
+    let manifest = setup.manifest(&servers, &[]);
     let mut runs = Vec::new();
     for row in rows.iter().copied() {
         let measured = catch_unwind(AssertUnwindSafe(|| measure(&servers, &manifest, row)));
@@ -196,10 +196,10 @@ fn measure_cluster(side: &Side, rows: &[ClusterScenario]) -> Vec<ClusterRun> {
         let (name, pause) = (row.name(), pause.unwrap_or_default());
         eprintln!(
             "{}: {name}: {seconds:.1} s, longest write pause {pause:.1?}",
-            side.name
+            setup.name
         );
         runs.push(ClusterRun {
-            side: side.name,
+            setup: setup.name,
             row,
             seconds,
             impact,
@@ -264,12 +264,12 @@ fn disturb(servers: &TestNamespace, manifest: &str, row: ClusterScenario) {
 }
 
 /// Prints one figure, with a row for each scenario and a column for each setup.
-fn print_table(title: &str, figure: Figure, runs: &[ClusterRun], sides: &[&str]) {
-    println!("| {title} | `{}` |", sides.join("` | `"));
-    println!("|---|{}", "--:|".repeat(sides.len()));
+fn print_table(title: &str, figure: Figure, runs: &[ClusterRun], setups: &[&str]) {
+    println!("| {title} | `{}` |", setups.join("` | `"));
+    println!("|---|{}", "--:|".repeat(setups.len()));
     for row in ROWS {
-        let cell = |side: &&str| figure(&Summary::new(runs, row, side)?);
-        let cells: Vec<Option<String>> = sides.iter().map(cell).collect();
+        let cell = |setup: &&str| figure(&Summary::new(runs, row, setup)?);
+        let cells: Vec<Option<String>> = setups.iter().map(cell).collect();
         if cells.iter().any(Option::is_some) {
             let cells: Vec<&str> = cells
                 .iter()
@@ -284,26 +284,26 @@ fn print_table(title: &str, figure: Figure, runs: &[ClusterRun], sides: &[&str])
 fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
     let mut missed = Vec::new();
     for row in ROWS {
-        for (side, formation) in SIDES {
-            let Some(summary) = Summary::new(runs, row, side) else {
+        for (setup, formation) in SETUPS {
+            let Some(summary) = Summary::new(runs, row, setup) else {
                 continue;
             };
             let mut targets = formation
                 .map(|formation| summary.missed(row, formation))
                 .unwrap_or_default();
-            if EXAMPLES.contains(&side)
+            if EXAMPLES.contains(&setup)
                 && let Some(plain) = Summary::new(runs, row, CHART_SHAPED)
             {
                 targets.extend(summary.missed_against_plain(row, &plain));
             }
-            if (row, side) == (ClusterScenario::RollingRestart, "convene") {
+            if (row, setup) == (ClusterScenario::RollingRestart, "convene") {
                 let baseline = Summary::new(runs, row, PLAIN_SERVICES);
                 targets.extend(summary.missed_in_rollout(baseline.as_ref()));
             }
             missed.extend(
                 targets
                     .into_iter()
-                    .map(|target| format!("{}, {side}: {target}", row.name())),
+                    .map(|target| format!("{}, {setup}: {target}", row.name())),
             );
         }
     }
@@ -311,10 +311,10 @@ fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
 }
 
 impl Summary {
-    fn new(runs: &[ClusterRun], row: ClusterScenario, side: &str) -> Option<Self> {
+    fn new(runs: &[ClusterRun], row: ClusterScenario, setup: &str) -> Option<Self> {
         let runs: Vec<&ClusterRun> = runs
             .iter()
-            .filter(|run| run.row == row && run.side == side)
+            .filter(|run| run.row == row && run.setup == setup)
             .collect();
         let impact = || runs.iter().filter_map(|run| run.impact.as_ref());
         Some(Self {

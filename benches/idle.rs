@@ -9,7 +9,7 @@
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::bench::{Spread, conclude, setting, sides};
+use support::bench::{Spread, conclude, setting, setups};
 use support::namespace::TestNamespace;
 
 const SERVERS: usize = 3;
@@ -28,13 +28,13 @@ struct Usage {
 fn main() -> ExitCode {
     let duration = Duration::from_secs(setting("CONVENE_BENCH_SECONDS", 60));
     println!("| setup | process | CPU (millicores) | resident memory (MB) |\n|---|---|--:|--:|");
-    for side in sides::chosen(&["convene", "plain-services"]) {
-        let servers = side.servers();
-        servers.apply_manifest(&side.manifest(&servers, &[]));
+    for setup in setups::chosen(&["convene", "plain-services"]) {
+        let servers = setup.create_namespace();
+        servers.apply_manifest(&setup.manifest(&servers, &[]));
         servers.formed(SERVERS);
         sleep(SETTLE);
         let mut processes = vec!["consul"];
-        processes.extend(side.has_convene_run().then_some("convene"));
+        processes.extend(setup.has_convene_run().then_some("convene"));
         let sample = |process: &&str| -> [Usage; SERVERS] {
             std::array::from_fn(|ordinal| Usage::read(&servers, ordinal, process))
         };
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
             });
             let cpu = Spread::of(cpu).unwrap();
             let memory = Spread::of(after.iter().map(|usage| usage.resident_mb)).unwrap();
-            println!("| `{}` | {process} | {cpu:.0} | {memory:.0} |", side.name);
+            println!("| `{}` | {process} | {cpu:.0} | {memory:.0} |", setup.name);
         }
         servers.remove();
     }

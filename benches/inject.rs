@@ -81,7 +81,7 @@ fn take_over(file: &Path) -> String {
     let measure = |disturb: &dyn Fn()| {
         sleep(SETTLE);
         let (writes, _) = servers.disturb(count, disturb);
-        writes.assert_kept();
+        writes.assert_none_lost();
         writes.to_string()
     };
 

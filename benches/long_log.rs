@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::Duration;
-use support::bench::{conclude, setting, sides};
+use support::bench::{conclude, setting, setups};
 use support::namespace::{SERVERS, TestNamespace, address, is_ready};
 use support::wait::{in_parallel, repeat_during, runtime};
 
@@ -41,9 +41,9 @@ fn main() -> ExitCode {
     );
     println!("|---|--:|--:|--:|--:|");
     let mut missed = Vec::new();
-    for side in sides::chosen(&["convene", "plain-services"]) {
-        let servers = side.servers();
-        servers.apply_manifest(&side.manifest(&servers, &[]));
+    for setup in setups::chosen(&["convene", "plain-services"]) {
+        let servers = setup.create_namespace();
+        servers.apply_manifest(&setup.manifest(&servers, &[]));
         servers.formed(3);
         write_long_log(&servers);
         let mut reads = Reads::default();
@@ -52,10 +52,10 @@ fn main() -> ExitCode {
             || reads.read(&servers),
             || servers.disturb(3, || servers.restart()),
         );
-        writes.assert_kept();
+        writes.assert_none_lost();
         println!(
             "| `{}` | {:.1} | {:.2} | {} of {} | {} |",
-            side.name,
+            setup.name,
             writes.seconds(),
             writes.longest_pause().as_secs_f64(),
             reads.without_data,
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
             reads.unready.len()
         );
         let is_steady = reads.unready.is_empty() && writes.longest_pause() <= LONGEST_PAUSE;
-        if side.has_convene_run() && (reads.without_data > 0 || !is_steady) {
+        if setup.has_convene_run() && (reads.without_data > 0 || !is_steady) {
             missed.push("clients notice nothing".to_owned());
         }
         servers.remove();

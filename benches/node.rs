@@ -13,7 +13,7 @@
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::bench::{Spread, choose, conclude, setting, sides};
+use support::bench::{Spread, choose, conclude, setting, setups};
 use support::command::cluster;
 use support::namespace::{
     NODES, SERVERS, TestNamespace, address, is_ready, partition_nodes, power_off_node,
@@ -21,7 +21,7 @@ use support::namespace::{
 use support::wait::{in_parallel, repeat_during};
 use support::writer::{Writer, Writes};
 
-const SIDES: [&str; 5] = [
+const SETUPS: [&str; 5] = [
     "convene",
     "fast-failover",
     "plain-services",
@@ -56,7 +56,7 @@ enum NodeFailure {
 
 /// The result of one failure in one setup.
 struct NodeRun {
-    side: &'static str,
+    setup: &'static str,
     row: NodeFailure,
     writes: Writes,
     /// The minimum number of Ready servers.
@@ -68,28 +68,28 @@ struct NodeRun {
 fn main() -> ExitCode {
     let rounds: usize = setting("CONVENE_BENCH_RUNS", 3);
     let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(NodeFailure::name));
-    let setups = in_parallel(sides::chosen(&SIDES), |side| {
-        let mut servers = side.servers();
-        let own_disks = servers.use_own_disks();
+    let clusters = in_parallel(setups::chosen(&SETUPS), |setup| {
+        let mut servers = setup.create_namespace();
+        let own_disks = servers.use_loop_disks();
         servers.provide_volumes(REPLICAS);
-        servers.apply_manifest(&side.manifest(&servers, &[own_disks]));
+        servers.apply_manifest(&setup.manifest(&servers, &[own_disks]));
         servers.formed(REPLICAS);
-        (side.name, servers)
+        (setup.name, servers)
     });
     let mut runs = Vec::new();
     for round in 0..rounds {
         for row in ROWS.into_iter().filter(|row| rows.contains(&row.name())) {
             eprintln!("round {} of {rounds}: {}", round + 1, row.name());
-            runs.extend(measure(&setups, row, NODES[round % NODES.len()]));
+            runs.extend(measure(&clusters, row, NODES[round % NODES.len()]));
         }
     }
-    in_parallel(setups, |(_, servers)| servers.remove());
+    in_parallel(clusters, |(_, servers)| servers.remove());
     conclude(&print_table(&runs))
 }
 
 /// Injects a failure on one node for all setups, and then repairs it.
 fn measure(
-    setups: &[(&'static str, TestNamespace)],
+    clusters: &[(&'static str, TestNamespace)],
     row: NodeFailure,
     node: usize,
 ) -> Vec<NodeRun> {
@@ -99,7 +99,7 @@ fn measure(
         NodeFailure::FollowerDies => other_node,
     };
     sleep(SETTLE);
-    let leaders_disks = in_parallel(setups, |(_, servers)| {
+    let leaders_disks = in_parallel(clusters, |(_, servers)| {
         let node = format!("node{leaders_node}");
         let pods = servers.pods(SERVERS);
         let ordinal = pods.iter().position(|pod| pod["spec"]["nodeName"] == node);
@@ -116,7 +116,7 @@ fn measure(
             NodeFailure::LeaderDies | NodeFailure::FollowerDies => power_off_node(node),
             NodeFailure::DiskHangs => {}
         });
-        in_parallel(setups, |(_, servers)| observe(servers, row.duration()))
+        in_parallel(clusters, |(_, servers)| observe(servers, row.duration()))
     });
     drop(frozen);
     let healed = Instant::now();
@@ -125,14 +125,14 @@ fn measure(
         cluster(&["up"]);
     }
     in_parallel(
-        setups.iter().zip(seen),
-        |((side, servers), (mut writes, fewest_ready))| {
+        clusters.iter().zip(seen),
+        |((setup, servers), (mut writes, fewest_ready))| {
             servers.formed(REPLICAS);
             let repaired = healed.elapsed().as_secs_f64();
             writes.record_lost_keys(&servers.agents());
-            eprintln!("  {side}: {:.1} s", writes.seconds_until_last_failure());
+            eprintln!("  {setup}: {:.1} s", writes.seconds_until_last_failure());
             NodeRun {
-                side,
+                setup,
                 row,
                 writes,
                 fewest_ready,
@@ -166,10 +166,13 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
     );
     println!("|---|---|--:|--:|--:|--:|--:|");
     let mut missed = Vec::new();
-    for (row, side) in ROWS.iter().flat_map(|row| SIDES.map(|side| (*row, side))) {
+    for (row, setup) in ROWS
+        .iter()
+        .flat_map(|row| SETUPS.map(|setup| (*row, setup)))
+    {
         let runs: Vec<&NodeRun> = runs
             .iter()
-            .filter(|run| run.row == row && run.side == side)
+            .filter(|run| run.row == row && run.setup == setup)
             .collect();
         let spread = |figure: fn(&NodeRun) -> f64| Spread::of(runs.iter().copied().map(figure));
         let (Some(last), Some(failed), Some(repaired)) = (
@@ -183,27 +186,27 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
         let lost: usize = runs.iter().map(|run| run.writes.lost.len()).sum();
         let name = row.name();
         println!(
-            "| {name} | `{side}` | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
+            "| {name} | `{setup}` | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
         );
-        let has_convene = ["convene", "fast-failover"].contains(&side);
+        let has_convene = ["convene", "fast-failover"].contains(&setup);
         if row == NodeFailure::Cut && has_convene && last.median > LAST_FAILURE_IN_CUT_S {
             missed.push(format!(
-                "{name}, {side}: no failed write after {LAST_FAILURE_IN_CUT_S} s"
+                "{name}, {setup}: no failed write after {LAST_FAILURE_IN_CUT_S} s"
             ));
         }
         if row == NodeFailure::DiskHangs && has_convene {
             if last.median > LAST_FAILURE_IN_HANG_S {
                 missed.push(format!(
-                    "{name}, {side}: no failed write after {LAST_FAILURE_IN_HANG_S} s"
+                    "{name}, {setup}: no failed write after {LAST_FAILURE_IN_HANG_S} s"
                 ));
             }
             if runs.iter().any(|run| run.fewest_ready != REPLICAS - 1) || lost > 0 {
                 missed.push(format!(
-                    "{name}, {side}: one server is not ready, and no write is lost"
+                    "{name}, {setup}: one server is not ready, and no write is lost"
                 ));
             }
         }
-        if side != "fast-failover" || row == NodeFailure::DiskHangs {
+        if setup != "fast-failover" || row == NodeFailure::DiskHangs {
             continue;
         }
         if row != NodeFailure::Cut && last.median > LAST_FAILURE_S {

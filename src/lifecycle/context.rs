@@ -110,7 +110,7 @@ impl Context {
         PersistedState {
             node_name: Some(self.config.node_name.clone()),
             advertise: state.advertise.or(advertised),
-            outlives_pod: state.outlives_pod
+            has_stable_address: state.has_stable_address
                 || self.config.namespace.is_none()
                 || self.has_stable_address.load(Relaxed)
                 || advertised.is_some_and(|ip| self.is_service_address(ip)),

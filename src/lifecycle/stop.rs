@@ -185,7 +185,7 @@ pub async fn shut_down(
     .await
     .unwrap_or(None);
     let leave = leave_annotation.unwrap_or(args.leave);
-    let mode = choose_mode(cause, leave, state.outlives_pod);
+    let mode = choose_mode(cause, leave, state.has_stable_address);
     info!(?cause, plan = ?mode, "shutting down: {cause}");
     if trigger == Trigger::PreStop && cause == Cause::NoAccess && leave == Leave::Auto {
         info!(

@@ -15,7 +15,8 @@ use std::path::Path;
 /// The directories that may be symlinks, because users move Raft's data to another disk that way.
 const ALLOWED_SYMLINKS: [&str; 3] = ["raft", "raft/snapshots", "raft/wal"];
 
-/// A name in an open directory. The file need not exist.
+/// A file name together with its open parent directory, as `openat` and related calls take them.
+/// The file need not exist.
 pub struct PathAt<'a> {
     pub directory: File,
     name: &'a str,
@@ -31,26 +32,27 @@ impl<'a> PathAt<'a> {
                 name: path,
             });
         };
-        let entry = PathAt::resolve(root, parent)?;
+        let parent_entry = PathAt::resolve(root, parent)?;
         let directory = if may_be_symlink(parent) {
-            entry.open(OFlag::O_DIRECTORY, Mode::empty())?
+            parent_entry.open(OFlag::O_DIRECTORY, Mode::empty())?
         } else {
-            entry.open_directory()?
+            parent_entry.open_directory()?
         };
         Ok(Self { directory, name })
     }
 
+    /// Opens the directory with this name. Fails if it is a symlink.
     pub fn open_directory(&self) -> io::Result<File> {
         match self.open(OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty()) {
             Err(Errno::ELOOP | Errno::ENOTDIR) => Err(io::Error::new(
                 io::ErrorKind::NotADirectory,
                 format!("{} must be a directory, not a symlink or a file", self.name),
             )),
-            opened => Ok(opened?),
+            result => Ok(result?),
         }
     }
 
-    /// Creates the directory, unless the name exists.
+    /// Creates the directory. Does nothing if a file, directory or symlink with this name exists.
     pub fn create_directory(&self) -> io::Result<()> {
         match mkdirat(&self.directory, self.name, Mode::from_bits_truncate(0o777)) {
             Ok(()) | Err(Errno::EEXIST) => Ok(()),
@@ -73,7 +75,7 @@ impl<'a> PathAt<'a> {
                 self.remove_file()?;
                 Ok(self.open(flags, mode)?)
             }
-            opened => Ok(opened?),
+            result => Ok(result?),
         }
     }
 
@@ -106,7 +108,7 @@ impl<'a> PathAt<'a> {
     }
 }
 
-/// Whether this directory may be a symlink.
+/// Whether the directory at `path`, relative to the data directory, is allowed to be a symlink.
 pub fn may_be_symlink(path: &str) -> bool {
     ALLOWED_SYMLINKS.contains(&path)
 }

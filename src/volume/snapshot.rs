@@ -14,11 +14,11 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Returns `None` if `directory` is not a snapshot, or if it was created before `start`.
-    pub(super) fn read(directory: &Path, start: SystemTime) -> Option<Self> {
+    /// Returns `None` if `directory` is not a snapshot, or if it was created before `since`.
+    pub(super) fn read(directory: &Path, since: SystemTime) -> Option<Self> {
         let (term, rest) = directory.file_stem()?.to_str()?.split_once('-')?;
         let (index, created_ms) = rest.split_once('-')?;
-        if created_ms.parse::<u128>().ok()? < start.duration_since(UNIX_EPOCH).ok()?.as_millis() {
+        if created_ms.parse::<u128>().ok()? < since.duration_since(UNIX_EPOCH).ok()?.as_millis() {
             return None;
         }
         Some(Self {

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 pub struct RecoverySpace {
     free: u64,
     /// The size of the directory `raft`, including its snapshots.
-    raft: u64,
-    snapshots: Vec<u64>,
+    raft_size: u64,
+    snapshot_sizes: Vec<u64>,
 }
 
 impl RecoverySpace {
@@ -21,8 +21,8 @@ impl RecoverySpace {
         let raft = data.path.join("raft");
         Some(Self {
             free: data.capacity()?.free,
-            raft: size(&raft),
-            snapshots: entries(&raft.join("snapshots"))
+            raft_size: size(&raft),
+            snapshot_sizes: entries(&raft.join("snapshots"))
                 .map(|snapshot| size(&snapshot))
                 .collect(),
         })
@@ -31,7 +31,7 @@ impl RecoverySpace {
     /// Returns a warning if space may run out. The estimate is an upper bound, so it never blocks a
     /// recovery.
     pub fn warning(&self) -> Option<String> {
-        let needed = space_for_recovery(self.raft, &self.snapshots);
+        let needed = space_for_recovery(self.raft_size, &self.snapshot_sizes);
         (self.free < needed).then(|| {
             format!(
                 "LittleSpace: this volume has {} MB free, but the server may need up to {} MB for \
@@ -44,7 +44,7 @@ impl RecoverySpace {
 
     /// Whether the recovery would still fit after making a copy of the Raft data.
     pub fn has_room_for_copy(&self) -> bool {
-        has_room_for_copy(self.free, self.raft, &self.snapshots)
+        has_room_for_copy(self.free, self.raft_size, &self.snapshot_sizes)
     }
 }
 
@@ -53,6 +53,7 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries.map(|entry| entry.path())
 }
 
+/// Returns the total size of a file or directory tree, without following symlinks.
 fn size(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => entries(path).map(|entry| size(&entry)).sum(),
@@ -79,7 +80,10 @@ mod tests {
             fs::write(file, vec![0; length]).unwrap();
         }
         let mut space = RecoverySpace::of(&DataDir::open(data.path()).unwrap()).unwrap();
+        // A recovery needs room for the log (7), the largest snapshot (20) and a new log segment. A
+        // copy needs another 37 bytes, the size of all three files.
         let needed = 27 + WAL_SEGMENT_SIZE;
+        // `expected` is whether there is a warning, and whether there is room for a copy.
         for (free, expected) in [
             (needed - 1, (true, false)),
             (needed, (false, false)),

@@ -24,19 +24,22 @@ pub struct PersistedState {
     pub advertise: Option<IpAddr>,
     /// Whether `advertise` stays the same when the Pod is replaced. True for the address of a
     /// per-Pod Service, and for any address outside Kubernetes.
-    pub outlives_pod: bool,
+    #[serde(rename = "outlives_pod")]
+    pub has_stable_address: bool,
     /// Whether convene may turn off autopilot's `cleanup_dead_servers`. False if the user may have
-    /// set it.
+    /// configured that setting.
     pub keeps_dead_servers: bool,
-    /// The agent's `bootstrap_expect` at its last start. `None` if it did not have to bootstrap.
+    /// The agent's `bootstrap_expect` at its last start. `None` if the agent did not have to
+    /// bootstrap.
     pub bootstrap_expect: Option<u32>,
     /// Whether the server has been a member of a cluster with a leader.
     pub in_cluster: bool,
     /// The cluster ID from the cluster marker. If the marker now has a different ID, the data on
     /// this volume is stale.
     pub marker_id: Option<String>,
-    /// The UIDs of all servers' PVCs when this server was last ready. If its own PVC has changed,
-    /// this volume is a copy, and its data is stale if any peer still has the same PVC.
+    /// The UIDs of all servers' PVCs when this server was last ready. If this server's PVC now has
+    /// a different UID, the volume is a copy. The copy is stale if any peer still has the PVC
+    /// recorded here.
     pub claims: BTreeMap<String, String>,
     /// Whether a state file in format 1 marked the data as stale. Only the `formats` module sets
     /// this.
@@ -54,9 +57,11 @@ pub struct PersistedState {
     pub last_restart: BTreeMap<String, f64>,
     /// The Raft configuration when the server last had a leader.
     pub raft_peers: Option<Vec<RaftPeer>>,
-    /// Whether `convene init` wrote the following fields. It cannot see the agent's container, so
-    /// the running agent's own command line and config files take precedence over them.
-    pub by_init: bool,
+    /// Whether `convene init` wrote the following fields. The init container cannot see the agent's
+    /// container, so the running agent's own command line and config files take precedence over
+    /// these fields.
+    #[serde(rename = "by_init")]
+    pub is_prepared_by_init: bool,
     /// Consul's server RPC port.
     pub server_port: Option<u16>,
     /// How to reach the agent's API and its peers. `None` if some config files were unreadable.
@@ -86,8 +91,8 @@ pub struct SavedDiscovery {
 pub struct PendingRecovery {
     /// The new cluster ID. The recovery is committed once the cluster marker has this ID too.
     pub id: String,
-    /// Whether the server has started with its `peers.json`, but the cluster marker could not be
-    /// written.
+    /// Whether the server has started with its `peers.json`, but convene could not record the
+    /// recovery in the cluster marker.
     pub unrecorded: bool,
 }
 
@@ -117,7 +122,10 @@ mod tests {
         // The stored file may lack fields that were added later.
         let mut lines = text.lines().map(|line| line.trim_end_matches(','));
         for line in stored.lines() {
-            assert!(lines.any(|it| it == line.trim_end_matches(',')), "{line}");
+            assert!(
+                lines.any(|written| written == line.trim_end_matches(',')),
+                "{line}"
+            );
         }
     }
 

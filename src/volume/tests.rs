@@ -21,13 +21,14 @@ fn archive_keeps_the_state_file_in_place() {
 fn files_inherit_write_permissions_of_the_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
-    for (mode, directories, files) in [(0o2775, 0o2775, 0o664), (0o700, 0o755, 0o644)] {
+    for (mode, directory_mode, file_mode) in [(0o2775, 0o2775, 0o664), (0o700, 0o755, 0o644)] {
         fs::set_permissions(directory.path(), Permissions::from_mode(mode)).unwrap();
         data.write("convene/archive/file", &mode.to_string())
             .unwrap();
-        let mode = |name: &str| fs::metadata(directory.path().join(name)).unwrap().mode() & 0o7777;
-        let found = ["convene", "convene/archive", "convene/archive/file"].map(mode);
-        assert_eq!(found, [directories, directories, files]);
+        let mode_of =
+            |name: &str| fs::metadata(directory.path().join(name)).unwrap().mode() & 0o7777;
+        let modes = ["convene", "convene/archive", "convene/archive/file"].map(mode_of);
+        assert_eq!(modes, [directory_mode, directory_mode, file_mode]);
         fs::remove_dir_all(directory.path().join("convene")).unwrap();
     }
 }
@@ -51,7 +52,7 @@ fn missing_data_directory_is_an_error_until_created() {
 }
 
 #[test]
-fn archive_takes_consuls_state_and_leaves_the_users_files() {
+fn archive_moves_consul_files_and_leaves_user_files() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
     let consul_files = [
@@ -75,19 +76,24 @@ fn archive_takes_consuls_state_and_leaves_the_users_files() {
         data.write(name, "content").unwrap();
     }
     let archive = data.archive().unwrap();
-    let location = |name: &str| (data.path.join(name).exists(), archive.join(name).exists());
+    let exists_in_data_and_archive =
+        |name: &str| (data.path.join(name).exists(), archive.join(name).exists());
     for name in consul_files {
-        assert_eq!(location(name), (false, true), "{name}");
+        assert_eq!(exists_in_data_and_archive(name), (false, true), "{name}");
     }
     for name in user_files {
-        assert_eq!(location(name), (true, false), "{name}");
+        assert_eq!(exists_in_data_and_archive(name), (true, false), "{name}");
     }
 }
 
 /// The path, content, mode, owner and modification time of everything below `path`.
 fn list_tree(path: &Path) -> Vec<String> {
-    let found = fs::metadata(path).unwrap();
-    let details = (found.mode(), found.uid(), found.modified().unwrap());
+    let metadata = fs::metadata(path).unwrap();
+    let details = (
+        metadata.mode(),
+        metadata.uid(),
+        metadata.modified().unwrap(),
+    );
     let mut lines = vec![format!("{path:?} {details:?} {:?}", fs::read(path).ok())];
     for entry in fs::read_dir(path).into_iter().flatten() {
         lines.extend(list_tree(&entry.unwrap().path()));
@@ -99,7 +105,8 @@ fn list_tree(path: &Path) -> Vec<String> {
 #[test]
 fn no_write_or_delete_follows_a_symlink() {
     type Operation = fn(&DataDir) -> bool;
-    // The link, its target, an operation, and whether the operation succeeds.
+    // The symlink in the data directory, its target in a directory outside (empty for that
+    // directory itself), an operation, and whether the operation succeeds.
     let cases: &[(&str, &str, Operation, bool)] = &[
         (
             LOCK,

@@ -238,7 +238,7 @@ fn every_container_requests_cpu_and_memory() {
 fn two_installations_share_no_object() {
     let page = Markdown::parse(include_str!("../../docs/applications.md"));
     let patches = page
-        .blocks_in("yaml")
+        .blocks_with_language("yaml")
         .map(|block| &block.code)
         .find(|block| block.contains("ClusterRoleBinding") && block.contains("patches:"))
         .expect("docs/applications.md has the patches");

@@ -189,7 +189,7 @@ fn host_port_is_used_on_the_host_network() {
         7
     );
     assert_eq!(
-        client.rendered()["retry_join"],
+        client.rendered_config()["retry_join"],
         json!([format!("{node}:9301")])
     );
 }

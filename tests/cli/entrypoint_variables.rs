@@ -38,7 +38,7 @@ fn run_warns_about_each_variable_and_applies_none() {
         let mut server = with_variables();
         assert_eq!(server.run_to_exit(options, &agent(&server)), 0);
         assert_eq!(warned_variables(&server), [LOCAL_CONFIG, BIND_INTERFACE]);
-        let written = [server.rendered(), server.json("convene/state.json")];
+        let written = [server.rendered_config(), server.json("convene/state.json")];
         assert!(!json!(written).to_string().contains("s3cret"));
     }
 }

@@ -28,7 +28,7 @@ fn init_is_idempotent() {
     let command = agent(&server);
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     let first = written_files(&server);
-    assert_eq!(server.rendered()["bootstrap_expect"], 1);
+    assert_eq!(server.rendered_config()["bootstrap_expect"], 1);
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     assert_eq!(written_files(&server), first);
 }
@@ -39,7 +39,7 @@ fn leave_settings_are_untouched_outside_kubernetes() {
     let mut server = fake("");
     let command = agent(&server);
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
-    let rendered = server.rendered();
+    let rendered = server.rendered_config();
     for key in [
         "leave_on_terminate",
         "skip_leave_on_interrupt",
@@ -117,7 +117,7 @@ fn empty_server_waits_if_a_flag_would_bootstrap_a_second_cluster() {
         let command = [agent(&server), vec![flag.to_owned()]].concat();
         spawn_init(&mut server, &[&discover], &command);
         server.until_logged("BootstrapForced");
-        assert!(server.rendered().is_null(), "{flag}");
+        assert!(server.rendered_config().is_null(), "{flag}");
     }
 }
 
@@ -162,7 +162,7 @@ fn other_ways_to_set_bootstrap_expect_still_work() {
     ]
     .concat();
     assert_eq!(init(&mut server, &[&discover], &command), 0);
-    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+    assert_eq!(server.rendered_config()["bootstrap_expect"], 0);
 
     let mut alone = fake("");
     alone.in_namespace("demo");
@@ -200,7 +200,7 @@ fn datacenter_in_an_unreadable_file_is_not_guessed() {
     let discover = format!("--discover=static:{}", first.ip);
     assert_eq!(init(&mut server, &[&discover], &command), 0);
     assert_eq!(
-        server.rendered()["retry_join"],
+        server.rendered_config()["retry_join"],
         json!([format!("{}:8301", first.ip)])
     );
 }

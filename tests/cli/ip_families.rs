@@ -29,7 +29,7 @@ fn ipv6_only_client_advertises_its_pod_ip() {
         command.retain(|word| word != "-server");
         command.extend(flag.map(str::to_owned));
         assert_eq!(init(&mut client, &[], &command), 0);
-        let rendered = client.rendered();
+        let rendered = client.rendered_config();
         let found = (&rendered["advertise_addr"], &rendered["bind_addr"]);
         assert_eq!(found, (&advertise, &bind), "{pod_ips} {flag:?}");
     }
@@ -49,7 +49,7 @@ fn server_advertises_its_service_only_in_the_pods_ip_family() {
         server.in_kubernetes(&kubernetes);
         let command = agent(&server);
         assert_eq!(init(&mut server, &[], &command), 0);
-        assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+        assert_eq!(server.rendered_config()["advertise_addr"], json!(server.ip));
         assert_eq!(server.json("convene/state.json")["outlives_pod"], has_ipv4);
         let warnings = server.count_mentioning("ServiceUnreachable", "ipFamilyPolicy");
         assert_eq!(warnings, usize::from(!has_ipv4));
@@ -71,7 +71,7 @@ fn server_with_data_keeps_the_family_of_its_virtual_ips() {
         std::fs::write(server.data.join("raft/raft.db"), "data").unwrap();
         for _ in 0..2 {
             assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
-            assert_eq!(server.rendered()["bind_addr"], bind);
+            assert_eq!(server.rendered_config()["bind_addr"], bind);
         }
     }
 }

@@ -36,7 +36,7 @@ fn member() -> LocalServer {
 fn join_list(server: &mut LocalServer, options: &[&str]) -> Value {
     let command = agent(server);
     assert_eq!(init(server, options, &command), 0);
-    server.rendered()["retry_join"].clone()
+    server.rendered_config()["retry_join"].clone()
 }
 
 fn serf(ip: IpAddr) -> String {
@@ -140,7 +140,7 @@ fn client_keeps_discovered_servers_if_another_source_is_slow() {
     let options = [SELECTOR, "--discover=srv:_serf._tcp.consul.test"];
     assert_eq!(init(&mut client, &options, &command), 0);
     assert_eq!(
-        client.rendered()["retry_join"],
+        client.rendered_config()["retry_join"],
         json!([serf(other), PROVIDER])
     );
 }

@@ -47,7 +47,7 @@ fn full_pipe_blocks_neither_probes_nor_exit() {
         .unwrap();
     // convene logs before it writes this file.
     server.until("the agent's config", || {
-        server.rendered().as_object().map(drop)
+        server.rendered_config().as_object().map(drop)
     });
     let probes = SocketAddr::new(server.ip, port);
     server.until("a probe response", || {

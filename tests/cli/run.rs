@@ -239,7 +239,7 @@ fn server_without_expect_only_joins() {
         7
     );
     server.until_logged("ExpectUnknown");
-    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+    assert_eq!(server.rendered_config()["bootstrap_expect"], 0);
 }
 
 /// The kernel clears the parent-death signal when it executes a binary with file capabilities.

@@ -62,7 +62,7 @@ fn discover_uses_the_agents_retry_join() {
     let command = [agent(&server), vec![format!("-retry-join={other}")]].concat();
     assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
     // The agent joins through the user's own `-retry-join`, so convene adds nothing.
-    assert_eq!(server.rendered()["retry_join"], json!([]));
+    assert_eq!(server.rendered_config()["retry_join"], json!([]));
     let output = server.convene(["discover"]).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(

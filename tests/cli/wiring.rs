@@ -69,7 +69,7 @@ fn only_init_with_the_expect_flag_rejects_a_client() {
     for inherited in ["", "3"] {
         server.set("CONVENE_EXPECT", inherited);
         assert_eq!(init(&mut server, &["--expect=3"], &command), 64);
-        assert!(server.rendered().is_null());
+        assert!(server.rendered_config().is_null());
     }
     assert_eq!(server.count_mentioning("NotAServer", "-server"), 2);
 

@@ -30,7 +30,7 @@ fn probe_joins_servers_that_did_not_discover_each_other() {
         }
     });
     for server in &mut servers {
-        assert_eq!(server.rendered()["retry_join"], json!([PROVIDER]));
+        assert_eq!(server.rendered_config()["retry_join"], json!([PROVIDER]));
         kubernetes.create_or_replace_pod(&server.name, server.ip);
         let rendered = format!("-config-file={}/convene/agent.json", server.data.display());
         let mut agent = Command::new(&consul);

@@ -19,7 +19,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     for job in ["job/preview", "job/restore"] {
         servers.run_block("backups.md", "Restore a backup", job, &[]);
     }
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     assert_eq!(keys(), json!(["a", "whole/"]));
     // The snapshot restores the previous servers' catalog entries, which have the same names but
     // different IDs. Wait until the new servers have replaced them.
@@ -45,7 +45,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     servers.apply("server", json!([]));
     servers.formed(3);
     assert_eq!(keys(), json!(["a", "whole/"]));
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     // The next backup is newer than the restored one, and an older Consul could reject it.
     let (_, newest) = consul_upgrade();
     let version = [("IMAGE", newest.as_str())];

@@ -70,7 +70,7 @@ fn update_by_partition(servers: &TestNamespace, image: &str, update: &str) -> Ve
             voters = servers.wait_for_voters(3);
         }
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);
     voters
 }
@@ -87,7 +87,7 @@ fn update_without_losing_voters(servers: &TestNamespace) {
         apply_release(servers, "CONSUL_CONVENE_IMAGE", "later", 0)
     });
     // The length of write pauses is not checked, because it depends on the CPU limit.
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert_eq!(writes.fewest_voters(), 3);
     assert_eq!(after, before);
     for voter in after {
@@ -130,5 +130,5 @@ fn convene_can_be_added_to_and_removed_from_a_secure_release() {
         ids(&update_by_partition(&servers, "CONSUL_IMAGE", "back")),
         before
     );
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 }

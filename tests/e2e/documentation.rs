@@ -28,7 +28,7 @@ const PATCH_COMPONENTS: [&str; 2] = ["external", "monitoring"];
 /// Returns the YAML examples of a page.
 fn examples(page: &str) -> Vec<Value> {
     Markdown::parse(page)
-        .blocks_in("yaml")
+        .blocks_with_language("yaml")
         .map(|block| serde_saphyr::from_str(&block.code).unwrap())
         .collect()
 }

@@ -54,7 +54,7 @@ fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
     assert_eq!(after[1..], before[1..]);
 
     let writes = servers.under_writes(|| scale_to_one_and_back(servers, &after));
-    writes.assert_kept();
+    writes.assert_none_lost();
 }
 
 /// Applies the output of `convene inject` to the running servers. Returns the voters afterwards.
@@ -63,7 +63,7 @@ fn inject(servers: &TestNamespace) -> Vec<ListedVoter> {
     let (writes, voters) = servers.disturb(3, || {
         servers.sh("convene inject consul.yaml | kubectl apply --warnings-as-errors -f -");
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);
     assert_eq!(ids(&voters), before);
     for voter in &voters {
@@ -77,7 +77,7 @@ fn inject(servers: &TestNamespace) -> Vec<ListedVoter> {
 /// write.
 fn survives_with_full_protection(servers: &TestNamespace, voters: &[ListedVoter]) {
     let (writes, after) = servers.disturb(3, || servers.restart());
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert_eq!(writes.fewest_voters(), 3);
     assert_eq!(after, voters);
 
@@ -89,7 +89,7 @@ fn survives_with_full_protection(servers: &TestNamespace, voters: &[ListedVoter]
         assert_eq!([&after[0], &after[2]], [&before[0], &before[2]]);
         scale_to_one_and_back(servers, &after);
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
 }
 
 fn scale_to_one_and_back(servers: &TestNamespace, node_ids: &[String]) {

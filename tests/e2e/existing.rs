@@ -51,7 +51,7 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
             .run_commands("migrate.md", "Your own StatefulSet")
             .unwrap();
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);
     for (old, new) in before.iter().zip(&after) {
         let service = &servers.get(&format!("service {}", new.name))[0];
@@ -67,9 +67,9 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     });
     // The length of write pauses is not checked. With Consul's default timing, a request can block
     // for 7 s during a leader change.
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert_eq!(writes.fewest_voters(), 3);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 }
 
 #[test]
@@ -92,9 +92,9 @@ fn convene_can_be_removed_from_a_custom_statefulset() {
             .unwrap();
         servers.formed(3);
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     let pods = servers.pods(SERVERS);
     assert!(
         pods.iter()

@@ -83,7 +83,7 @@ fn without_the_kubernetes_api_dns_is_enough() {
 fn with_pod_ips_servers_leave_and_rejoin_one_at_a_time() {
     let (servers, before) = TestNamespace::formed_with(&["pod-ip"]);
     let (writes, after) = servers.disturb(3, || servers.restart());
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert_eq!(writes.fewest_voters(), 2);
     assert_eq!(ids(&after), ids(&before));
     let pods = servers.pods(SERVERS);
@@ -110,7 +110,7 @@ fn rollouts_upgrade_consul() {
     apply(oldest);
     let before = servers.formed(3);
     let versions = || -> BTreeSet<String> {
-        let versions = servers.of_each_agent("/Config/Version");
+        let versions = servers.agent_self_values("/Config/Version");
         versions.iter().map(Value::to_string).collect()
     };
     let mut seen = versions();

@@ -17,7 +17,7 @@ fn helm(servers: &TestNamespace, arguments: &[&str]) -> Result<String, String> {
 /// Returns the Helm values that select the test cluster's images.
 fn images() -> String {
     let image = |value: &str, variable: &str| {
-        let (repository, tag) = kustomize::image(variable);
+        let (repository, tag) = kustomize::image_from_env(variable);
         format!("{value}.repository={repository},{value}.tag={tag}")
     };
     [

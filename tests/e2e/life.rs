@@ -52,7 +52,7 @@ impl Lifecycle {
         let mut defaults: Value =
             serde_saphyr::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
         for (value, variable) in [("conveneImage", "CONVENE_IMAGE"), ("image", "CONSUL_IMAGE")] {
-            let (repository, tag) = kustomize::image(variable);
+            let (repository, tag) = kustomize::image_from_env(variable);
             defaults[value]["repository"] = json!(repository);
             defaults[value]["tag"] = json!(tag);
         }
@@ -70,7 +70,7 @@ impl Lifecycle {
         let started = Instant::now();
         let checked = catch_unwind(AssertUnwindSafe(|| {
             self.run_and_check_writes(allowed, action);
-            self.servers.assert_whole(&self.state);
+            self.servers.assert_whole_state(&self.state);
             let token = self.servers.secret("consul-management-acl", "token");
             self.servers.assert_no_findings(&token.unwrap_or_default());
         }));
@@ -88,7 +88,7 @@ impl Lifecycle {
             return step();
         }
         let writes = self.servers.under_writes(step);
-        writes.assert_kept();
+        writes.assert_none_lost();
         assert!(allowed == Disruption::LongPause || writes.longest_pause() < MAX_PAUSE);
     }
 

@@ -55,6 +55,6 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         }
         servers.formed(3);
         servers.request_any(Method::GET, &key, "");
-        servers.assert_whole(&state);
+        servers.assert_whole_state(&state);
     }
 }

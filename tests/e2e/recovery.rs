@@ -20,7 +20,7 @@ fn secure_cluster(
     let (servers, voters) = TestNamespace::formed_with(components);
     servers.rolled_out("deployment/consul-secure");
     let state = servers.store_whole_state(Acls::On);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     (servers, voters, state)
 }
 
@@ -103,18 +103,18 @@ fn lose_two_disks_and_recover_by_hand(
 fn surviving_server_becomes_leader_after_the_others_lose_their_data() {
     let (servers, before, state) = secure_cluster(&["secure"]);
     let state = state.with_large_value(&servers.agent(before[0].ip));
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     servers.kubectl("delete pvc data-consul-server-1 data-consul-server-2 --wait=false");
     servers.kill(&[1, 2]);
     let after = servers.formed(3);
     assert_eq!(after[0], before[0]);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     let events = servers.get("events --field-selector=reason=DataLost");
     assert!(!events.is_empty());
 
     let token = servers.secret("consul-management-acl", "token").unwrap();
     lose_two_disks_and_recover_by_hand(&servers, &after, &token);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
         "{after:?}"
     );
     servers.request_any(Method::GET, "/v1/kv/after?consistent", "");
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 
     let single_peer = json!([{"id": after[2].id, "address": SocketAddr::new(after[2].ip, 8300)}]);
     let write = format!("echo '{single_peer}' >/consul/data/raft/peers.json");

@@ -35,7 +35,7 @@ fn start(acls: Acls) -> (TestNamespace, WholeState) {
     servers.apply_manifest(MANIFEST);
     servers.formed(3);
     let state = servers.store_whole_state(acls);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     (servers, state)
 }
 
@@ -54,7 +54,7 @@ fn rescue(servers: &TestNamespace, state: &WholeState) {
         .unwrap();
     assert!(rescued.status.success(), "{rescued:?}");
     servers.wait_for_voters(3);
-    servers.assert_whole(state);
+    servers.assert_whole_state(state);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
         servers.request_any(Method::GET, "/v1/kv/?keys&separator=/", ""),
         json!(["whole/"])
     );
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 }
 
 #[test]

@@ -48,8 +48,8 @@ fn cluster_survives_every_kind_of_shutdown() {
     disturb("a rollout", &|| servers.restart()).assert_steady();
     disturb("all Pods deleted", &|| servers.delete(&[0, 1, 2])).assert_steady();
     disturb("a drain", &|| drain(&servers)).assert_steady();
-    disturb("all agents killed", &|| kill_agents(&servers)).assert_kept();
-    disturb("all Pods deleted by force", &|| servers.kill(&[0, 1, 2])).assert_kept();
+    disturb("all agents killed", &|| kill_agents(&servers)).assert_none_lost();
+    disturb("all Pods deleted by force", &|| servers.kill(&[0, 1, 2])).assert_none_lost();
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn changing_replicas_scales_the_cluster() {
             );
         }
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
     let events = servers.get("events --field-selector reason=Left");
     let mut left: Vec<&str> = events
         .iter()

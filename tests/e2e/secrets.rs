@@ -89,7 +89,7 @@ fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
         ));
         servers.rolled_out("deployment/consul-secure");
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
     assert!(!before.0.is_empty() && contents() == before);
     let ip = servers.addresses()[0];
     for name in ["management", "server", "client", "sync", "probe"] {

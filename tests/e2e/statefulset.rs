@@ -9,7 +9,7 @@ const PAGE: &str = "statefulset.md";
 /// Returns the YAML blocks under a heading of the page, with the test cluster's images.
 fn manifests(heading: &str) -> Vec<String> {
     Markdown::parse(include_str!("../../docs/statefulset.md"))
-        .blocks_in("yaml")
+        .blocks_with_language("yaml")
         .filter(|block| block.section == heading)
         .map(|block| {
             block

@@ -14,7 +14,7 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
     delete();
     servers.apply("server", json!([]));
     assert_eq!(servers.formed(3), first);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 
     delete();
     servers.kubectl("delete pvc data-consul-server-0");
@@ -33,7 +33,7 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
     let second = servers.formed(3);
     assert_ne!(second[0].id, first[0].id);
     assert_eq!(second[1..], first[1..]);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 
     delete();
     servers.kubectl("delete pvc --all");

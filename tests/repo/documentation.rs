@@ -223,7 +223,7 @@ fn shell_blocks_are_tested_or_marked_as_examples() {
         .map(|file| fs::read_to_string(file).unwrap())
         .collect();
     for Page { file, markdown } in pages() {
-        for CodeBlock { section, info, .. } in markdown.blocks_in("sh") {
+        for CodeBlock { section, info, .. } in markdown.blocks_with_language("sh") {
             let is_run = info == "sh run" && tests.contains(&format!("\"{section}\""));
             let is_example = if OPERATIONS_PAGES.iter().any(|page| file.ends_with(page)) {
                 info.starts_with("sh example: ")
@@ -244,7 +244,7 @@ fn shell_blocks_are_tested_or_marked_as_examples() {
 #[test]
 fn shell_blocks_are_safe_to_paste() {
     for Page { file, markdown } in pages() {
-        for block in markdown.blocks_in("sh").map(|block| &block.code) {
+        for block in markdown.blocks_with_language("sh").map(|block| &block.code) {
             let recovers = block.contains(" recover ") && block.contains("--yes");
             let waits = ["# before ", "# after ", "# then "]
                 .iter()
@@ -267,7 +267,7 @@ fn shell_blocks_stop_at_the_first_failure() {
         if file.ends_with("runbook.md") || file.ends_with("recovery.md") {
             continue;
         }
-        for block in markdown.blocks_in("sh run").map(|block| &block.code) {
+        for block in markdown.blocks_with_language("sh run").map(|block| &block.code) {
             // bash prints a function with `;` between its commands, and indents nested ones more.
             let script = format!("block() {{\n{block}\n}}; declare -f block");
             let printed = support::command::run(Command::new("bash").args(["-c", &script]));
@@ -356,7 +356,7 @@ fn documented_files_reasons_and_make_targets_exist() {
                 )
             });
         }
-        for block in markdown.blocks_in("yaml").map(|block| &block.code) {
+        for block in markdown.blocks_with_language("yaml").map(|block| &block.code) {
             let examples = serde_saphyr::from_multiple::<Value>(block);
             let examples = examples.unwrap_or_else(|_| panic!("{}: {block}", file.display()));
             // Only examples for the Helm chart have this key.

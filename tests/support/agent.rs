@@ -15,7 +15,8 @@ static CLIENT: LazyLock<Client> = LazyLock::new(|| {
     Client::builder()
         .no_proxy()
         .tls_certs_only([])
-        // Each test has its own CA, and no certificate includes a Pod IP.
+        // Skip verification, because each test has its own CA, and no certificate includes a Pod
+        // IP.
         .tls_danger_accept_invalid_certs(true)
         .pool_max_idle_per_host(0)
         .build()
@@ -31,7 +32,8 @@ pub struct AgentApi {
     pub timeout: Duration,
 }
 
-/// An ACL token that remembers whether it was rejected. The default is the empty token.
+/// An ACL token shared by several clients. It records whether an agent has rejected it, so that the
+/// caller can load a new one. The default is the empty token.
 #[derive(Debug, Default)]
 pub struct SharedToken {
     secret: String,
@@ -117,7 +119,8 @@ impl AgentApi {
 
     /// Whether this server's local state contains the KV entry.
     pub fn has(&self, key: &str) -> bool {
-        // An agent that has not heard from a leader yet forwards even stale reads.
+        // Require a known leader, because an agent that has not heard from one yet forwards even
+        // stale reads instead of serving them locally.
         self.leader().is_some() && self.get(&format!("/v1/kv/{key}?stale")).is_some()
     }
 
@@ -129,13 +132,13 @@ impl AgentApi {
 
     /// Returns the voters in the leader's Raft configuration, sorted by name.
     pub fn voters(&self) -> Option<Vec<ListedVoter>> {
-        voters(&self.get("/v1/operator/raft/configuration")?)
+        parse_voters(&self.get("/v1/operator/raft/configuration")?)
     }
 
     /// Returns the voters in this server's local Raft configuration, or `None` if it has not joined
     /// a cluster.
-    pub fn own_voters(&self) -> Option<Vec<ListedVoter>> {
-        voters(&self.get("/v1/operator/raft/configuration?stale")?)
+    pub fn local_voters(&self) -> Option<Vec<ListedVoter>> {
+        parse_voters(&self.get("/v1/operator/raft/configuration?stale")?)
     }
 
     /// Waits until this server has applied everything that was committed before this call.
@@ -161,7 +164,7 @@ impl AgentApi {
     }
 }
 
-fn voters(configuration: &Value) -> Option<Vec<ListedVoter>> {
+fn parse_voters(configuration: &Value) -> Option<Vec<ListedVoter>> {
     let voter = |server: &Value| {
         let address: SocketAddr = server["Address"].as_str()?.parse().ok()?;
         Some(ListedVoter {

@@ -1,7 +1,7 @@
 //! Configuration, cluster setups and statistics shared by the benchmarks and `make chaos`.
 
 pub mod locks;
-pub mod sides;
+pub mod setups;
 
 use crate::command::variable;
 use std::fmt::{self, Debug};
@@ -37,7 +37,7 @@ impl fmt::Display for Spread {
 
 /// Prints the versions, the date, the load average and the missed targets. Returns a failure exit
 /// code if any target was missed.
-pub fn conclude(missed: &[String]) -> ExitCode {
+pub fn conclude(missed_targets: &[String]) -> ExitCode {
     let load = std::fs::read_to_string("/proc/loadavg").unwrap();
     println!(
         "\nconvene {}, {}, {}, load {}",
@@ -46,12 +46,12 @@ pub fn conclude(missed: &[String]) -> ExitCode {
         humantime::format_rfc3339_seconds(SystemTime::now()),
         load.split(' ').nth(1).unwrap()
     );
-    if missed.is_empty() {
+    if missed_targets.is_empty() {
         println!("\nAll targets were met.");
         return ExitCode::SUCCESS;
     }
     println!("\nMissed:");
-    for target in missed {
+    for target in missed_targets {
         println!("- {target}");
     }
     ExitCode::FAILURE
@@ -67,10 +67,10 @@ pub fn setting<T: FromStr<Err: Debug>>(name: &str, default: T) -> T {
 
 /// Parses an environment variable as a comma-separated subset of `all`. Defaults to all of them.
 pub fn choose(variable: &str, all: &[&'static str]) -> Vec<&'static str> {
-    let known = |name: &str| {
-        let found = all.iter().find(|known| **known == name.trim());
-        *found.unwrap_or_else(|| panic!("{variable}: {name:?} is not one of {}", all.join(",")))
+    let look_up = |name: &str| {
+        let option = all.iter().find(|option| **option == name.trim());
+        *option.unwrap_or_else(|| panic!("{variable}: {name:?} is not one of {}", all.join(",")))
     };
-    let chosen = setting(variable, all.join(","));
-    chosen.split(',').map(known).collect()
+    let list = setting(variable, all.join(","));
+    list.split(',').map(look_up).collect()
 }

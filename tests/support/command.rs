@@ -10,8 +10,8 @@ pub fn repository() -> &'static Path {
     this_crate.ancestors().nth(2).unwrap()
 }
 
-/// Returns the convene binary that Cargo built for this test or bench, which itself runs from
-/// `debug/deps`.
+/// Returns the convene binary that Cargo built for this test or bench. The test's own executable is
+/// in `debug/deps`, so convene is one directory above it.
 pub fn convene() -> PathBuf {
     let this_program = std::env::current_exe().unwrap();
     this_program.ancestors().nth(2).unwrap().join("convene")
@@ -32,7 +32,7 @@ pub fn consul_binary() -> PathBuf {
     PATH.as_ref().unwrap().trim().into()
 }
 
-/// Returns one of the variables that `tests/e2e/images` prints, such as `CONSUL_IMAGE`.
+/// Returns one of the environment variables that `tests/e2e/images` prints, such as `CONSUL_IMAGE`.
 #[track_caller]
 pub fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set: see tests/e2e/images"))

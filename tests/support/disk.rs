@@ -42,26 +42,27 @@ impl LoopDisk {
 
     /// Blocks all writes to the disk.
     pub fn freeze(&self) -> io::Result<Frozen> {
-        self.check_device()?;
-        // The file descriptor keeps the file system reachable even after it has been unmounted.
+        self.require_loop_mount()?;
+        // The script thaws the disk when its stdin closes or the timeout expires. File descriptor 3
+        // keeps the file system reachable even after it has been unmounted.
         let script = r#"exec 3<"$1" && timeout "$2" cat; fsfreeze --unfreeze /proc/self/fd/3"#;
-        let thaw = Command::new("sh")
+        let thaw_process = Command::new("sh")
             .args(["-c", script, "sh"])
             .arg(&self.path)
             .arg(THAW_AFTER_S)
             .stdin(Stdio::piped())
             .process_group(0)
             .spawn()?;
-        let frozen = Frozen(thaw);
+        let frozen = Frozen(thaw_process);
         run(Command::new("fsfreeze").arg("--freeze").arg(&self.path))?;
         Ok(frozen)
     }
 
     /// Fills the disk until only `free` bytes remain.
     pub fn fill(&self, free: u64) -> io::Result<()> {
-        self.check_device()?;
-        let found = statvfs(&self.path)?;
-        let size = (found.blocks_available() * found.fragment_size()).saturating_sub(free);
+        self.require_loop_mount()?;
+        let stats = statvfs(&self.path)?;
+        let size = (stats.blocks_available() * stats.fragment_size()).saturating_sub(free);
         File::create(self.path.join(FILLER_FILE))?;
         run(Command::new("fallocate")
             .arg(format!("--length={size}"))
@@ -75,7 +76,7 @@ impl LoopDisk {
 
     /// Fails unless the disk is still mounted, so that a test never freezes or fills the host's
     /// disk.
-    fn check_device(&self) -> io::Result<()> {
+    fn require_loop_mount(&self) -> io::Result<()> {
         let device = fs::metadata(&self.path)?.dev();
         if nix::sys::stat::major(device) == LOOP_MAJOR
             && device != fs::metadata(self.path.join(".."))?.dev()

@@ -18,8 +18,8 @@ pub fn serve_names(names: &[(&str, &[IpAddr])]) -> SocketAddr {
     let address = socket.local_addr().unwrap();
     std::thread::spawn(move || {
         let mut query = [0; 512];
-        while let Ok((length, from)) = socket.recv_from(&mut query) {
-            let _ = socket.send_to(&response(&query[..length], &names), from);
+        while let Ok((length, client)) = socket.recv_from(&mut query) {
+            let _ = socket.send_to(&response(&query[..length], &names), client);
         }
     });
     address
@@ -27,14 +27,14 @@ pub fn serve_names(names: &[(&str, &[IpAddr])]) -> SocketAddr {
 
 /// Builds the response to a query (RFC 1035).
 fn response(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
-    let (mut labels, mut at) = (Vec::new(), HEADER_LENGTH);
-    while query[at] != 0 {
-        let end = at + 1 + usize::from(query[at]);
-        labels.push(String::from_utf8_lossy(&query[at + 1..end]).to_lowercase());
-        at = end;
+    let (mut labels, mut offset) = (Vec::new(), HEADER_LENGTH);
+    while query[offset] != 0 {
+        let end = offset + 1 + usize::from(query[offset]);
+        labels.push(String::from_utf8_lossy(&query[offset + 1..end]).to_lowercase());
+        offset = end;
     }
     // Keep the header and the question, which ends with its type and class.
-    let mut response = query[..at + 5].to_vec();
+    let mut response = query[..offset + 5].to_vec();
     // Set the "response" and "recursion available" flags, and zero the record counts.
     (response[2], response[3]) = (response[2] | 0x80, 0x80);
     response[6..HEADER_LENGTH].fill(0);
@@ -44,7 +44,7 @@ fn response(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
     };
     for address in addresses {
         if let IpAddr::V4(address) = address
-            && query[at + 1..at + 3] == TYPE_A
+            && query[offset + 1..offset + 3] == TYPE_A
         {
             // Byte 7 is the low byte of the answer count.
             response[7] += 1;

@@ -42,7 +42,7 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
     let mut reader = BufReader::new(stream);
     let mut request_line = String::new();
     reader.read_line(&mut request_line)?;
-    let mut length = 0;
+    let mut content_length = 0;
     loop {
         let mut line = String::new();
         // An empty line (just CRLF) terminates the headers.
@@ -50,10 +50,10 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
             break;
         }
         if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
-            length = value.trim().parse().unwrap_or(0);
+            content_length = value.trim().parse().unwrap_or(0);
         }
     }
-    let mut body = vec![0; length];
+    let mut body = vec![0; content_length];
     reader.read_exact(&mut body)?;
     let mut words = request_line.split(' ').map(str::to_owned);
     let (method, target) = (

@@ -33,21 +33,21 @@ struct MockObjects {
     /// Injected failures: method, resource prefix and status code.
     failures: Vec<(&'static str, &'static str, u16)>,
     /// How many requests have hit an injected failure.
-    failed: usize,
+    failed_requests: usize,
     /// How many SelfSubjectAccessReviews have been received.
     access_reviews: usize,
     /// The only resource attributes that an access review allows.
-    allowed: Value,
+    allowed_attributes: Value,
 }
 
 impl Kubernetes {
     /// Starts an API server without objects.
     pub fn start(address: SocketAddr) -> Self {
-        let this = Self {
+        let api = Self {
             address,
             store: Arc::default(),
         };
-        this.serve_with_handler(address, |api, request| Some(api.handle(request)))
+        api.serve_with_handler(address, |api, request| Some(api.handle(request)))
     }
 
     /// Serves the same objects at `address` through `handler`, which can observe, modify or
@@ -91,7 +91,8 @@ impl Kubernetes {
         json!({"current-context": "test", "clusters": [cluster], "contexts": [context], "users": [user]}).to_string()
     }
 
-    /// Applies a merge patch to an object, or creates the object.
+    /// Applies a merge patch to an object, or creates the object. `name` includes the resource, as
+    /// in `pods/consul-server-0`.
     pub fn apply(&self, name: &str, change: Value) {
         self.lock().change(name, &change);
     }
@@ -133,7 +134,7 @@ impl Kubernetes {
 
     /// Makes access reviews for these resource attributes succeed.
     pub fn allow(&self, attributes: &Value) {
-        self.lock().allowed = attributes.clone();
+        self.lock().allowed_attributes = attributes.clone();
     }
 
     pub fn access_reviews(&self) -> usize {
@@ -142,10 +143,11 @@ impl Kubernetes {
 
     /// Returns how many requests have hit an injected failure.
     pub fn failed_request_count(&self) -> usize {
-        self.lock().failed
+        self.lock().failed_requests
     }
 
-    /// Creates a new PVC for a StatefulSet's server, mounted at `data`.
+    /// Creates a PVC with a new UID for a StatefulSet's server, and mounts it at `data` in the
+    /// StatefulSet's Pod template.
     pub fn create_pvc(&self, server: &str, data: &Path) {
         let path = format!("statefulsets/{}", server.rsplit_once('-').unwrap().0);
         let container = &self.get(&path)["spec"]["template"]["spec"]["containers"][0];
@@ -154,11 +156,12 @@ impl Kubernetes {
             .cloned()
             .unwrap_or_default();
         mounts.push(json!({"name": "data", "mountPath": data}));
-        let pods = json!({"spec": {"containers": [{"name": "consul", "volumeMounts": mounts}]}});
-        let templates = json!([{"metadata": {"name": "data"}}]);
+        let pod_template =
+            json!({"spec": {"containers": [{"name": "consul", "volumeMounts": mounts}]}});
+        let claim_templates = json!([{"metadata": {"name": "data"}}]);
         self.apply(
             &path,
-            json!({"spec": {"template": pods, "volumeClaimTemplates": templates}}),
+            json!({"spec": {"template": pod_template, "volumeClaimTemplates": claim_templates}}),
         );
         let uid = self.lock().version.to_string();
         self.apply(
@@ -229,16 +232,16 @@ impl MockObjects {
         if request.path.ends_with("/selfsubjectaccessreviews") {
             self.access_reviews += 1;
             let review: Value = serde_json::from_str(&request.body).unwrap();
-            let allowed = review["spec"]["resourceAttributes"] == self.allowed;
+            let allowed = review["spec"]["resourceAttributes"] == self.allowed_attributes;
             return (201, json!({"status": {"allowed": allowed}}));
         }
         // Paths: /api/v1/namespaces/demo/pods/NAME,
         // /apis/apps/v1/namespaces/demo/statefulsets/NAME, and /api/v1/pods for all namespaces.
-        let in_namespace = request
+        let namespaced_name = request
             .path
             .split_once(&format!("/namespaces/{NAMESPACE}/"))
             .map(|(_, name)| name);
-        let name = in_namespace
+        let name = namespaced_name
             .or(request.path.strip_prefix("/api/v1/"))
             .unwrap_or_default();
         let failure = self
@@ -246,18 +249,18 @@ impl MockObjects {
             .iter()
             .find(|(method, resource, _)| *method == request.method && name.starts_with(resource));
         if let Some((_, _, status)) = failure {
-            self.failed += 1;
+            self.failed_requests += 1;
             return match status {
                 403 => error_status(403, "Forbidden"),
                 _ => error_status(*status, "InternalError"),
             };
         }
-        if let Some((_, after)) = request
+        if let Some((_, rest)) = request
             .query
             .split_once("watch=true")
             .and(request.query.split_once("resourceVersion="))
         {
-            let version = after.split('&').next().unwrap().parse().unwrap();
+            let version = rest.split('&').next().unwrap().parse().unwrap();
             return (200, self.next_event(name, version, &request.query));
         }
         let mut body: Value = serde_json::from_str(&request.body).unwrap_or_default();
@@ -318,8 +321,8 @@ impl MockObjects {
                 .parse::<u64>()
                 .ok()
         };
-        let is_next = |(changed, event): &&(String, Value)| {
-            changed == resource
+        let is_next = |(event_resource, event): &&(String, Value)| {
+            event_resource == resource
                 && version(event) > Some(after)
                 && is_selected(&event["object"], query)
         };
@@ -336,21 +339,22 @@ impl MockObjects {
     /// Adds the existing conditions that a status patch omits, as a strategic merge patch would
     /// keep them.
     fn keep_conditions(&self, name: &str, change: &mut Value) {
-        let Some(new) = change["status"]["conditions"].as_array_mut() else {
+        let Some(patched) = change["status"]["conditions"].as_array_mut() else {
             return;
         };
-        let old = self
+        let existing = self
             .objects
             .get(name)
             .and_then(|object| object["status"]["conditions"].as_array());
-        let names: Vec<Value> = new
+        let patched_types: Vec<Value> = patched
             .iter()
             .map(|condition| condition["type"].clone())
             .collect();
-        new.extend(
-            old.into_iter()
+        patched.extend(
+            existing
+                .into_iter()
                 .flatten()
-                .filter(|condition| !names.contains(&condition["type"]))
+                .filter(|condition| !patched_types.contains(&condition["type"]))
                 .cloned(),
         );
     }
@@ -394,7 +398,7 @@ fn is_selected(object: &Value, query: &str) -> bool {
     let node = object["spec"]["nodeName"].as_str().unwrap_or_default();
     query
         .split_once("spec.nodeName%3D")
-        .is_none_or(|(_, after)| after.split(['%', '&']).next() == Some(node))
+        .is_none_or(|(_, rest)| rest.split(['%', '&']).next() == Some(node))
 }
 
 fn error_status(code: u16, reason: &str) -> (u16, Value) {

@@ -1,6 +1,6 @@
 //! Writes kustomizations for the manifests of this repository.
 
-use crate::command::{repository, variable};
+use crate::command::{self, repository};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
@@ -14,8 +14,8 @@ pub fn relative(from: &Path, path: &str) -> String {
 }
 
 /// Splits the image in an environment variable such as `CONSUL_IMAGE` into repository and tag.
-pub fn image(name: &str) -> (String, String) {
-    let image = variable(name);
+pub fn image_from_env(variable: &str) -> (String, String) {
+    let image = command::variable(variable);
     let (repository, tag) = image.rsplit_once(':').unwrap();
     (repository.to_owned(), tag.to_owned())
 }
@@ -34,8 +34,8 @@ pub fn write(
         .map(|name| relative(directory, &format!("deploy/components/{name}")))
         .collect();
     let images = [
-        ("convene", image("CONVENE_IMAGE")),
-        ("hashicorp/consul", image("CONSUL_IMAGE")),
+        ("convene", image_from_env("CONVENE_IMAGE")),
+        ("hashicorp/consul", image_from_env("CONSUL_IMAGE")),
     ]
     .map(|(name, (new_name, tag))| json!({"name": name, "newName": new_name, "newTag": tag}));
     let kustomization = json!({

@@ -59,7 +59,7 @@ impl Markdown {
     }
 
     /// Returns the code blocks whose info string starts with `language`.
-    pub fn blocks_in(&self, language: &str) -> impl Iterator<Item = &CodeBlock> {
+    pub fn blocks_with_language(&self, language: &str) -> impl Iterator<Item = &CodeBlock> {
         self.blocks
             .iter()
             .filter(move |block| block.info.starts_with(language))

@@ -148,29 +148,29 @@ impl TestNamespace {
     pub fn get(&self, what: &str) -> Vec<Value> {
         let arguments = format!("get {what} -o json");
         let arguments: Vec<&str> = arguments.split_whitespace().collect();
-        let found = self.retry(what, || {
-            let found = self.try_kubectl(&arguments);
+        let output = self.retry(what, || {
+            let result = self.try_kubectl(&arguments);
             assert!(
-                !matches!(&found, Err(error) if error.contains("NotFound")),
-                "{found:?}"
+                !matches!(&result, Err(error) if error.contains("NotFound")),
+                "{result:?}"
             );
-            found
+            result
         });
-        let found: Value = serde_json::from_str(&found).unwrap();
-        found["items"]
+        let response: Value = serde_json::from_str(&output).unwrap();
+        response["items"]
             .as_array()
             .cloned()
-            .unwrap_or_else(|| vec![found])
+            .unwrap_or_else(|| vec![response])
     }
 
     /// Lists objects by label through the API client. Spawning `kubectl` for every poll would
     /// dominate the tests' CPU time.
     #[track_caller]
     fn list<K: Object>(&self, labels: &str) -> Vec<Value> {
-        let found = self.until("the Kubernetes API", || {
+        let objects = self.until("the Kubernetes API", || {
             self.runtime.block_on(self.kube.list::<K>(labels, "")).ok()
         });
-        found.iter().map(|object| json!(object)).collect()
+        objects.iter().map(|object| json!(object)).collect()
     }
 
     /// Returns a value of a Secret, or `None` if there is no such Secret or key.
@@ -222,19 +222,19 @@ impl TestNamespace {
     /// Applies a YAML manifest after substituting the placeholder `CONSUL_IMAGE`.
     #[track_caller]
     pub fn apply_manifest(&self, manifest: &str) {
-        self.with_manifest("apply", manifest);
+        self.kubectl_with_manifest("apply", manifest);
     }
 
     /// Deletes a manifest's objects but keeps the PVCs. Waits until the server Pods are gone,
     /// because a new StatefulSet that finds an old Pod can back off for minutes.
     #[track_caller]
     pub fn delete_manifest(&self, manifest: &str) {
-        self.with_manifest("delete", manifest);
+        self.kubectl_with_manifest("delete", manifest);
         self.formed(0);
     }
 
     #[track_caller]
-    fn with_manifest(&self, command: &str, manifest: &str) {
+    fn kubectl_with_manifest(&self, command: &str, manifest: &str) {
         let manifest = manifest.replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"));
         let file = self.write("manifest.yaml", &manifest);
         self.kubectl(&format!("{command} -f {file}"));
@@ -292,7 +292,7 @@ impl TestNamespace {
     #[track_caller]
     pub fn until<T>(&self, what: &str, find: impl FnMut() -> Option<T>) -> T {
         match within(self.deadline, self.poll, find) {
-            Some(found) => found,
+            Some(value) => value,
             None => panic!("timed out after {:?} waiting for: {what}", self.deadline),
         }
     }
@@ -308,7 +308,8 @@ impl TestNamespace {
         let mut text = self.kubectl("get events -o yaml");
         for pod in self.pods("") {
             let name = pod["metadata"]["name"].as_str().unwrap();
-            // A container that has not started must not hide the logs of those before it.
+            // Without `--ignore-errors`, a container that has not started would hide the logs of
+            // the Pod's other containers.
             let logs = [
                 "logs",
                 name,
@@ -341,13 +342,14 @@ impl Drop for TestNamespace {
 
 /// Returns the IP of a Pod or Service in the family that convene prefers: IPv4 if available.
 pub fn address(object: &Value) -> Option<IpAddr> {
+    // `IpAddr` sorts IPv4 before IPv6.
     addresses(object).into_iter().min()
 }
 
 /// Returns the IPs of a Pod or Service, one per IP family.
 pub fn addresses(object: &Value) -> Vec<IpAddr> {
-    let of_pod = items(&object["status"]["podIPs"]).map(|entry| &entry["ip"]);
-    of_pod
+    let pod_ips = items(&object["status"]["podIPs"]).map(|entry| &entry["ip"]);
+    pod_ips
         .chain(items(&object["spec"]["clusterIPs"]))
         .filter_map(|ip| ip.as_str()?.parse().ok())
         .collect()
@@ -365,8 +367,8 @@ pub fn is_ready(pod: &Value) -> bool {
     ready && pod["metadata"]["deletionTimestamp"].is_null()
 }
 
-/// Returns the old and the new image of the last upgrade in `CONSUL_UPGRADES`. The `secure`
-/// component needs Consul 1.17, so an older image is replaced by the new one.
+/// Returns the old and the new image of the last upgrade in `CONSUL_UPGRADES`. If the old image
+/// predates Consul 1.17, which the `secure` component needs, returns the new image for both.
 pub fn consul_upgrade() -> (String, String) {
     let images = variable("CONSUL_UPGRADES");
     let mut images = images.rsplit(' ');

@@ -54,8 +54,8 @@ pub fn serve_peer_until(
 pub fn serve_peer_recording(ip: IpAddr, responses: Value) -> Receiver<String> {
     let (sender, calls) = channel();
     accept(SocketAddr::new(ip, 8300), move |stream| {
-        let _ = handle_connection(stream, &responses, |call| {
-            drop(sender.send(call.to_owned()))
+        let _ = handle_connection(stream, &responses, |method| {
+            drop(sender.send(method.to_owned()))
         });
     });
     calls
@@ -76,15 +76,15 @@ fn handle_connection(
         let call: Value = call;
         let method = call["ServiceMethod"].as_str().unwrap();
         on_call(method);
-        let found = response_for(method, responses);
-        let error = if found.is_none() {
+        let response = response_for(method, responses);
+        let error = if response.is_none() {
             "Permission denied"
         } else {
             ""
         };
         let header =
             json!({"ServiceMethod": call["ServiceMethod"], "Seq": call["Seq"], "Error": error});
-        for value in [header, found.unwrap_or_default()] {
+        for value in [header, response.unwrap_or_default()] {
             stream.write_all(&rmp_serde::to_vec_named(&value).unwrap())?;
         }
     }
@@ -95,14 +95,14 @@ fn handle_connection(
 /// from the Raft stats in `/v1/agent/self`.
 fn response_for(method: &str, responses: &Value) -> Option<Value> {
     if method == "Status.RaftStats" && responses.get(method).is_none() {
-        let number = |name: &str| {
+        let raft_stat = |name: &str| {
             responses["/v1/agent/self"]["Stats"]["raft"][name]
                 .as_str()?
                 .parse::<u64>()
                 .ok()
         };
         return Some(
-            json!({"LastTerm": number("last_log_term")?, "LastIndex": number("last_log_index")?}),
+            json!({"LastTerm": raft_stat("last_log_term")?, "LastIndex": raft_stat("last_log_index")?}),
         );
     }
     let path = HTTP_PATHS.iter().find(|(name, _)| *name == method);

@@ -34,6 +34,7 @@ const NETWORKS: u16 = 8;
 
 /// Returns a loopback address that no other test uses, even in another process.
 pub fn new_ip() -> IpAddr {
+    // The process ID selects the networks, and a counter selects the address within them.
     static LAST: AtomicU16 = AtomicU16::new(0);
     let number = LAST.fetch_add(1, Ordering::Relaxed);
     assert!(
@@ -94,9 +95,9 @@ impl LocalServer {
 
     /// Simulates a Pod that can reach neither the Kubernetes API nor DNS.
     pub fn in_namespace(&mut self, namespace: &str) -> &mut Self {
-        let unreachable = format!("{}:53", self.ip);
+        let unreachable_nameserver = format!("{}:53", self.ip);
         self.set("POD_NAMESPACE", namespace)
-            .set("CONVENE_NAMESERVER", &unreachable)
+            .set("CONVENE_NAMESERVER", &unreachable_nameserver)
     }
 
     /// Simulates a Pod that uses this mock API server.
@@ -215,12 +216,12 @@ impl LocalServer {
     /// Kills convene and its agent, like a power loss.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            let all = descendants(Pid::from_raw(process.id().cast_signed()));
-            all.iter().for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
+            let pids = descendants(Pid::from_raw(process.id().cast_signed()));
+            pids.iter().for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
             process.wait().unwrap();
             // The agent's ports are not released until its last thread has exited.
             until("all processes to exit", || {
-                all.iter().all(|pid| has_exited(*pid)).then_some(())
+                pids.iter().all(|pid| has_exited(*pid)).then_some(())
             });
         }
     }
@@ -312,7 +313,7 @@ impl LocalServer {
     }
 
     /// Reads the configuration that convene wrote for the agent.
-    pub fn rendered(&self) -> Value {
+    pub fn rendered_config(&self) -> Value {
         self.json("convene/agent.json")
     }
 

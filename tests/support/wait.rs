@@ -12,8 +12,8 @@ pub const DEADLINE: Duration = Duration::from_secs(300);
 /// Polls `find` every 20 ms until it returns a value. Panics after [`DEADLINE`].
 #[track_caller]
 pub fn until<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
-    let found = within(DEADLINE, Duration::from_millis(20), find);
-    found.unwrap_or_else(|| panic!("timed out after {DEADLINE:?} waiting for: {what}"))
+    let result = within(DEADLINE, Duration::from_millis(20), find);
+    result.unwrap_or_else(|| panic!("timed out after {DEADLINE:?} waiting for: {what}"))
 }
 
 /// Polls `find` until it returns a value or `limit` has elapsed.
@@ -24,9 +24,9 @@ pub fn within<T>(
 ) -> Option<T> {
     let started = Instant::now();
     loop {
-        let found = find();
-        if found.is_some() || started.elapsed() > limit {
-            return found;
+        let result = find();
+        if result.is_some() || started.elapsed() > limit {
+            return result;
         }
         thread::sleep(interval);
     }
@@ -41,7 +41,7 @@ pub fn repeat_during<T>(
 ) -> T {
     thread::scope(|scope| {
         // The sender is dropped when `work` returns or panics, which stops the thread.
-        let (_working, done) = mpsc::channel::<()>();
+        let (_sender, done) = mpsc::channel::<()>();
         scope.spawn(move || {
             loop {
                 let started = Instant::now();

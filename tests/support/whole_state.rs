@@ -52,12 +52,14 @@ impl WholeState {
     fn store_kinds(self, kinds: Vec<ObjectKind>, agent: &AgentApi) -> Option<Self> {
         let mut stored = self.0;
         for mut kind in kinds {
+            // The lock's path ends in `?acquire=`, and needs the ID of the session stored before
+            // it.
             if kind.name == "lock" {
                 let (_, sessions) = stored.iter().find(|(kind, _)| kind.name == "session")?;
                 kind.write_path += sessions[0]["ID"].as_str()?;
             }
             let path = format!("{}?consistent", kind.read_path);
-            let read = || agent.get(&path).filter(|found| *found != json!([]));
+            let read = || agent.get(&path).filter(|response| *response != json!([]));
             if read().is_none() {
                 agent.request_json(
                     kind.method.clone(),
@@ -77,60 +79,65 @@ impl WholeState {
         for agent in agents {
             agent.catch_up();
             // Retry once, because a request can time out on a busy machine.
-            if !self.missing(agent).is_empty() {
-                assert_eq!(self.missing(agent), [""; 0], "{}", agent.address);
+            if !self.missing_kinds(agent).is_empty() {
+                assert_eq!(self.missing_kinds(agent), [""; 0], "{}", agent.address);
             }
         }
     }
 
     /// Returns the kinds that are missing or differ in one server's local state.
-    fn missing(&self, agent: &AgentApi) -> Vec<&'static str> {
-        let mut missing = Vec::new();
+    fn missing_kinds(&self, agent: &AgentApi) -> Vec<&'static str> {
+        let mut missing_kinds = Vec::new();
         for (kind, stored) in &self.0 {
-            let found = agent.get(&format!("{}?stale", kind.read_path));
-            if !found.is_some_and(|found| contains(&found, stored)) {
-                missing.push(kind.name);
+            let actual = agent.get(&format!("{}?stale", kind.read_path));
+            if !actual.is_some_and(|actual| contains(&actual, stored)) {
+                missing_kinds.push(kind.name);
             }
         }
-        missing
+        missing_kinds
     }
 }
 
-/// Whether `found` is a superset of `stored`. Hashes are ignored, because they change if a newer
+/// Whether `actual` is a superset of `stored`. Hashes are ignored, because they change if a newer
 /// Consul adds fields. Raft indexes are ignored, because a manually restored entry gets new ones.
-fn contains(found: &Value, stored: &Value) -> bool {
-    match (found, stored) {
-        (Value::Object(found), Value::Object(stored)) => stored
+fn contains(actual: &Value, stored: &Value) -> bool {
+    match (actual, stored) {
+        (Value::Object(actual), Value::Object(stored)) => stored
             .iter()
             .filter(|(key, _)| !["Hash", "CreateIndex", "ModifyIndex"].contains(&key.as_str()))
-            .all(|(key, stored)| found.get(key).is_some_and(|found| contains(found, stored))),
-        (Value::Array(found), Value::Array(stored)) => {
-            found.len() == stored.len() && found.iter().zip(stored).all(|(a, b)| contains(a, b))
+            .all(|(key, stored)| {
+                actual
+                    .get(key)
+                    .is_some_and(|actual| contains(actual, stored))
+            }),
+        (Value::Array(actual), Value::Array(stored)) => {
+            actual.len() == stored.len() && actual.iter().zip(stored).all(|(a, b)| contains(a, b))
         }
-        _ => found == stored,
+        _ => actual == stored,
     }
 }
 
 /// Returns all kinds in dependency order.
 fn kinds(acls: Acls) -> Vec<ObjectKind> {
-    let all = [catalog(), config_entry_kinds(), other_kinds()].concat();
+    let all = [catalog_kinds(), config_entry_kinds(), other_kinds()].concat();
     match acls {
         Acls::Off => all,
         Acls::On => [all, acl_kinds()].concat(),
     }
 }
 
-fn put(name: &'static str, write: &str, body: Value, read: &str) -> ObjectKind {
+/// Returns a kind that is written with PUT. Both paths are relative to `/v1/`.
+fn put(name: &'static str, write_path: &str, body: Value, read_path: &str) -> ObjectKind {
     ObjectKind {
         name,
         method: Method::PUT,
-        write_path: format!("/v1/{write}"),
+        write_path: format!("/v1/{write_path}"),
         body,
-        read_path: format!("/v1/{read}"),
+        read_path: format!("/v1/{read_path}"),
     }
 }
 
-fn catalog() -> Vec<ObjectKind> {
+fn catalog_kinds() -> Vec<ObjectKind> {
     let register = |name, key: &str, object: Value, read: &str| {
         let body = json!({"Node": NODE, "Address": "192.0.2.1", key: object});
         put(name, "catalog/register", body, read)

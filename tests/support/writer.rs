@@ -20,7 +20,7 @@ const PREFIX: &str = "writes/";
 
 /// Writes KV entries at a fixed interval and records the outcomes.
 pub struct Writer {
-    every: Duration,
+    interval: Duration,
     writes: Mutex<Writes>,
 }
 
@@ -28,7 +28,7 @@ pub struct Writer {
 #[derive(Clone)]
 pub struct Writes {
     /// When the last disruption started and ended.
-    pub begun: Instant,
+    pub start: Instant,
     pub end: Instant,
     /// Each acknowledged key, with the time of the response.
     pub acknowledged: Vec<(Instant, String)>,
@@ -41,9 +41,9 @@ pub struct Writes {
 }
 
 impl Writer {
-    pub fn new(every: Duration) -> Self {
+    pub fn new(interval: Duration) -> Self {
         Self {
-            every,
+            interval,
             writes: Mutex::default(),
         }
     }
@@ -58,44 +58,48 @@ impl Writer {
         agents: impl Fn() -> Vec<AgentApi> + Sync,
         disturb: impl FnOnce() -> T,
     ) -> T {
-        let agent = |turn: usize| {
+        let agent_for_turn = |turn: usize| {
             let agents = agents();
             agents.get(turn.checked_rem(agents.len())?).cloned()
         };
-        self.writes().begun = Instant::now();
-        let (mut writes, mut counts) = (0.., 0..);
-        let count = || {
-            if let Some(agent) = counts.next().and_then(agent) {
-                self.count_voters(&agent);
+        self.writes().start = Instant::now();
+        let (mut write_turns, mut sample_turns) = (0.., 0..);
+        let sample_voters = || {
+            if let Some(agent) = sample_turns.next().and_then(agent_for_turn) {
+                self.record_voter_count(&agent);
             }
         };
         thread::scope(|scope| {
             let write = || {
-                let agent = writes.next().and_then(agent);
+                let agent = write_turns.next().and_then(agent_for_turn);
                 scope.spawn(|| self.write(agent));
             };
-            repeat_during(self.every * WRITES_PER_VOTER_SAMPLE, count, || {
-                repeat_during(self.every, write, || {
-                    let result = disturb();
-                    self.writes().end = Instant::now();
-                    result
-                })
-            })
+            repeat_during(
+                self.interval * WRITES_PER_VOTER_SAMPLE,
+                sample_voters,
+                || {
+                    repeat_during(self.interval, write, || {
+                        let result = disturb();
+                        self.writes().end = Instant::now();
+                        result
+                    })
+                },
+            )
         })
     }
 
     fn write(&self, agent: Option<AgentApi>) {
-        let (begun, key) = (Instant::now(), format!("{PREFIX}{}", new_number()));
+        let (start, key) = (Instant::now(), format!("{PREFIX}{}", new_number()));
         if agent.is_some_and(|agent| agent.put(&key, "x")) {
             // Read the clock under the lock, so that the list stays sorted.
             let mut writes = self.writes();
             writes.acknowledged.push((Instant::now(), key));
         } else {
-            self.writes().failed.push(begun);
+            self.writes().failed.push(start);
         }
     }
 
-    fn count_voters(&self, agent: &AgentApi) {
+    fn record_voter_count(&self, agent: &AgentApi) {
         let Some(count) = agent.voters().map(|voters| voters.len()) else {
             return;
         };
@@ -109,7 +113,7 @@ impl Writer {
 impl Default for Writes {
     fn default() -> Self {
         Self {
-            begun: Instant::now(),
+            start: Instant::now(),
             end: Instant::now(),
             acknowledged: Vec::new(),
             failed: Vec::new(),
@@ -126,25 +130,25 @@ impl Writes {
     pub fn record_lost_keys(&mut self, agents: &[AgentApi]) {
         assert!(!agents.is_empty());
         for agent in agents {
-            let kept = agent.keys(PREFIX);
+            let stored_keys = agent.keys(PREFIX);
             let keys = self.acknowledged.iter().map(|(_, key)| key);
             self.lost
-                .extend(keys.filter(|key| !kept.contains(*key)).cloned());
+                .extend(keys.filter(|key| !stored_keys.contains(*key)).cloned());
         }
     }
 
     /// The duration of the disruption in seconds.
     pub fn seconds(&self) -> f64 {
-        (self.end - self.begun).as_secs_f64()
+        (self.end - self.start).as_secs_f64()
     }
 
     /// Returns the start and length of each gap between acknowledged writes.
     pub fn pauses(&self) -> impl Iterator<Item = (Instant, Duration)> {
         let acks = self.acknowledged.iter().map(|(at, _)| *at);
-        let begins = [self.begun].into_iter().chain(acks.clone());
-        begins
+        let starts = [self.start].into_iter().chain(acks.clone());
+        starts
             .zip(acks.chain([self.end]))
-            .map(|(begin, end)| (begin, end.duration_since(begin)))
+            .map(|(start, end)| (start, end.duration_since(start)))
     }
 
     /// The longest gap between acknowledged writes.
@@ -154,8 +158,8 @@ impl Writes {
 
     /// Seconds from the start of the disruption to the start of the last failed write.
     pub fn seconds_until_last_failure(&self) -> f64 {
-        let last = self.failed.iter().max().unwrap_or(&self.begun);
-        last.duration_since(self.begun).as_secs_f64()
+        let last = self.failed.iter().max().unwrap_or(&self.start);
+        last.duration_since(self.start).as_secs_f64()
     }
 
     /// The lowest number of voters observed, or 0 if no agent responded.
@@ -166,7 +170,7 @@ impl Writes {
 
     /// Asserts that no acknowledged write is lost.
     #[track_caller]
-    pub fn assert_kept(&self) {
+    pub fn assert_none_lost(&self) {
         eprintln!("{self}");
         assert!(!self.acknowledged.is_empty());
         assert!(self.lost.is_empty(), "lost: {:?}", self.lost);
@@ -176,7 +180,7 @@ impl Writes {
     /// throughout, and no long pause.
     #[track_caller]
     pub fn assert_steady(&self) {
-        self.assert_kept();
+        self.assert_none_lost();
         assert_eq!(self.fewest_voters(), 3);
         // The limit allows for a busy machine. On an idle one, the pause is about a tenth of it.
         assert!(self.longest_pause() < Duration::from_secs(3));

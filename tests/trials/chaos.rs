@@ -24,7 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 use support::agent::AgentApi;
-use support::bench::sides::{self, Side};
+use support::bench::setups::{self, BenchSetup};
 use support::bench::{choose, setting};
 use support::command::cluster;
 use support::namespace::{NODES, TestNamespace, partition_nodes, power_off_node};
@@ -127,13 +127,13 @@ fn main() {
         None => [&SERVER_FAULTS[..], &KUBERNETES_FAULTS].concat(),
     };
     let kinds = kinds(&all, random.fork());
-    let setup = sides::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
-    let mut servers = setup.servers();
+    let setup = setups::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
+    let mut servers = setup.create_namespace();
     servers.write_every = WRITE_EVERY;
     servers.deadline = TIMEOUT;
     // Poll slowly: only write pauses are measured, and listing Pods costs CPU.
     servers.poll = Duration::from_secs(1);
-    let changes = [vec![servers.use_own_disks()], changes(setup)].concat();
+    let changes = [vec![servers.use_loop_disks()], changes(setup)].concat();
     reserve_node(&servers, "cordon", "on");
     let result = catch_unwind(AssertUnwindSafe(|| {
         servers.provide_volumes(SERVERS);
@@ -159,7 +159,7 @@ fn reserve_node(servers: &TestNamespace, cordon: &str, reuse: &str) {
 }
 
 /// Returns a JSON patch that lets servers share a node and be suspended.
-fn changes(setup: &Side) -> Vec<Value> {
+fn changes(setup: &BenchSetup) -> Vec<Value> {
     let set = |field: &str, value| json!({"op": "add", "path": format!("/spec/template/spec/{field}"), "value": value});
     let term = json!({
         "topologyKey": "kubernetes.io/hostname",
@@ -206,7 +206,7 @@ fn kinds(
 /// Applies one disturbance of each of `kinds` in turn, and checks the cluster after each.
 fn disturb(
     servers: &TestNamespace,
-    setup: &Side,
+    setup: &BenchSetup,
     kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
 ) {
@@ -220,7 +220,7 @@ fn disturb(
         let Some(disturbance) = disturbance.filter(|it| !it.is_unsupported(setup, replicas)) else {
             continue;
         };
-        let seconds = all_writes.begun.elapsed().as_secs();
+        let seconds = all_writes.start.elapsed().as_secs();
         println!("{seconds:4} s  {disturbance:?} with {replicas} servers");
         servers.provide_volumes(MAX_SERVERS - SERVERS + 2);
         let faulty_disks = disturbance.disks(servers);
@@ -239,7 +239,7 @@ fn disturb(
         all_writes.record_lost_keys(&agents);
         assert!(all_writes.lost.is_empty(), "lost: {:?}", all_writes.lost);
         state.assert_on(&agents);
-        check_restarts(servers, after, writes.begun, &faulty_disks);
+        check_restarts(servers, after, writes.start, &faulty_disks);
         (replicas, count) = (after, count + 1);
     }
     println!(
@@ -379,13 +379,13 @@ impl Disturbance {
     /// Whether this hits a documented limitation of the setup. Without a Role, a scale-down to one
     /// that also replaces server 0 looks like a shutdown of all servers. Only `convene run`
     /// restarts an agent whose disk was full.
-    fn is_unsupported(&self, setup: &Side, replicas: usize) -> bool {
+    fn is_unsupported(&self, setup: &BenchSetup, replicas: usize) -> bool {
         !setup.reads_stateful_set() && *self == Self::Apply(1) && replicas > 1
             || !setup.has_convene_run() && matches!(self, Self::FillDisks(_))
     }
 
     /// Whether every stopping server gets its grace period and the remaining ones keep a leader.
-    fn is_planned(&self, setup: &Side, replicas: usize) -> bool {
+    fn is_planned(&self, setup: &BenchSetup, replicas: usize) -> bool {
         match self {
             Self::UpAndDown | Self::Scale(_) | Self::LeadLast => true,
             // Without a Role, servers that stop together with server 0 stay voters.

@@ -229,7 +229,7 @@ impl Ledger<'_> {
             // Clear the server's "leaving" and "voting without data" states. `record_data` then
             // records its PVC again.
             marker.forget_data(self.server);
-            match state.advertise.filter(|_| state.outlives_pod) {
+            match state.advertise.filter(|_| state.has_stable_address) {
                 Some(ip) => marker.addresses.insert(self.server.to_owned(), ip),
                 None => marker.addresses.remove(self.server),
             };

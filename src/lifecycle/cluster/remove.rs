@@ -135,8 +135,8 @@ impl PartitionedPeers {
     /// external voters. That is not the case with one single-server StatefulSet per zone, where all
     /// servers may stop at once and return together.
     fn leaving_lowers_quorum(&self) -> bool {
-        let own_voters = self.siblings.iter().filter(|server| server.peer.voter);
-        leave_lowers_quorum(own_voters.count(), self.external_voters.len())
+        let local_voters = self.siblings.iter().filter(|server| server.peer.voter);
+        leave_lowers_quorum(local_voters.count(), self.external_voters.len())
     }
 
     /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas,

@@ -298,7 +298,7 @@ async fn new_service_address(context: &Context) -> Option<IpAddr> {
     config.ordinal.as_ref()?;
     let advertised = state
         .advertise
-        .filter(|_| state.outlives_pod && config.advertise == Advertise::Auto)?;
+        .filter(|_| state.has_stable_address && config.advertise == Advertise::Auto)?;
     let service = service_by_api(config, &context.kube, &config.pod_name)
         .await
         .ok()?;

@@ -34,7 +34,7 @@ pub struct Advertised {
     /// `None` if Consul chooses the address.
     pub ip: Option<IpAddr>,
     /// Whether the address stays the same when the Pod is replaced.
-    pub outlives_pod: bool,
+    pub has_stable_address: bool,
     /// All addresses of the per-Pod Service. Peers may still list this server at any of them.
     pub service_ips: Vec<IpAddr>,
 }
@@ -52,7 +52,7 @@ pub async fn find(
         return Ok(without_service(config, Vec::new()));
     }
     let previous_ip = state
-        .filter(|state| state.outlives_pod)
+        .filter(|state| state.has_stable_address)
         .and_then(|state| state.advertise);
     let service_ips = match service_addresses(config, kube, &config.pod_name).await {
         // A Service without an address is fatal only at the first start. Later, the server keeps
@@ -99,7 +99,7 @@ pub async fn find(
         );
         return Ok(without_service(config, service_ips));
     }
-    let service_worked_before = state.is_none_or(|state| state.outlives_pod);
+    let service_worked_before = state.is_none_or(|state| state.has_stable_address);
     let limit = if service_worked_before {
         SERVICE_READY_TIMEOUT
     } else {
@@ -110,7 +110,7 @@ pub async fn find(
     if previous_ip == Some(ip) || is_self_reachable(config, ip, limit).await {
         return Ok(Advertised {
             ip: Some(ip),
-            outlives_pod: true,
+            has_stable_address: true,
             service_ips,
         });
     }
@@ -132,7 +132,7 @@ pub fn without_service(config: &Config, service_ips: Vec<IpAddr>) -> Advertised 
             Advertise::Given(ip) => ip,
             Advertise::Auto => config.pod_ips.first().copied(),
         },
-        outlives_pod: config.namespace.is_none(),
+        has_stable_address: config.namespace.is_none(),
         service_ips,
     }
 }

@@ -61,7 +61,7 @@ pub(super) fn write_config(
         join = join_targets.join(" "),
         "the agent can start now"
     );
-    context.set_stable_address(address.outlives_pod);
+    context.set_stable_address(address.has_stable_address);
     let rendered = render(config, start.bootstrap_expect, address, &join_targets);
     warn_about_overrides(&config.overrides, &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))

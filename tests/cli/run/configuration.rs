@@ -131,7 +131,7 @@ fn user_retry_settings_are_kept() {
         let command = agent_with(&server, flags);
         assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
         assert_eq!(
-            server.rendered()["retry_interval"]
+            server.rendered_config()["retry_interval"]
                 .as_str()
                 .unwrap_or_default(),
             interval,
@@ -163,7 +163,7 @@ fn server_with_cloud_auto_join_leaves_discovery_to_consul() {
         ];
         let command = agent_with(&server, &[&join, flags].concat());
         assert_eq!(server.run_to_exit(&[], &command), 7);
-        assert_eq!(server.rendered()["bootstrap_expect"], expect);
+        assert_eq!(server.rendered_config()["bootstrap_expect"], expect);
     }
 }
 

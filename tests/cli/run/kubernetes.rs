@@ -372,11 +372,11 @@ fn load_balancer_address_is_advertised_once_assigned() {
     server.until_logged("LoadBalancerPending");
     set_load_balancer(&kubernetes, &json!([{"ip": server.ip}]), json!({}));
     assert_eq!(server.wait_for_exit(), 7);
-    assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+    assert_eq!(server.rendered_config()["advertise_addr"], json!(server.ip));
     // Remove the load balancer's address. The server must keep advertising that address.
     set_load_balancer(&kubernetes, &json!(null), json!({}));
     assert_eq!(server.run_to_exit(&[], &agent(&server)), 7);
-    assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+    assert_eq!(server.rendered_config()["advertise_addr"], json!(server.ip));
 }
 
 #[test]
@@ -392,7 +392,7 @@ fn load_balancer_with_only_a_hostname_exits_with_78() {
     // With this annotation, the server advertises the ClusterIP of its Service instead.
     kubernetes.apply("services/consul-server-0", json!({"metadata": {"annotations": {"convene.dev/advertise": "cluster-ip"}}, "spec": {"clusterIPs": [server.ip]}}));
     assert_eq!(server.run_to_exit(&[], &agent(&server)), 7);
-    assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+    assert_eq!(server.rendered_config()["advertise_addr"], json!(server.ip));
 }
 
 #[test]
@@ -406,7 +406,7 @@ fn start_now_overrides_the_wait_for_one_start() {
     assert_eq!(server.wait_for_exit(), 7);
     assert!(!start_now.exists());
     // The server may join a cluster, but must not bootstrap one.
-    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+    assert_eq!(server.rendered_config()["bootstrap_expect"], 0);
     assert_eq!(event_type(&kubernetes, "WaitOverridden"), "Warning");
     server.run(&[], &agent(&server));
     server.until("the next wait", || {

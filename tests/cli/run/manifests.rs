@@ -57,10 +57,10 @@ fn server_in_a_deployment_keeps_its_node_name() {
     for pod in ["consul-5d8f9c7b6d-x2k9p", "consul-5d8f9c7b6d-q7w4z"] {
         server.set("POD_NAME", pod);
         assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
-        assert_eq!(server.rendered()["node_name"], "consul-5d8f9c7b6d-x2k9p");
+        assert_eq!(server.rendered_config()["node_name"], "consul-5d8f9c7b6d-x2k9p");
         // If this server lost its volume, it would return under another name. Autopilot must then
         // remove the old one, so convene leaves dead server cleanup enabled.
-        assert_eq!(server.rendered()["autopilot"], Value::Null);
+        assert_eq!(server.rendered_config()["autopilot"], Value::Null);
     }
 }
 
@@ -109,7 +109,7 @@ fn ipv6_addresses_may_be_bracketed() {
             server.output()
         );
         assert_eq!(
-            server.rendered()["advertise_addr"],
+            server.rendered_config()["advertise_addr"],
             "::1",
             "{extra_flags:?}"
         );
@@ -121,7 +121,7 @@ fn server_advertises_the_interface_it_binds() {
     let mut server = fake("exit 7");
     let command = agent_with(&server, &[r#"-bind={{ GetInterfaceIP "lo" }}"#]);
     assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
-    assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
+    assert_eq!(server.rendered_config()["advertise_addr"], "127.0.0.1");
 
     let mut server = fake("exit 7");
     let data = server.data.display().to_string();
@@ -130,7 +130,7 @@ fn server_advertises_the_interface_it_binds() {
         .set("CONSUL_DATA_DIR", &data)
         .set("CONSUL_CONFIG_DIR", &data);
     assert_eq!(server.run_to_exit(&SINGLE_SERVER, &["agent", "-server"]), 7);
-    assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
+    assert_eq!(server.rendered_config()["advertise_addr"], "127.0.0.1");
 
     let mut server = fake("exit 7");
     let bind = r#"-bind={{ GetAllInterfaces | include "flags" "loopback" | attr "address" }}"#;
@@ -171,7 +171,7 @@ fn entrypoint_environment_variables_are_taken_into_account() {
         // the agent.
         let options = ["--expect=2", &format!("--discover=static:{}", peer.ip)];
         assert_eq!(server.run_to_exit(&options, &command), 7);
-        assert_eq!(server.rendered()["bootstrap_expect"], 0);
+        assert_eq!(server.rendered_config()["bootstrap_expect"], 0);
     }
 }
 
@@ -192,7 +192,7 @@ fn peer_is_queried_at_its_advertised_address() {
         ),
         7
     );
-    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+    assert_eq!(server.rendered_config()["bootstrap_expect"], 0);
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
 
 fn restore_archive_as_documented(server: &LocalServer, consul: &Path) {
     let block = Markdown::parse(include_str!("../../../docs/recovery.md"))
-        .blocks_in("sh example")
+        .blocks_with_language("sh example")
         .map(|block| &block.code)
         .find(|block| block.contains("ARCHIVE"))
         .unwrap()

@@ -122,7 +122,7 @@ fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
     server.until("the agent to start", || {
         (server.get("/v1/status/peers") == json!([])).then_some(())
     });
-    assert_eq!(server.rendered()["bootstrap_expect"], 3);
+    assert_eq!(server.rendered_config()["bootstrap_expect"], 3);
     scale(&kubernetes, 1);
     assert_eq!(server.wait_for_exit(), 75);
     server.until_logged("ExpectChanged");

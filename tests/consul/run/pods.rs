@@ -294,7 +294,7 @@ fn address_listed_only_by_raft_is_not_joined() {
     let discover = format!("--discover=static:{known}");
     assert_eq!(init(&mut new, &[&discover], &command), 0);
     assert_eq!(rules(&new), ["Join"]);
-    let joins = new.rendered()["retry_join"].to_string();
+    let joins = new.rendered_config()["retry_join"].to_string();
     let is_joined = |server: &LocalServer| joins.contains(&format!("{}:8301", server.ip));
     let joined: Vec<bool> = pods.servers.iter().map(is_joined).collect();
     assert_eq!(joined, [true, false, false], "{joins}");

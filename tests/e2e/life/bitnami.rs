@@ -31,7 +31,7 @@ fn migration_from_bitnami_keeps_all_data() {
         life.servers
             .sh(&commands("helm install").replace("helm install", with_key));
     });
-    writes.assert_kept();
+    writes.assert_none_lost();
 
     life.servers.selector = SERVERS.to_owned();
     life.step("the old servers leave", Disruption::BriefPause, |life| {

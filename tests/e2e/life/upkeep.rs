@@ -67,7 +67,7 @@ fn secure_cluster_survives_maintenance_and_restores_from_backups() {
         life.run("upgrade.md", "Upgrade Consul", &[("IMAGE", &new)]);
         life.apply_values();
     });
-    for version in life.servers.of_each_agent("/Config/Version") {
+    for version in life.servers.agent_self_values("/Config/Version") {
         let version = version.as_str().unwrap();
         assert!(tag(&new).starts_with(version) || version.starts_with(&tag(&new)));
     }

@@ -17,7 +17,7 @@ const COMPONENTS: &[&str] = &["secure", "init-container"];
 fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
     let (servers, before, state) = secure_cluster(COMPONENTS);
     lose_two_disks_and_recover_by_hand(&servers, &before, "");
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 
     // Consul drops only entries that are not yet in a snapshot.
     let state = store_again(&servers);
@@ -30,7 +30,7 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
     assert_eq!(recovered, (0, vec![]));
     scale(&servers, 3);
     servers.formed(3);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     let warnings = || servers.get("events --field-selector=reason=RecoveryDropsEntries");
     assert_eq!(warnings().len(), 0);
 
@@ -53,7 +53,7 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
     );
     let heading = "Intentions are missing after a recovery";
     servers.run_commands("runbook.md", heading).unwrap();
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 }
 
 /// Deletes and recreates an intention and a resolver.
@@ -62,7 +62,7 @@ fn store_again(servers: &TestNamespace) -> WholeState {
         servers.request_any(Method::DELETE, &format!("/v1/config/{entry}"), "");
     }
     let state = servers.store_whole_state(Acls::On);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
     state
 }
 
@@ -116,7 +116,7 @@ fn split_brain_is_resolved_with_the_data_of_either_cluster() {
     servers.request_any(Method::GET, "/v1/kv/first", "");
     servers.run_block("recovery.md", "Two clusters", "--restore", &variables);
     servers.formed(3);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 }
 
 /// Makes `consul-server-2` leave and bootstrap its own cluster. Returns the state stored there.
@@ -130,7 +130,7 @@ fn split_off_the_last_server(servers: &TestNamespace) -> WholeState {
     let ip = servers.addresses()[2];
     servers.until("a second cluster with the whole state", || {
         let agent = servers.agent(ip);
-        agent.own_voters().filter(|voters| voters.len() == 1)?;
+        agent.local_voters().filter(|voters| voters.len() == 1)?;
         WholeState::store(Acls::On, &agent)
     })
 }

@@ -28,7 +28,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     };
     move_volumes(&[0, 1, 2]);
     assert_eq!(servers.formed(3), before);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 
     move_volumes(&[1, 2]);
     for server in ["consul-server-1", "consul-server-2"] {
@@ -37,7 +37,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     // Once one of them has a leader, the other would replicate from that leader.
     servers.kubectl("exec consul-server-1 -- /convene/convene recover --moved --yes");
     assert_eq!(servers.formed(3)[..2], before[..2]);
-    servers.assert_whole(&state);
+    servers.assert_whole_state(&state);
 
     let copy = TestNamespace::new(&["secure"]);
     (0..2).for_each(|number| create_pvc(&copy, number, &archive(number)));
@@ -49,7 +49,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     copy.run_commands("recovery.md", "Adopt a copied volume")
         .unwrap();
     copy.formed(3);
-    copy.assert_whole(&state);
+    copy.assert_whole_state(&state);
     assert_eq!(servers.formed(3)[..2], before[..2]);
 }
 

@@ -29,10 +29,10 @@ pub fn hold_during<T>(
     disturb: impl FnOnce() -> T,
 ) -> (T, [LostSessions; 2]) {
     let kinds = [json!({"TTL": TTL}), json!({"TTL": TTL, "NodeChecks": []})];
-    let sessions = kinds.map(|kind| create(servers, &kind));
+    let sessions = kinds.map(|kind| create_on_each_server(servers, &kind));
     let result = repeat_during(RENEW_EVERY, || renew(servers, &sessions.concat()), disturb);
-    let kept = servers.request_any(Method::GET, "/v1/session/list?consistent", "");
-    let is_lost = |id: &&String| items(&kept).all(|session| session["ID"] != **id);
+    let live_sessions = servers.request_any(Method::GET, "/v1/session/list?consistent", "");
+    let is_lost = |id: &&String| items(&live_sessions).all(|session| session["ID"] != **id);
     let lost = sessions.map(|ids| LostSessions {
         lost: ids.iter().filter(is_lost).count(),
         total: ids.len(),
@@ -40,13 +40,13 @@ pub fn hold_during<T>(
     (result, lost)
 }
 
-fn create(servers: &TestNamespace, session: &Value) -> Vec<String> {
+fn create_on_each_server(servers: &TestNamespace, session: &Value) -> Vec<String> {
     let mut ids = Vec::new();
     for agent in servers.agents() {
-        let created = servers.until("a session", || {
+        let response = servers.until("a session", || {
             agent.request_json(Method::PUT, "/v1/session/create", &session.to_string())
         });
-        ids.push(created["ID"].as_str().unwrap().to_owned());
+        ids.push(response["ID"].as_str().unwrap().to_owned());
     }
     ids
 }
@@ -66,9 +66,9 @@ fn renew(servers: &TestNamespace, ids: &[String]) {
 
 impl std::iter::Sum for LostSessions {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| Self {
-            lost: sum.lost + one.lost,
-            total: sum.total + one.total,
+        all.fold(Self::default(), |sum, run| Self {
+            lost: sum.lost + run.lost,
+            total: sum.total + run.total,
         })
     }
 }
@@ -77,7 +77,7 @@ impl fmt::Display for LostSessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.total {
             0 => write!(f, "–"),
-            of => write!(f, "{} of {of}", self.lost),
+            total => write!(f, "{} of {total}", self.lost),
         }
     }
 }

@@ -63,7 +63,7 @@ impl TestNamespace {
             token: SharedToken::new(token),
             ..self.agent(ip)
         };
-        // During an election, servers respond with 500 or time out.
+        // Retry on a 5xx status or a timeout, because both occur during an election.
         self.until(path, || agent.status(path).filter(|code| *code < 500))
     }
 
@@ -84,7 +84,7 @@ impl TestNamespace {
 
     /// Returns the value at a JSON pointer in each server's `/v1/agent/self`.
     #[track_caller]
-    pub fn of_each_agent(&self, pointer: &str) -> Vec<Value> {
+    pub fn agent_self_values(&self, pointer: &str) -> Vec<Value> {
         let agent_self = |ip| self.until(pointer, || self.agent(ip).get("/v1/agent/self"));
         let agents = self.addresses().into_iter().map(agent_self);
         agents
@@ -97,27 +97,29 @@ impl TestNamespace {
     #[track_caller]
     pub fn wait_for_voters(&self, count: usize) -> Vec<ListedVoter> {
         self.until("voters", || {
-            let views: Vec<_> = self
+            let voter_lists: Vec<_> = self
                 .agents()
                 .iter()
-                .filter_map(AgentApi::own_voters)
+                .filter_map(AgentApi::local_voters)
                 .collect();
-            let voters = views.first().cloned().unwrap_or_default();
-            let agree = views.len() == count && views.iter().all(|view| *view == voters);
-            (agree && voters.len() == count && self.voters_have_current_addresses(&voters))
+            let voters = voter_lists.first().cloned().unwrap_or_default();
+            let all_agree =
+                voter_lists.len() == count && voter_lists.iter().all(|list| *list == voters);
+            (all_agree && voters.len() == count && self.voters_have_current_addresses(&voters))
                 .then_some(voters)
         })
     }
 
     fn voters_have_current_addresses(&self, voters: &[ListedVoter]) -> bool {
         let objects = [self.pods(&self.selector), self.list::<Service>("")].concat();
-        let has = |object: &Value, ip: IpAddr| {
+        let has_ip = |object: &Value, ip: IpAddr| {
             let mut load_balancers = items(&object["status"]["loadBalancer"]["ingress"]);
-            addresses(object).contains(&ip) || load_balancers.any(|it| it["ip"] == ip.to_string())
+            addresses(object).contains(&ip)
+                || load_balancers.any(|ingress| ingress["ip"] == ip.to_string())
         };
         voters
             .iter()
-            .all(|voter| objects.iter().any(|object| has(object, voter.ip)))
+            .all(|voter| objects.iter().any(|object| has_ip(object, voter.ip)))
     }
 
     /// Returns the leader's ordinal.
@@ -158,7 +160,7 @@ impl TestNamespace {
 
     /// Asserts that every server's local state contains all of `state`.
     #[track_caller]
-    pub fn assert_whole(&self, state: &WholeState) {
+    pub fn assert_whole_state(&self, state: &WholeState) {
         state.assert_on(&self.agents());
     }
 
@@ -180,12 +182,12 @@ impl TestNamespace {
         // List the Pods on another thread, so that a slow API server does not look like a slow
         // Consul.
         let agents = Mutex::new(self.agents());
-        let list = || {
-            let listed = self.agents();
-            *agents.lock().unwrap() = listed;
+        let refresh_agents = || {
+            let current_agents = self.agents();
+            *agents.lock().unwrap() = current_agents;
         };
         let writer = Writer::new(self.write_every);
-        repeat_during(self.poll, list, || {
+        repeat_during(self.poll, refresh_agents, || {
             writer.during(|| agents.lock().unwrap().clone(), disturb);
         });
         let mut writes = writer.writes().clone();
@@ -205,9 +207,9 @@ impl TestNamespace {
         (writes, voters)
     }
 
-    /// Reruns `convene doctor` until it reports no findings, because it also reports transient
-    /// conditions such as an election. Ignores `WritesFail`, which is caused by a bug in some
-    /// Consul versions.
+    /// Asserts that `convene doctor` eventually reports no findings. A single run is not enough,
+    /// because `doctor` also reports transient conditions such as an election. Ignores
+    /// `WritesFail`, which is caused by a bug in some Consul versions.
     #[track_caller]
     pub fn assert_no_findings(&self, token: &str) {
         self.until("doctor to report no findings", || {

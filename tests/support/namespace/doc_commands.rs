@@ -13,10 +13,10 @@ fn blocks(page: &str, heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
     let page = Markdown::parse(&page);
     assert!(
-        page.headings.iter().any(|it| it == heading),
+        page.headings.iter().any(|text| text == heading),
         "no such heading: {heading}"
     );
-    page.blocks_in("sh run")
+    page.blocks_with_language("sh run")
         .filter(|block| block.section == heading)
         .map(|block| block.code.clone())
         .collect()
@@ -73,9 +73,9 @@ impl TestNamespace {
     /// # Errors
     /// Returns the script's stderr if it fails.
     pub fn run_script(&self, script: &str, variables: &[(&str, &str)]) -> Result<String, String> {
-        // Some scripts start local agents on fixed ports.
+        // Scripts that start a local agent use fixed ports, so run them one at a time.
         static PORTS: Mutex<()> = Mutex::new(());
-        let _ports = script.contains("consul agent").then(|| PORTS.lock());
+        let _ports_guard = script.contains("consul agent").then(|| PORTS.lock());
         let kubeconfig = self.directory.path().join("kubeconfig");
         if !kubeconfig.exists() {
             std::fs::copy(std::env::var_os("KUBECONFIG").unwrap(), &kubeconfig).unwrap();

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 /// The size of each volume in bytes. The images are sparse.
 const SIZE: u64 = 1 << 30;
 
-/// The PersistentVolumes of one namespace, each on its own loop device. Their StorageClass and
-/// their `of` label are named after the namespace.
+/// The PersistentVolumes of one namespace, each on its own loop device. The namespace's name is
+/// both their StorageClass and the value of their label `of`.
 pub struct Volumes {
     selector: String,
     disks: Mutex<BTreeMap<String, Arc<LoopDisk>>>,
@@ -22,8 +22,9 @@ pub struct Volumes {
 }
 
 impl TestNamespace {
-    /// Returns a JSON patch operation that makes a StatefulSet use these volumes.
-    pub fn use_own_disks(&mut self) -> Value {
+    /// Sets up this namespace for loop-mounted volumes, and returns a JSON patch operation that
+    /// makes a StatefulSet use them. [`Self::provide_volumes`] creates the volumes.
+    pub fn use_loop_disks(&mut self) -> Value {
         self.volumes = Some(Volumes {
             selector: format!("--selector=of={}", self.namespace),
             disks: Mutex::default(),

@@ -5,10 +5,12 @@ use crate::namespace::TestNamespace;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-pub struct Side {
+/// One way to deploy the Consul servers, with or without convene.
+pub struct BenchSetup {
     pub name: &'static str,
     /// A manifest or kustomization, relative to the repository root.
     resource: &'static str,
+    /// Directories in `deploy/components`.
     components: &'static [&'static str],
     /// Whether the manifest goes through `convene inject`.
     is_injected: bool,
@@ -17,35 +19,35 @@ pub struct Side {
 const ENTRYPOINT: &str = "deploy/examples/entrypoint-dns.yaml";
 const INIT_CONTAINER: &str = "deploy/examples/init-container-selector.yaml";
 
-const SIDES: [Side; 11] = [
-    Side::of_deploy("convene", &[]),
-    Side::of_deploy("fast-failover", &["fast-failover"]),
-    Side::of_deploy("init-container", &["init-container"]),
-    Side::of_deploy("locks", &["locks"]),
-    Side::of("entrypoint-dns", ENTRYPOINT),
-    Side::of("init-container-selector", INIT_CONTAINER),
-    Side::injected("entrypoint-injected", ENTRYPOINT),
-    Side::injected("init-container-injected", INIT_CONTAINER),
-    Side::of("plain-services", "benches/plain-services.yaml"),
-    Side::of("chart-shaped", "benches/chart-shaped.yaml"),
-    Side::of("chart-shaped-fast", "benches/chart-shaped-fast"),
+const SETUPS: [BenchSetup; 11] = [
+    BenchSetup::from_deploy_server("convene", &[]),
+    BenchSetup::from_deploy_server("fast-failover", &["fast-failover"]),
+    BenchSetup::from_deploy_server("init-container", &["init-container"]),
+    BenchSetup::from_deploy_server("locks", &["locks"]),
+    BenchSetup::from_manifest("entrypoint-dns", ENTRYPOINT),
+    BenchSetup::from_manifest("init-container-selector", INIT_CONTAINER),
+    BenchSetup::injected("entrypoint-injected", ENTRYPOINT),
+    BenchSetup::injected("init-container-injected", INIT_CONTAINER),
+    BenchSetup::from_manifest("plain-services", "benches/plain-services.yaml"),
+    BenchSetup::from_manifest("chart-shaped", "benches/chart-shaped.yaml"),
+    BenchSetup::from_manifest("chart-shaped-fast", "benches/chart-shaped-fast"),
 ];
 
 /// Returns the named setups, narrowed down by `CONVENE_BENCH_SIDES` if it is set.
-pub fn chosen(names: &[&'static str]) -> Vec<&'static Side> {
+pub fn chosen(names: &[&'static str]) -> Vec<&'static BenchSetup> {
     let names = choose("CONVENE_BENCH_SIDES", names);
     names.into_iter().map(named).collect()
 }
 
 /// Returns the setup with this name.
-pub fn named(name: &str) -> &'static Side {
-    let side = SIDES.iter().find(|side| side.name == name);
-    let names = SIDES.map(|side| side.name).join(", ");
-    side.unwrap_or_else(|| panic!("the setup {name:?} is not one of {names}"))
+pub fn named(name: &str) -> &'static BenchSetup {
+    let setup = SETUPS.iter().find(|setup| setup.name == name);
+    let names = SETUPS.map(|setup| setup.name).join(", ");
+    setup.unwrap_or_else(|| panic!("the setup {name:?} is not one of {names}"))
 }
 
-impl Side {
-    const fn of(name: &'static str, resource: &'static str) -> Self {
+impl BenchSetup {
+    const fn from_manifest(name: &'static str, resource: &'static str) -> Self {
         Self {
             name,
             resource,
@@ -57,14 +59,14 @@ impl Side {
     const fn injected(name: &'static str, resource: &'static str) -> Self {
         Self {
             is_injected: true,
-            ..Self::of(name, resource)
+            ..Self::from_manifest(name, resource)
         }
     }
 
-    const fn of_deploy(name: &'static str, components: &'static [&'static str]) -> Self {
+    const fn from_deploy_server(name: &'static str, components: &'static [&'static str]) -> Self {
         Self {
             components,
-            ..Self::of(name, "deploy/server")
+            ..Self::from_manifest(name, "deploy/server")
         }
     }
 
@@ -79,7 +81,7 @@ impl Side {
     }
 
     /// Creates an empty namespace for this setup.
-    pub fn servers(&self) -> TestNamespace {
+    pub fn create_namespace(&self) -> TestNamespace {
         let mut servers = TestNamespace::new(&[]);
         servers.allow_root();
         servers.poll = Duration::from_millis(200);
