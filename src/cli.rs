@@ -286,7 +286,7 @@ fn subcommand(arguments: &[OsString]) -> Option<String> {
         .skip(1)
         .take_while(|word| *word != "--")
         .find_map(|word| command.find_subcommand(word))
-        .map(|found| found.get_name().to_owned())
+        .map(|subcommand| subcommand.get_name().to_owned())
 }
 
 /// Parses the command line and the environment variables. clap also returns the output of `--help`
@@ -296,8 +296,10 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap:
     let command = command().bin_name(display_name(&arguments));
     let matches = command.try_get_matches_from(arguments)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
-    if let (Command::Init(args), Some((_, init))) = (&mut cli.command, matches.subcommand()) {
-        args.has_expect_flag = init.value_source("expect") == Some(ValueSource::CommandLine);
+    if let (Command::Init(args), Some((_, init_matches))) = (&mut cli.command, matches.subcommand())
+    {
+        args.has_expect_flag =
+            init_matches.value_source("expect") == Some(ValueSource::CommandLine);
     }
     Ok(cli)
 }
@@ -313,8 +315,8 @@ fn display_name(arguments: &[OsString]) -> &'static str {
 /// Builds the clap command. Empty environment variables are treated as unset, and values such as
 /// `never` are case-insensitive.
 pub fn command() -> clap::Command {
-    let prepare = |argument: clap::Arg| {
-        let empty = argument
+    let configure_arg = |argument: clap::Arg| {
+        let is_env_empty = argument
             .get_env()
             .and_then(std::env::var_os)
             .is_some_and(|value| value.is_empty());
@@ -326,16 +328,17 @@ pub fn command() -> clap::Command {
         if argument.get_action().takes_values() {
             argument = argument.ignore_case(true);
         }
-        if empty {
+        if is_env_empty {
             argument.env(Resettable::Reset)
         } else {
             argument
         }
     };
     let command = Cli::command()
-        .mut_args(prepare)
-        .mut_subcommands(|command| command.mut_args(prepare));
-    // `main` prints the help if the subcommand is missing, even if the environment sets a flag.
+        .mut_args(configure_arg)
+        .mut_subcommands(|command| command.mut_args(configure_arg));
+    // Without a subcommand, `main` prints the help. clap would not do so if an environment variable
+    // sets a flag.
     help::customize(command).arg_required_else_help(false)
 }
 
@@ -347,10 +350,12 @@ pub fn unknown_variables() -> Vec<String> {
             .get_subcommands()
             .flat_map(clap::Command::get_arguments),
     );
-    let known: Vec<_> = arguments.filter_map(clap::Arg::get_env).collect();
+    let flag_variables: Vec<_> = arguments.filter_map(clap::Arg::get_env).collect();
     std::env::vars_os()
         .filter_map(|(name, _)| name.into_string().ok())
-        .filter(|name| is_for_convene(name) && !known.iter().any(|known| *known == name.as_str()))
+        .filter(|name| {
+            is_for_convene(name) && !flag_variables.iter().any(|it| *it == name.as_str())
+        })
         .collect()
 }
 

@@ -8,7 +8,7 @@ use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The width at which text is wrapped. Commands are never wrapped.
+/// The width at which text is wrapped.
 pub const COLUMNS: usize = 100;
 /// The replication lag, in log entries, that is normal under write load.
 const NORMAL_LAG: u64 = 1;
@@ -56,7 +56,7 @@ pub fn status(view: &ClusterState) -> String {
 fn headline(view: &ClusterState) -> (Style, String) {
     match view.writes() {
         WriteAvailability::Accepted => {
-            let voting = view
+            let local_voters = view
                 .servers
                 .iter()
                 .filter(|server| view.votes(server))
@@ -71,9 +71,9 @@ fn headline(view: &ClusterState) -> (Style, String) {
             let voters = match view.raft_peer_count() {
                 // The other Raft peers run outside this StatefulSet.
                 Some(peers) if peers > replicas => {
-                    format!("{voting} of {peers} Raft peers are local voters")
+                    format!("{local_voters} of {peers} Raft peers are local voters")
                 }
-                _ => format!("{voting} of {} voters reachable", view.voters().len()),
+                _ => format!("{local_voters} of {} voters reachable", view.voters().len()),
             };
             let text = format!("leader {leader}   {voters}   {tolerance}");
             (GREEN, format!("Consul accepts writes   {text}"))
@@ -121,7 +121,7 @@ fn row(view: &ClusterState, server: &Server) -> [String; 5] {
     let mut details = vec![view.role_text(server)];
     details.extend(lag(view, server).map(|lag| format!("{lag} entries behind")));
     if !view.accepts_writes() {
-        details.extend(keys(server).map(|keys| format!("{keys} keys")));
+        details.extend(kv_entry_count(server).map(|keys| format!("{keys} keys")));
     }
     if let Some((term, index)) = server.last_log().filter(|_| should_show_last_index(view)) {
         details.push(format!("last log index {index} in term {term}"));
@@ -148,7 +148,7 @@ fn should_show_last_index(view: &ClusterState) -> bool {
     positions.len() > 1 && view.with_data().any(|server| !server.reports_leader())
 }
 
-fn keys(server: &Server) -> Option<usize> {
+fn kv_entry_count(server: &Server) -> Option<usize> {
     server.agent.get()?.keys
 }
 
@@ -156,21 +156,22 @@ fn keys(server: &Server) -> Option<usize> {
 fn version<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
     server.version().or_else(|| {
         let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
-        image(containers.find(|one| one.name == view.objects.container.name)?).1
+        image(containers.find(|container| container.name == view.objects.container.name)?).1
     })
 }
 
 /// Returns a server's replication lag in log entries, if it is above normal.
 fn lag(view: &ClusterState, server: &Server) -> Option<u64> {
     let health = view.most_current()?.1.autopilot_health.as_ref()?;
-    let newest = health.iter().map(|one| one.last_index).max()?;
-    let own = health
+    let highest_index = health.iter().map(|entry| entry.last_index).max()?;
+    let server_health = health
         .iter()
         .find(|health| Some(&health.id) == server.node_id.as_ref())?;
-    Some(newest - own.last_index).filter(|lag| *lag > NORMAL_LAG)
+    Some(highest_index - server_health.last_index).filter(|lag| *lag > NORMAL_LAG)
 }
 
-/// Formats a finding as a block of lines, because commands are too long for a table.
+/// Formats a finding as a block of lines, because the commands in its fix are too long for a table.
+/// The fix is not wrapped, so that those commands can be copied.
 pub fn finding((check, finding): &(&Check, Finding)) -> String {
     let (severity, color) = match check.severity {
         Severity::Error => ("ERROR", RED),
@@ -230,7 +231,7 @@ pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
             "role": view.role(server),
             "message": view.role_text(server),
             "behind": lag(view, server),
-            "keys": keys(server),
+            "keys": kv_entry_count(server),
             "cluster": server.agent.get().map(|agent| &agent.cluster_id),
         })
     });
@@ -255,9 +256,9 @@ pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
 /// Wraps lines at word boundaries to [`COLUMNS`], prefixing continuation lines with `indent`.
 pub fn wrapped(text: &str, indent: &str) -> String {
     let mut lines = Vec::new();
-    for long in text.split('\n') {
+    for input_line in text.split('\n') {
         let mut line = String::new();
-        for word in long.split_inclusive(' ') {
+        for word in input_line.split_inclusive(' ') {
             if line.len() + word.trim_end().len() > COLUMNS && !line.trim().is_empty() {
                 lines.push(line.trim_end().to_owned());
                 indent.clone_into(&mut line);

@@ -259,7 +259,7 @@ pub fn save(numbers: &[usize]) -> Action {
 }
 
 /// The action that saves the PVC of a server without a Pod.
-pub fn stopped(number: usize) -> Action {
+pub fn save_stopped(number: usize) -> Action {
     Action::SaveStopped(name(number))
 }
 

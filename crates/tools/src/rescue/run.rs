@@ -1,5 +1,5 @@
-//! The main loop: collect a view, do what [`next`] returns, repeat. The decisions are made
-//! elsewhere.
+//! The main loop: collect a view of the cluster, do what [`next`] returns, repeat. This module only
+//! carries out the decisions.
 
 use super::action::{Blocker, Loss, Milestone, RescueStep};
 use super::archive::{ArchiveContent, content, replay};
@@ -23,7 +23,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// The delay between two views.
+/// The delay before the cluster's state is collected again.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to retry a failing Kubernetes API in the middle of a rescue.
 const API_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ pub async fn rescue(
     }
     let (started, view) = (Instant::now(), collector.collect().await?);
     print(&text::with_causes(show::status_with_header(&view), &view));
-    check_names(&view, &request.lost)?;
+    check_lost_names(&view, &request.lost)?;
     let time = view.now.strftime("%Y%m%d-%H%M%S");
     let mut rescue = Rescue {
         directory: format!("consul-rescue-{}-{time}", view.kubectl.namespace).into(),
@@ -68,9 +68,9 @@ pub async fn rescue(
     let is_healthy = next(&rescue.view, request, &rescue.history) == RescueDecision::Healthy;
     if is_healthy && !(request.is_confirmed && rescue.view.rescue.is_some()) {
         print("Consul works: there is nothing to rescue.");
-        if let Some(waiting) = text::unscheduled_servers(&rescue.view) {
+        if let Some(servers) = text::unscheduled_servers(&rescue.view) {
             print(&format!(
-                "However, these servers still need a node: {waiting}."
+                "However, these servers still need a node: {servers}."
             ));
         }
         return Ok(Code::Success);
@@ -78,13 +78,14 @@ pub async fn rescue(
     if !request.is_confirmed {
         return Ok(rescue.show_plan());
     }
-    let earlier = rescue.view.rescue.clone();
+    let earlier_record = rescue.view.rescue.clone();
     let result = rescue.execute_plan().await;
-    // A rescue that changed nothing must not lock out other operators.
+    // The rescue annotation locks out other operators. If this rescue failed without changing
+    // anything, restore the annotation's previous state.
     if !matches!(result, Ok(Code::Success))
         && rescue.history.is_read_only_so_far()
         && let Err(error) =
-            annotation::restore(rescue.collector.kube(), &rescue.view.name, earlier).await
+            annotation::restore(rescue.collector.kube(), &rescue.view.name, earlier_record).await
     {
         print(&format!(
             "Could not remove this rescue's annotation: {error}"
@@ -96,8 +97,8 @@ pub async fn rescue(
     result
 }
 
-/// Returns the reason why `file` cannot be restored, if any. A corrupt snapshot can crash the
-/// leader.
+/// Returns the reason why `file` cannot be restored, if any. The file is checked in advance,
+/// because a corrupt snapshot can crash the leader.
 fn snapshot_problem(file: &Path) -> Option<String> {
     let why = match content(file) {
         Ok(ArchiveContent::Snapshot) => return None,
@@ -115,14 +116,14 @@ fn snapshot_problem(file: &Path) -> Option<String> {
 }
 
 /// Rejects `--lost` names that match no server, so that a typo is not silently accepted.
-fn check_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), Failure> {
-    let mut known: BTreeSet<_> = view.all().flat_map(Server::identifiers).collect();
+fn check_lost_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), Failure> {
+    let mut valid_names: BTreeSet<_> = view.all().flat_map(Server::identifiers).collect();
     for voter in view.all().flat_map(|server| view.voters_of(server)) {
-        known.extend(voter.identifiers());
+        valid_names.extend(voter.identifiers());
     }
     // Skip the check when resuming: the lost voters may already have been removed.
     match lost
-        .difference(&known)
+        .difference(&valid_names)
         .next()
         .filter(|_| view.rescue.is_none())
     {
@@ -154,7 +155,7 @@ impl Rescue<'_> {
             }
             Err(blocker) => Some(blocker),
         };
-        blocker.map_or(Code::Success, |blocker| self.stop_at(&blocker))
+        blocker.map_or(Code::Success, |blocker| self.report_blocker(&blocker))
     }
 
     fn show_steps(&self, steps: &[RescueStep]) {
@@ -164,7 +165,7 @@ impl Rescue<'_> {
         }
     }
 
-    fn stop_at(&self, blocker: &Blocker) -> Code {
+    fn report_blocker(&self, blocker: &Blocker) -> Code {
         (self.print)(&text::blocker(blocker));
         if !blocker.manual_steps.is_empty() {
             (self.print)(&text::manual_steps(&blocker.manual_steps, &self.commands()));
@@ -180,22 +181,23 @@ impl Rescue<'_> {
             match next(&self.view, self.request, &self.history) {
                 RescueDecision::Do(step) => {
                     if let Some(blocker) = check_can_save_later(&step) {
-                        return Ok(self.stop_at(&blocker));
+                        return Ok(self.report_blocker(&blocker));
                     }
                     let (kube, milestone) = (self.collector.kube(), step.action.milestone());
-                    if let Some(other) = annotation::write(kube, &self.view.name, milestone).await?
+                    if let Some(operator) =
+                        annotation::write(kube, &self.view.name, milestone).await?
                     {
                         (self.print)(&format!(
-                            "\n{other} is already rescuing this cluster. Wait, or contact them."
+                            "\n{operator} is already rescuing this cluster. Wait, or contact them."
                         ));
                         return Ok(Code::TryAgain);
                     }
                     let is_read_only = step.action.is_read_only();
                     self.run_step(step, &mut signals).await;
-                    // After a change, collect one more view, to report what the rescue leaves
-                    // behind.
+                    // On a signal, stop here only if the step was read-only. After a change,
+                    // collect one more view first, to report what the rescue leaves behind.
                     if is_read_only && signals.was_received() {
-                        return Ok(self.stop_by_signal());
+                        return Ok(self.report_interrupt());
                     }
                 }
                 RescueDecision::Wait(blocker) => {
@@ -214,17 +216,17 @@ impl Rescue<'_> {
                         format!("\n{}", show::status(&self.view)),
                         &self.view,
                     ));
-                    return Ok(self.stop_at(&blocker));
+                    return Ok(self.report_blocker(&blocker));
                 }
             }
             self.collect_again(&mut signals).await?;
             if signals.was_received() {
-                return Ok(self.stop_by_signal());
+                return Ok(self.report_interrupt());
             }
         }
     }
 
-    fn stop_by_signal(&self) -> Code {
+    fn report_interrupt(&self) -> Code {
         (self.print)(
             "\nInterrupted. No change is partially applied; run the same command to resume.",
         );
@@ -239,25 +241,28 @@ impl Rescue<'_> {
             &step,
             &commands,
         ));
-        let mut failed = commands.is_empty().then(|| {
+        let mut step_error = commands.is_empty().then(|| {
             ActionError::from(io::Error::other(
                 "information required for this step is unavailable",
             ))
         });
         for command in &commands {
-            if failed.is_some() && !matches!(command, StepCommand::CleanUp(_)) {
+            if step_error.is_some() && !matches!(command, StepCommand::CleanUp(_)) {
                 continue;
             }
             if let Err(error) = self.run(command, signals).await {
                 (self.print)(&wrapped(&format!("   failed: {}", error.message), "     "));
-                if !matches!(command, StepCommand::PauseGitOps(_) | StepCommand::CleanUp(_)) {
-                    failed = Some(error);
+                if !matches!(
+                    command,
+                    StepCommand::PauseGitOps(_) | StepCommand::CleanUp(_)
+                ) {
+                    step_error = Some(error);
                 }
             }
         }
-        let failed = failed.or_else(|| self.read_logs(&commands).err());
+        let step_error = step_error.or_else(|| self.read_logs(&commands).err());
         self.history
-            .record_attempt(step.action, failed, Timestamp::now());
+            .record_attempt(step.action, step_error, Timestamp::now());
     }
 
     /// Inspects the Raft logs that these commands saved, and records the results.
@@ -281,10 +286,10 @@ impl Rescue<'_> {
             StepCommand::Save(archives) => archives,
             _ => &[],
         });
-        let mut work = pin!(execute(command, &mut self.collector));
+        let mut execution = pin!(execute(command, &mut self.collector));
         while !(command.is_read_only() && signals.was_received()) {
             tokio::select! {
-                result = &mut work => return result,
+                result = &mut execution => return result,
                 () = sleep(REDRAW_INTERVAL) => progress.show(self.print),
                 () = signals.next() => if !command.is_read_only() {
                     (self.print)("   The rescue will stop when this step finishes.");
@@ -295,19 +300,20 @@ impl Rescue<'_> {
     }
 
     async fn collect_again(&mut self, signals: &mut InterruptSignals) -> Result<(), Failure> {
-        let (since, accepted_writes) = (Instant::now(), self.view.accepts_writes());
-        // Give Kubernetes time to reflect an action. A save has no effect to wait for.
-        let has_saved = self.history.waiting.is_none()
+        let (retry_start, accepted_writes) = (Instant::now(), self.view.accepts_writes());
+        // Give Kubernetes time to reflect the last action, unless that action needs no time to take
+        // effect, as with a save.
+        let is_last_action_settled = self.history.waiting.is_none()
             && self.history.attempts.last().is_some_and(|attempt| {
                 attempt.error.is_none() && attempt.action.settle_time().is_zero()
             });
-        if !has_saved {
+        if !is_last_action_settled {
             sleep(COLLECT_INTERVAL).await;
         }
         self.view = loop {
             match self.collector.collect().await {
                 Ok(view) => break view,
-                Err(failure) if since.elapsed() > API_TIMEOUT || signals.was_received() => {
+                Err(failure) if retry_start.elapsed() > API_TIMEOUT || signals.was_received() => {
                     return Err(failure);
                 }
                 Err(failure) => self.print_with_elapsed(&format!("waiting: {failure}")),

@@ -54,35 +54,38 @@ fn loss_not_shown_in_initial_plan_requires_a_flag() {
     });
     let flag = Some(Consent::LoseWrites);
     // The view for the initial plan, a later view, the consent flag, and the expected result.
-    for (first, later, allowed, expected) in [
+    for (initial_view, later_view, consent, expected) in [
         (&scaled_down, &two_disks_lost(), None, Err(Needs::Operator)),
         (&scaled_down, &two_disks_lost(), flag, Ok(())),
         (&three_lost, &three_lost, None, Ok(())),
         (&three_lost, &four_lost, None, Err(Needs::Operator)),
         (&three_lost, &four_lost, flag, Ok(())),
     ] {
-        let mut rescue = TestRescue::with(first, &allowing(allowed));
-        rescue.view = later.clone();
+        let mut rescue = TestRescue::with(initial_view, &allowing(consent));
+        rescue.view = later_view.clone();
         assert_eq!(rescue.next_step().map(drop), expected);
     }
 }
 
 #[test]
 fn pauses_gitops_controller_before_changing_stateful_set() {
-    let managed = |label: &str| {
+    let managed_by = |label: &str| {
         changed(healthy(3), |view| {
             view.objects.metadata.labels = Some([(label.into(), "app".into())].into())
         })
     };
     let flux = kubectl_calls(
-        &managed("kustomize.toolkit.fluxcd.io/name"),
+        &managed_by("kustomize.toolkit.fluxcd.io/name"),
         &Action::Scale(3),
     );
     assert!(
         flux[0].contains("reconcile=disabled") && flux[1].starts_with("scale "),
         "{flux:?}"
     );
-    let argo = commands(&managed("argocd.argoproj.io/instance"), &Action::Scale(3));
+    let argo = commands(
+        &managed_by("argocd.argoproj.io/instance"),
+        &Action::Scale(3),
+    );
     assert!(matches!(&argo[0], StepCommand::Hint(hint) if hint.contains("argocd app set app ")));
 }
 
@@ -96,8 +99,8 @@ fn kubectl_delete_is_non_interactive_where_supported() {
         Action::MoveDataAside(name(1)),
         Action::ReplaceDisk(name(1)),
     ];
-    for knows_interactive in [false, true] {
-        view.kubectl.supports_interactive = knows_interactive;
+    for supports_interactive in [false, true] {
+        view.kubectl.supports_interactive = supports_interactive;
         let calls = actions
             .iter()
             .flat_map(|action| kubectl_calls(&view, action));
@@ -105,7 +108,7 @@ fn kubectl_delete_is_non_interactive_where_supported() {
             .filter(|call| call.starts_with("delete "))
             .map(|call| call.ends_with(" --interactive=false"))
             .collect();
-        assert_eq!(flags, [knows_interactive; 6]);
+        assert_eq!(flags, [supports_interactive; 6]);
     }
 }
 
@@ -142,16 +145,18 @@ fn slow_pod_in_a_working_cluster_suggests_a_retry() {
 
 #[test]
 fn helper_pod_inherits_server_resources_and_service_account() {
-    let own = json!({"requests": {"cpu": "50m"}});
-    for (has_limit_range, is_own) in [(Some(true), true), (None, true), (Some(false), false)] {
+    let server_resources = json!({"requests": {"cpu": "50m"}});
+    for (has_limit_range, inherits_resources) in
+        [(Some(true), true), (None, true), (Some(false), false)]
+    {
         let mut view = healthy(3);
         view.objects.has_limit_range = has_limit_range;
-        view.objects.container.resources = typed(own.clone());
+        view.objects.container.resources = typed(server_resources.clone());
         view.objects.pod_spec.service_account_name = Some("servers".into());
-        let pod = created_pod(&view, &stopped(2));
+        let pod = created_pod(&view, &save_stopped(2));
         let resources = &pod["spec"]["containers"][0]["resources"];
         assert!(resources.is_object(), "{pod}");
-        assert_eq!(*resources == own, is_own);
+        assert_eq!(*resources == server_resources, inherits_resources);
         assert_eq!(pod["spec"]["serviceAccountName"], "servers");
     }
 }
@@ -161,7 +166,15 @@ fn helper_pod_inherits_server_resources_and_service_account() {
 fn milestones_keep_their_stored_names() {
     use super::action::Milestone::*;
     assert_eq!(
-        [Adopt, Start, Keyring, RollBack, ForceLeader, BootstrapExpect].map(|it| it.stored_name()),
+        [
+            Adopt,
+            Start,
+            Keyring,
+            RollBack,
+            ForceLeader,
+            BootstrapExpect
+        ]
+        .map(|it| it.stored_name()),
         ["Adopt", "Start", "Keyring", "Undo", "Lead", "Expect"]
     );
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 /// Points to the instructions for restoring from saved data.
 pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/runbook.md#use-saved-data";
 /// The prefix of a shell comment in the plan.
-const COMMENT: &str = "   # ";
+const COMMENT_PREFIX: &str = "   # ";
 
 /// Appends the causes that `doctor` would report to the cluster overview.
 pub fn with_causes(overview: String, view: &ClusterState) -> String {
@@ -58,27 +58,30 @@ pub fn confirmation(steps: &[RescueStep], history: &RescueHistory) -> String {
 pub fn manual_steps(steps: &[RescueStep], commands: &CommandBuilder) -> String {
     let mut lines = vec!["\nThese steps remain:".to_owned()];
     lines.extend((1..).zip(steps).map(|(number, step)| heading(number, step)));
-    let all: Vec<_> = steps
+    let all_commands: Vec<_> = steps
         .iter()
         .map_while(|step| commands.of(&step.action))
         .flatten()
         .collect();
     lines.push("\nThis block stops at the first failure. To run the steps by hand:".to_owned());
-    lines.push(block(&all));
+    lines.push(block(&all_commands));
     lines.join("\n")
 }
 
 /// Chains commands with `&&`. The first command that a shell cannot run, and everything after it,
 /// is commented out.
 pub fn block(commands: &[StepCommand]) -> String {
-    let (mut hints, mut chain, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut hints, mut chain, mut commented_out) = (Vec::new(), Vec::new(), Vec::new());
     for step_command in commands {
         let text = command(step_command);
         match step_command {
             StepCommand::Hint(_) => hints.push(text),
-            _ if text.starts_with(COMMENT) => rest.push(text),
-            _ if !rest.is_empty() => {
-                rest.extend(text.lines().map(|line| format!("{COMMENT}{}", line.trim())));
+            _ if text.starts_with(COMMENT_PREFIX) => commented_out.push(text),
+            _ if !commented_out.is_empty() => {
+                commented_out.extend(
+                    text.lines()
+                        .map(|line| format!("{COMMENT_PREFIX}{}", line.trim())),
+                );
             }
             // Verify each archive: `kubectl exec` can truncate output without reporting an error.
             StepCommand::Save(archives) => {
@@ -90,7 +93,11 @@ pub fn block(commands: &[StepCommand]) -> String {
         }
     }
     let chain = (!chain.is_empty()).then(|| chain.join(" &&\n"));
-    let lines: Vec<_> = hints.into_iter().chain(chain).chain(rest).collect();
+    let lines: Vec<_> = hints
+        .into_iter()
+        .chain(chain)
+        .chain(commented_out)
+        .collect();
     lines.join("\n")
 }
 
@@ -109,8 +116,11 @@ fn command(command: &StepCommand) -> String {
             let lines: Vec<_> = directory
                 .map(|directory| format!("   mkdir -p -m 700 {}", path(directory)))
                 .into_iter()
-                .chain(archives.iter().map(|one| {
-                    kubectl(&one.arguments, [format!("</dev/null >{}", path(&one.file))])
+                .chain(archives.iter().map(|archive| {
+                    kubectl(
+                        &archive.arguments,
+                        [format!("</dev/null >{}", path(&archive.file))],
+                    )
                 }))
                 .collect();
             return lines.join(" &&\n");
@@ -127,15 +137,18 @@ fn command(command: &StepCommand) -> String {
         StepCommand::Call {
             server,
             method,
-            path: call,
+            path: api_path,
             body,
-        } => format!("{server}: {method} {call} {}", body.replace(",\"", ", \"")),
+        } => format!(
+            "{server}: {method} {api_path} {}",
+            body.replace(",\"", ", \"")
+        ),
         StepCommand::Snapshot {
             server,
-            path: call,
+            path: api_path,
             file,
         } => {
-            format!("{server}: GET {call}, into {}", path(file))
+            format!("{server}: GET {api_path}, into {}", path(file))
         }
         StepCommand::Restore { server, file } => {
             format!("{server}: PUT /v1/snapshot with {}", path(file))
@@ -154,16 +167,17 @@ fn command(command: &StepCommand) -> String {
             kubectl(reset, ["INDEX".to_owned()])
         ),
     };
-    wrapped(format!("{COMMENT}{comment}").trim_end(), "   #   ")
+    wrapped(format!("{COMMENT_PREFIX}{comment}").trim_end(), "   #   ")
 }
 
-/// Formats a `kubectl` command, wrapping it with shell line continuations.
+/// Formats a `kubectl` command, wrapping it with shell line continuations. The words in `unquoted`,
+/// such as redirections, are appended without shell quoting.
 fn kubectl(arguments: &[String], unquoted: impl IntoIterator<Item = String>) -> String {
     let mut text = "   kubectl".to_owned();
     for word in arguments.iter().map(|word| quoted(word)).chain(unquoted) {
-        let [last, first] =
+        let [line_length, word_length] =
             [text.lines().last(), word.lines().next()].map(|line| line.map_or(0, str::len));
-        text += if last + first + " \\ ".len() > COLUMNS {
+        text += if line_length + word_length + " \\ ".len() > COLUMNS {
             " \\\n     "
         } else {
             " "
@@ -191,39 +205,39 @@ pub fn blocker(blocker: &Blocker) -> String {
 
 /// Capitalizes the first letter, unless the text starts with a server name.
 fn sentence(text: &str) -> String {
-    let is_name = text
+    let starts_with_server_name = text
         .split(' ')
         .next()
         .is_some_and(|word| word.contains('-'));
     match text.split_at_checked(1) {
-        Some((first, rest)) if !is_name => first.to_uppercase() + rest,
+        Some((first, rest)) if !starts_with_server_name => first.to_uppercase() + rest,
         _ => text.to_owned(),
     }
 }
 
-/// Returns the names of the servers that remain unscheduled past the slow Pod timeout. Consul works
-/// without them.
+/// Returns the names of the servers that remain unscheduled past the slow Pod timeout. The health
+/// check ignores them, so they are reported even when Consul works.
 pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
-    let waiting = names(
+    let unscheduled = names(
         view.servers
             .iter()
             .filter(|server| matches!(server.state, PodState::Unscheduled(_)))
             .filter(|server| !view.is_slow(server)),
     );
-    (!waiting.is_empty()).then_some(waiting)
+    (!unscheduled.is_empty()).then_some(unscheduled)
 }
 
 /// Returns the manifest changes that would prevent a recurrence, if any.
 pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<String> {
     let (view, history, replicas) = (commands.view, commands.history, commands.view.servers.len());
-    let undo = match view.objects.label("meta.helm.sh/release-name") {
+    let rollback_advice = match view.objects.label("meta.helm.sh/release-name") {
         Some(release) => format!(
             "roll back your last change in Helm too, including its ConfigMaps: helm rollback \
              {release}"
         ),
         None => "revert the last StatefulSet change in your manifest too".to_owned(),
     };
-    let waiting = unscheduled_servers(view).unwrap_or_default();
+    let unscheduled = unscheduled_servers(view).unwrap_or_default();
     let is_parallel =
         view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
     let advice = [
@@ -231,7 +245,7 @@ pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<Strin
             replicas != replicas_before,
             format!("set replicas to {replicas} in your manifest"),
         ),
-        (history.has_milestone(Milestone::RollBack), undo),
+        (history.has_milestone(Milestone::RollBack), rollback_advice),
         (
             history.has_milestone(Milestone::BootstrapExpect),
             format!(
@@ -252,7 +266,10 @@ pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<Strin
             history.has_milestone(Milestone::Start) && !is_parallel,
             "set podManagementPolicy to Parallel: a server needs the others to become ready".into(),
         ),
-        (!waiting.is_empty(), format!("find a node for {waiting}")),
+        (
+            !unscheduled.is_empty(),
+            format!("find a node for {unscheduled}"),
+        ),
         (
             !view.extra.is_empty(),
             format!(
@@ -290,7 +307,11 @@ pub fn left_behind(commands: &CommandBuilder) -> Vec<String> {
         ));
     }
     if let Some(controller) = GitOpsController::of(view).filter(|_| {
-        [Milestone::Start, Milestone::RollBack, Milestone::BootstrapExpect]
+        [
+            Milestone::Start,
+            Milestone::RollBack,
+            Milestone::BootstrapExpect,
+        ]
         .into_iter()
         .any(|milestone| commands.history.has_milestone(milestone))
     }) {

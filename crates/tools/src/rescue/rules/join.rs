@@ -42,8 +42,9 @@ pub fn block_on_missing_key(situation: &Situation) -> RuleResult {
     }
 }
 
-/// Returns the servers with and without a gossip key, but only if that has caused a rejected
-/// connection. Both kinds interoperate while encryption is being rolled out.
+/// Returns the servers with and without a gossip key, but only if that difference has caused a
+/// rejected connection. The difference alone is no problem, because both kinds of server
+/// interoperate while encryption is being rolled out.
 fn rejected_key_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
     let view = situation.view;
     let split = KeySplit::of(view)?;
@@ -52,9 +53,9 @@ fn rejected_key_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
         .attempts
         .iter()
         .flat_map(|attempt| &attempt.error);
-    let is_refused = failures.any(|failed| failed.kind == ActionErrorKind::GossipKey)
+    let was_key_rejected = failures.any(|error| error.kind == ActionErrorKind::GossipKey)
         || is_found(view, Problem::GossipKeyDiffers);
-    is_refused.then_some(split)
+    was_key_rejected.then_some(split)
 }
 
 /// Joins isolated servers to the hub: the server with the most current data, or else the first one
@@ -77,7 +78,7 @@ pub fn join(situation: &Situation) -> RuleResult {
     };
     let safe_to_join = safe_to_join(view, hub, &isolated);
     let (joining, loss) = if !safe_to_join.is_empty() {
-        (safe_to_join, loss(situation, hub))
+        (safe_to_join, join_loss(situation, hub))
     } else if has_majority(view, &merged_pool(view, hub, &[]))
         && !situation.has_election_timed_out()
     {
@@ -86,9 +87,12 @@ pub fn join(situation: &Situation) -> RuleResult {
             hub.name
         )));
     } else {
-        (isolated.clone(), Loss::MinorityEntries(newest_entries(view, hub)))
+        (
+            isolated.clone(),
+            Loss::MinorityEntries(newest_entries(view, hub)),
+        )
     };
-    let both = format!("{} and {}", names(joining.iter().copied()), hub.name);
+    let server_list = format!("{} and {}", names(joining.iter().copied()), hub.name);
     let remaining_note = if joining.len() < isolated.len() {
         format!(
             ". The others join once there is a leader, because their older logs could outvote {}",
@@ -98,29 +102,29 @@ pub fn join(situation: &Situation) -> RuleResult {
         String::new()
     };
     let servers = server_names(joining);
-    let failed = situation
+    let last_error = situation
         .history
         .attempts
         .last()
         .and_then(|attempt| attempt.error.as_ref());
-    let is_refused = failed.is_some_and(|failed| failed.kind == ActionErrorKind::GossipKey);
+    let was_key_rejected = last_error.is_some_and(|error| error.kind == ActionErrorKind::GossipKey);
     // Keys can only be shared if every agent already has a keyring.
-    let step = if is_refused && KeySplit::of(view).is_none() {
+    let step = if was_key_rejected && KeySplit::of(view).is_none() {
         let with = hub.name.clone();
         Action::ShareKeys { servers, with }.because(format!(
-            "{both} have different gossip keys: exchange their keys"
+            "{server_list} have different gossip keys: exchange their keys"
         ))
     } else {
         Action::Join { servers, to }.because(format!(
-            "{both} are not in the same gossip pool: join them{remaining_note}"
+            "{server_list} are not in the same gossip pool: join them{remaining_note}"
         ))
     };
     Ok(vec![step.loses(loss)])
 }
 
 /// Returns as many servers as can join without letting a log older than the hub's win an election.
-/// Raft's own election rules protect committed entries only if no disk was restored from an older
-/// copy.
+/// Raft alone does not make such a winner safe: its election rules protect committed entries only
+/// if no disk was restored from an older copy.
 fn safe_to_join<'a>(
     view: &'a ClusterState,
     hub: &'a Server,
@@ -131,41 +135,43 @@ fn safe_to_join<'a>(
     }
     let mut newest_first = isolated.to_vec();
     newest_first.sort_by_key(|server| Reverse(server.last_log()));
-    let mut joined = Vec::new();
+    let mut joining = Vec::new();
     for server in newest_first {
-        joined.push(server);
-        if can_outvote(view, hub, &merged_pool(view, hub, &joined)) {
-            joined.pop();
+        joining.push(server);
+        if can_outvote(view, hub, &merged_pool(view, hub, &joining)) {
+            joining.pop();
         }
     }
-    joined.sort_by_key(|server| server.ordinal);
-    joined
+    joining.sort_by_key(|server| server.ordinal);
+    joining
 }
 
 /// Returns the gossip pool that results from these servers joining `hub`.
-fn merged_pool<'a>(view: &'a ClusterState, hub: &Server, joined: &[&Server]) -> Vec<&'a Server> {
+fn merged_pool<'a>(view: &'a ClusterState, hub: &Server, joining: &[&Server]) -> Vec<&'a Server> {
     view.all()
         .filter(|other| {
-            let mut members = joined.iter().chain([&hub]);
-            members.any(|one| one.name == other.name || one.lists_as_alive(other) == Some(true))
+            let mut members = joining.iter().chain([&hub]);
+            members.any(|member| {
+                member.name == other.name || member.lists_as_alive(other) == Some(true)
+            })
         })
         .collect()
 }
 
 fn has_majority(view: &ClusterState, servers: &[&Server]) -> bool {
     let voters = view.voters();
-    let present = voters
+    let present_voters = voters
         .iter()
         .filter(|voter| servers.iter().any(|server| voter.is(server)));
-    is_majority(present.count(), voters.len())
+    is_majority(present_voters.count(), voters.len())
 }
 
 /// Whether any of the servers could win an election despite having an older log than `hub`.
 fn can_outvote(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
-    let mut older = servers
+    let mut older_servers = servers
         .iter()
         .filter(|server| server.last_log().is_some() && server.last_log() < hub.last_log());
-    older.any(|candidate| {
+    older_servers.any(|candidate| {
         let voters = view.voters_of(candidate);
         let votes = voters.iter().filter(|voter| {
             servers.iter().any(|server| {
@@ -179,23 +185,23 @@ fn can_outvote(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
 
 /// Describes the entries that the older logs lack.
 fn newest_entries(view: &ClusterState, hub: &Server) -> String {
-    let oldest = view.all().filter_map(Server::last_log).min();
-    let newest = view.all().filter(|it| it.last_log() == hub.last_log());
+    let oldest_log = view.all().filter_map(Server::last_log).min();
+    let newest_servers = view.all().filter(|it| it.last_log() == hub.last_log());
     format!(
         "the newest writes, after Raft index {}, which may be stored only on {}",
-        oldest.unwrap_or_default().1,
-        names(newest)
+        oldest_log.unwrap_or_default().1,
+        names(newest_servers)
     )
 }
 
-/// Returns what is lost if all servers follow the hub's log. That is provably nothing only if each
-/// of their logs is a prefix of it.
-fn loss(situation: &Situation, hub: &Server) -> Loss {
+/// Returns what is lost if all servers follow the hub's log. The join is provably lossless only if
+/// every other log is a prefix of the hub's.
+fn join_loss(situation: &Situation, hub: &Server) -> Loss {
     let view = situation.view;
     let others = view
         .with_data()
         .filter(|server| server.name != hub.name && !server.reports_leader());
-    let mut unknown = Vec::new();
+    let mut uncertainties = Vec::new();
     for server in others {
         let name = &server.name;
         match server.last_log().zip(hub.last_log()) {
@@ -209,21 +215,22 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
                 ));
             }
             Some(((term, _), (hub_term, _))) if term == hub_term => {}
-            Some(_) => unknown.push(format!("the log of {name} ends in an earlier term")),
-            None => unknown.push(format!("the log of {name} was not compared")),
+            Some(_) => uncertainties.push(format!("the log of {name} ends in an earlier term")),
+            None => uncertainties.push(format!("the log of {name} was not compared")),
         }
     }
     if !hub.reports_leader() {
-        let unread = view
+        let unread_servers = view
             .servers
             .iter()
             .filter(|it| situation.data(it) == ServerData::Unknown);
-        unknown.extend(unread.map(|it| format!("the data of {} was not read", it.name)));
+        uncertainties
+            .extend(unread_servers.map(|it| format!("the data of {} was not read", it.name)));
     }
-    if unknown.is_empty() {
+    if uncertainties.is_empty() {
         return Loss::Nothing;
     }
-    Loss::Unverified(unknown.join(", "))
+    Loss::Unverified(uncertainties.join(", "))
 }
 
 /// Whether a server can safely be joined. An empty server in a voter's place votes for any
@@ -236,10 +243,13 @@ fn may_join(situation: &Situation, server: &Server) -> bool {
             || !situation.is_declared_lost(server) && !view.has_diverged(server);
     }
     let voters = view.voters();
-    let is_safe = server.has_data() || !voters.iter().any(|voter| voter.reaches(server));
-    is_safe && has_majority(view, &Vec::from_iter(view.all())) || is_all_lost(situation)
+    let cannot_vote_while_empty =
+        server.has_data() || !voters.iter().any(|voter| voter.reaches(server));
+    cannot_vote_while_empty && has_majority(view, &Vec::from_iter(view.all()))
+        || is_all_lost(situation)
 }
 
+/// Whether the data of every server is known to be lost.
 pub fn is_all_lost(situation: &Situation) -> bool {
     situation.view.with_data().next().is_none()
         && situation

@@ -1,9 +1,10 @@
-//! Prepares a forced leader so that replaying its log neither crashes it nor drops entries. A
-//! snapshot achieves both by leaving nothing to replay.
+//! Prepares a forced leader so that replaying its log neither crashes the server nor drops entries.
+//! A snapshot prevents both, because it leaves nothing to replay.
 //!
-//! A snapshot of a copy of the log is preferred, because it contains every entry. The running
-//! agent's own snapshot contains only what it has applied, but needs no memory for additional
-//! agents, and it reassembles chunked entries.
+//! A snapshot taken from a copy of the log is preferred, because it contains every entry. Taking
+//! one requires starting additional agents in the server's container. The fallback is the running
+//! agent's own snapshot, which contains only the entries that the agent has applied, but needs no
+//! additional agents, and reassembles chunked entries.
 
 use super::situation::{RuleResult, Situation};
 use crate::cluster::Server;
@@ -19,7 +20,8 @@ use convene_consul::survivors::{self, recovery_drops_entries};
 pub enum ReplayOutcome {
     /// The entries survive the replay.
     Kept,
-    /// Preserved, provided that the leader starts from the snapshot of [`Action::SnapshotLog`].
+    /// The entries survive, provided that the leader starts from the snapshot of
+    /// [`Action::SnapshotLog`].
     InCopy,
     /// Consul drops the entries during the replay.
     Dropped,
@@ -28,54 +30,57 @@ pub enum ReplayOutcome {
 /// The preparatory step, if one is needed, and the expected outcome of the replay.
 type ReplayPreparation = Result<(Option<RescueStep>, ReplayOutcome), Blocker>;
 
-/// Chooses the preparation for `chosen`. Its log is unknown until it has been saved, but saving is
-/// always the first step, so the plan can still change afterwards.
-pub fn prepare(situation: &Situation, chosen: &Server) -> ReplayPreparation {
-    let name = &chosen.name;
-    let saved = situation.history.logs.get(name);
-    if saved.is_some_and(|(_, at)| *at < situation.history.leader_seen_at) {
+/// Chooses the preparation for `new_leader`. The content of its log is unknown until the log has
+/// been saved. Saving is always the first step, so the rescue can still change this choice
+/// afterwards.
+pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation {
+    let name = &new_leader.name;
+    let saved_log = situation.history.logs.get(name);
+    if saved_log.is_some_and(|(_, saved_at)| *saved_at < situation.history.leader_seen_at) {
         let reason = format!("a leader may have changed the log of {name}: save it again");
         return Ok((
             Some(Action::Save(vec![name.clone()]).because(reason)),
             ReplayOutcome::Kept,
         ));
     }
-    let saved = saved.map(|(log, _)| *log).unwrap_or_default();
-    let newer_snapshot = chosen
+    let saved_log = saved_log.map(|(log, _)| *log).unwrap_or_default();
+    let newer_snapshot = new_leader
         .disk
         .get()
         .and_then(|disk| disk.snapshot_index)
-        .filter(|index| situation.history.logs.contains_key(name) && *index > saved.snapshot);
+        .filter(|index| situation.history.logs.contains_key(name) && *index > saved_log.snapshot);
     let log = Replay {
-        snapshot: newer_snapshot.unwrap_or(saved.snapshot),
-        ..saved
+        snapshot: newer_snapshot.unwrap_or(saved_log.snapshot),
+        ..saved_log
     };
     if log.would_crash() {
         return agent_snapshot(situation, name, CHUNKED_ENTRY_PROBLEM);
     }
-    if !needs_copy(situation, chosen) {
+    if !needs_copy(situation, new_leader) {
         return Ok((None, ReplayOutcome::Kept));
     }
-    let copy = Action::SnapshotLog(name.clone());
-    if situation.history.is_done_since_leader(&copy) {
+    let snapshot_copy = Action::SnapshotLog(name.clone());
+    if situation.history.is_done_since_leader(&snapshot_copy) {
         return Ok((None, ReplayOutcome::InCopy));
     }
-    require_no_crash(situation, name)?;
-    let limitation = why_no_extra_agents(situation, chosen, &log);
-    if log.has_droppable() == Some(false) && (limitation.is_some() || newer_snapshot.is_some()) {
+    require_copy_recoverable(situation, name)?;
+    let extra_agents_obstacle = why_no_extra_agents(situation, new_leader, &log);
+    if log.has_droppable() == Some(false)
+        && (extra_agents_obstacle.is_some() || newer_snapshot.is_some())
+    {
         return Ok((None, ReplayOutcome::Kept));
     }
-    if let Some(why) = limitation.filter(|_| newer_snapshot.is_none()) {
+    if let Some(why) = extra_agents_obstacle.filter(|_| newer_snapshot.is_none()) {
         return agent_snapshot(situation, name, why);
     }
     // `convene recover` takes the snapshot itself, or refuses to proceed.
-    if chosen.uses_convene() {
+    if new_leader.uses_convene() {
         return Ok((None, ReplayOutcome::Kept));
     }
-    if limitation.is_some() || has_room_for_copy(chosen) == Some(false) {
+    if extra_agents_obstacle.is_some() || has_room_for_copy(new_leader) == Some(false) {
         return Ok((None, ReplayOutcome::Dropped));
     }
-    let step = copy.because(format!(
+    let step = snapshot_copy.because(format!(
         "as a forced leader, {name} would drop its most recent intentions, proxies and \
          configuration entries: first take a snapshot from a copy of its log. The agent's own \
          snapshot can lack some of them, so it is used only if the saved log requires it"
@@ -83,7 +88,8 @@ pub fn prepare(situation: &Situation, chosen: &Server) -> ReplayPreparation {
     Ok((Some(step), ReplayOutcome::InCopy))
 }
 
-/// Whether a snapshot from a log copy is needed. `convene run` preserves the entries without one.
+/// Whether preserving the entries requires a snapshot from a copy of the log. False if the Consul
+/// version drops no entries, or if the server uses `convene run`, which preserves them itself.
 fn needs_copy(situation: &Situation, server: &Server) -> bool {
     let objects = &situation.view.objects;
     let mut containers = objects.pod_spec.init_containers.iter().flatten();
@@ -91,16 +97,17 @@ fn needs_copy(situation: &Situation, server: &Server) -> bool {
         && (!server.uses_convene() || containers.any(|it| is_convenes_init(objects, &it.name)))
 }
 
-/// Fails if Consul could not recover the copy, because the original would fail in the same way.
-fn require_no_crash(situation: &Situation, name: &str) -> Result<(), Blocker> {
-    let copy = Action::SnapshotLog(name.to_owned());
-    match last_failure(situation, &copy) {
-        Some(failed) if failed.kind != ActionErrorKind::NoSecondAgent => {
+/// Fails if Consul could not recover the copy of the log, because recovering the original would
+/// fail in the same way.
+fn require_copy_recoverable(situation: &Situation, name: &str) -> Result<(), Blocker> {
+    let snapshot_copy = Action::SnapshotLog(name.to_owned());
+    match last_failure(situation, &snapshot_copy) {
+        Some(error) if error.kind != ActionErrorKind::NoSecondAgent => {
             Err(Blocker::needs_operator(
                 format!(
                     "the recovery failed on a copy of the log of {name}, so it was not applied to the \
                  original: {}",
-                    failed.message
+                    error.message
                 ),
                 format!("If you can fix that cause, run the rescue again.\n{ELECTION_ADVICE}"),
             ))
@@ -123,8 +130,9 @@ fn why_no_extra_agents(
     )
 }
 
-/// Returns the step in which the running agent takes a snapshot, or a blocker if that has not
-/// helped. `why` is a phrase that follows the server's name.
+/// Returns the step in which the running agent takes a snapshot, or a blocker if earlier attempts
+/// have not helped. `why` explains the need for the snapshot, as a phrase that follows the server's
+/// name.
 fn agent_snapshot(situation: &Situation, name: &str, why: &str) -> ReplayPreparation {
     let action = Action::SnapshotAgent(name.to_owned());
     if !situation.history.is_exhausted(&action) {
@@ -134,8 +142,8 @@ fn agent_snapshot(situation: &Situation, name: &str, why: &str) -> ReplayPrepara
         return Ok((Some(step.loses(Loss::DroppedAtStart)), ReplayOutcome::Kept));
     }
     let cause = last_failure(situation, &action)
-        .map_or("it does not cover the end of the log", |failed| {
-            &failed.message
+        .map_or("it does not cover the end of the log", |error| {
+            &error.message
         });
     Err(Blocker::needs_operator(
         format!("{name} {why}. Its agent's snapshot did not help: {cause}"),
@@ -168,14 +176,14 @@ fn has_room_for_copy(server: &Server) -> Option<bool> {
 /// Reports a server that crashes on the `peers.json` of an earlier recovery. Removing the file is
 /// left to the operator, because the other servers' data may be considered stale by now.
 pub fn report_crashed_recovery(situation: &Situation) -> RuleResult {
-    let found = situation.view.servers.iter().find(|server| {
+    let crashed_server = situation.view.servers.iter().find(|server| {
         let mut init_log = server.init.iter().flat_map(|init| &init.log);
         server.is_down()
             && !situation.is_declared_lost(server)
             && (server.has_logged(LogPattern::ChunkedEntry)
                 || init_log.any(|line| LogPattern::ChunkedEntry.matches(&line.text)))
     });
-    match found.filter(|_| !situation.has_leader()) {
+    match crashed_server.filter(|_| !situation.has_leader()) {
         Some(server) => Err(Blocker::needs_operator(
             format!("{} {CHUNKED_ENTRY_PROBLEM}", server.name),
             format!("Its data is intact. Remove its raft/peers.json.\n{ELECTION_ADVICE}"),

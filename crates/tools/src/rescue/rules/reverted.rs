@@ -22,22 +22,22 @@ pub fn reverted(situation: &Situation) -> RuleResult {
 /// Describes the change made by this run that is no longer in the StatefulSet, if any.
 fn reverted_change(situation: &Situation) -> Option<String> {
     let (view, rollout) = (situation.view, &situation.view.rollout);
-    let scaled = situation.history.successes().rev().find_map(|it| match it {
+    let scaled_to = situation.history.successes().rev().find_map(|it| match it {
         Action::Scale(replicas) => Some(*replicas),
         _ => None,
     });
-    if let Some(replicas) = scaled.filter(|count| *count as usize != view.servers.len()) {
+    if let Some(replicas) = scaled_to.filter(|count| *count as usize != view.servers.len()) {
         return Some(format!("set its replicas to {replicas}"));
     }
-    let last = situation
+    let last_template_change = situation
         .history
         .successes()
         .rfind(|action| matches!(action, Action::RollBack { .. } | Action::FixBootstrapExpect))?;
-    if let Action::RollBack { from, .. } = last {
-        // Every template change increments the revision number. The rollback itself created `from +
-        // 1`, so a higher number is someone else's change.
-        let newest = rollout.numbers.get(rollout.newest.as_ref()?)?;
-        return (*newest > from + 1).then(|| "rolled back its last change".to_owned());
+    if let Action::RollBack { from, .. } = last_template_change {
+        // Every template change increments the revision number. The rollback itself created the
+        // revision after `from`, so a higher number is someone else's change.
+        let newest_revision = rollout.numbers.get(rollout.newest.as_ref()?)?;
+        return (*newest_revision > from + 1).then(|| "rolled back its last change".to_owned());
     }
     template_with_corrected_expect(view).map(|_| "corrected bootstrap_expect".to_owned())
 }
@@ -48,20 +48,26 @@ mod tests {
 
     #[test]
     fn reverted_change_is_not_reapplied() {
-        let after = |view: &ClusterState, action| {
+        let outcome_after = |view: &ClusterState, action| {
             TestRescue::of(view).succeeded(action).outcome().map(drop)
         };
         let scaled = changed(leaderless(3), |view| scale(view, 1));
-        assert_eq!(after(&scaled, Action::Scale(3)), Err(Needs::Operator));
-        assert_eq!(after(&scaled, Action::Scale(1)), Ok(()));
+        assert_eq!(
+            outcome_after(&scaled, Action::Scale(3)),
+            Err(Needs::Operator)
+        );
+        assert_eq!(outcome_after(&scaled, Action::Scale(1)), Ok(()));
         let mut view = healthy(3);
-        for (newest, expected) in [(2, Ok(())), (3, Ok(())), (4, Err(Needs::Operator))] {
-            view.rollout.numbers.insert("new".into(), newest);
-            assert_eq!(after(&view, roll_back(&[2])), expected);
+        for (newest_revision, expected) in [(2, Ok(())), (3, Ok(())), (4, Err(Needs::Operator))] {
+            view.rollout.numbers.insert("new".into(), newest_revision);
+            assert_eq!(outcome_after(&view, roll_back(&[2])), expected);
         }
-        assert_eq!(after(&view, Action::FixBootstrapExpect), Ok(()));
+        assert_eq!(outcome_after(&view, Action::FixBootstrapExpect), Ok(()));
         let pod = view.objects.stateful_set.template.spec.as_mut().unwrap();
         pod.containers[0].args = Some(vec!["-bootstrap-expect=1".into()]);
-        assert_eq!(after(&view, Action::FixBootstrapExpect), Err(Needs::Operator));
+        assert_eq!(
+            outcome_after(&view, Action::FixBootstrapExpect),
+            Err(Needs::Operator)
+        );
     }
 }

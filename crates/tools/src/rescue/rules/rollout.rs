@@ -13,31 +13,33 @@ const PROMOTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// Rolls back a rollout, but only if it is still in progress and none of its updated servers works.
 pub fn roll_back(situation: &Situation) -> RuleResult {
     let (view, rollout) = (situation.view, &situation.view.rollout);
-    let (new, old): (Vec<_>, Vec<_>) = view
+    let (updated_servers, old_servers): (Vec<_>, Vec<_>) = view
         .servers
         .iter()
         .filter(|server| server.revision.is_some())
         .partition(|server| server.revision == rollout.newest);
     // Never roll back the rescue's own correction of `bootstrap_expect`.
-    if new.iter().all(|server| situation.is_declared_lost(server))
-        || new.iter().any(|server| view.votes(server))
+    if updated_servers
+        .iter()
+        .all(|server| situation.is_declared_lost(server))
+        || updated_servers.iter().any(|server| view.votes(server))
         || situation.history.has_milestone(Milestone::BootstrapExpect)
     {
         return Ok(Vec::new());
     }
-    let fails = |server: &&Server| {
+    let has_failed = |server: &&Server| {
         matches!(server.state, PodState::Down(_) | PodState::Unscheduled(_))
             && !view.is_slow(server)
     };
     // With `OnDelete`, Kubernetes may never mark a rollout as complete.
     let is_in_progress =
-        rollout.current != rollout.newest && !(rollout.is_manual && old.is_empty());
-    let good_revision = match old.iter().find(|server| view.votes(server)) {
+        rollout.current != rollout.newest && !(rollout.is_manual && old_servers.is_empty());
+    let good_revision = match old_servers.iter().find(|server| view.votes(server)) {
         Some(server) => server.revision.as_ref(),
         None => rollout
             .current
             .as_ref()
-            .filter(|_| is_in_progress && new.iter().all(fails)),
+            .filter(|_| is_in_progress && updated_servers.iter().all(has_failed)),
     };
     let Some(&revision) = good_revision.and_then(|name| rollout.numbers.get(name)) else {
         return Ok(Vec::new());
@@ -45,42 +47,47 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
     let from = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
     let problem = format!(
         "unavailable since the StatefulSet was changed: {}",
-        names(new.iter().copied())
+        names(updated_servers.iter().copied())
     );
-    let mut slow = new.clone();
-    slow.retain(|server| view.is_slow(server));
-    if let Some(blocker) = Blocker::slow_pods(&slow) {
+    let mut slow_servers = updated_servers.clone();
+    slow_servers.retain(|server| view.is_slow(server));
+    if let Some(blocker) = Blocker::slow_pods(&slow_servers) {
         return Err(blocker);
     }
-    let had_time = new.iter().all(|server| {
-        let is_old = server
+    let had_time_to_join = updated_servers.iter().all(|server| {
+        let is_promotion_overdue = server
             .started
             .is_some_and(|started| !view.is_within(PROMOTION_TIMEOUT, started));
-        fails(server) || is_old || server.has_logged(LogPattern::WrongDatacenter)
+        has_failed(server) || is_promotion_overdue || server.has_logged(LogPattern::WrongDatacenter)
     });
-    if !had_time {
+    if !had_time_to_join {
         return Err(Blocker::transient(format!(
             "{problem}. They may still join"
         )));
     }
-    if !new.iter().all(|server| server.keeps_data()) {
+    if !updated_servers.iter().all(|server| server.keeps_data()) {
         return Err(Blocker::needs_operator(
             problem,
             "Recreating the Pod would lose its data, so revert the change manually.",
         ));
     }
-    let unread = names(new.iter().copied().filter(|it| it.disk.get().is_none()));
-    let undo = Action::RollBack {
+    let unread_servers = names(
+        updated_servers
+            .iter()
+            .copied()
+            .filter(|it| it.disk.get().is_none()),
+    );
+    let action = Action::RollBack {
         from,
         revision,
-        servers: server_names(new),
+        servers: server_names(updated_servers),
     };
-    let step = undo.because(format!("{problem}. Roll the change back"));
-    Ok(vec![situation.with_start_risk(step, &unread)])
+    let step = action.because(format!("{problem}. Roll the change back"));
+    Ok(vec![situation.with_start_risk(step, &unread_servers)])
 }
 
-/// Corrects `bootstrap_expect=1`, recreating one Pod at a time. A leader never adds servers that
-/// are in bootstrap mode themselves.
+/// Corrects `bootstrap_expect=1`, recreating one Pod at a time. That setting puts a server in
+/// bootstrap mode, and a leader never adds another server that is in bootstrap mode.
 pub fn correct_expect(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let in_bootstrap_mode: Vec<_> = view
@@ -88,20 +95,20 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
         .filter(|server| server.settings.bootstraps_alone)
         .collect();
     let all_vote = view.servers.iter().all(|server| view.votes(server));
-    let is_safe = in_bootstrap_mode
+    let can_recreate_all = in_bootstrap_mode
         .iter()
         .all(|server| server.keeps_data() && !server.uses_convene());
     // Recreate the leader last.
-    let first = in_bootstrap_mode
+    let next_server = in_bootstrap_mode
         .iter()
         .min_by_key(|server| (view.votes(server), view.role(server) == RaftRole::Leader));
-    let Some(first) = first
-        .filter(|_| in_bootstrap_mode.len() > 1 && is_safe && !all_vote && view.accepts_writes())
-    else {
+    let Some(next_server) = next_server.filter(|_| {
+        in_bootstrap_mode.len() > 1 && can_recreate_all && !all_vote && view.accepts_writes()
+    }) else {
         return Ok(Vec::new());
     };
-    // Wait until recreated servers report a leader, not until they vote: while two servers have
-    // this setting, the leader may not promote any.
+    // Wait until recreated servers report a leader, not until they vote: while two servers still
+    // have `bootstrap_expect=1`, the leader might not promote any server.
     for action in situation.history.successes() {
         if let Action::RecreatePod(name) = action
             && let Some(server) = view.server(name).filter(|server| !server.reports_leader())
@@ -116,15 +123,15 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
         "{} have bootstrap_expect=1, so no leader adds them",
         names(in_bootstrap_mode.iter().copied())
     );
-    let recreate = Action::RecreatePod(first.name.clone()).because(format!(
+    let recreate = Action::RecreatePod(next_server.name.clone()).because(format!(
         "recreate the Pods one at a time, next {}",
-        first.name
+        next_server.name
     ));
     if situation.history.has_milestone(Milestone::BootstrapExpect) {
         return Ok(vec![recreate]);
     }
     let replicas = view.servers.len();
-    let how = match template_with_corrected_expect(view) {
+    let fix = match template_with_corrected_expect(view) {
         Some(_) => format!("set it to {replicas}"),
         None if view.rollout.numbers.len() > 1 => {
             "roll back the last StatefulSet change".to_owned()
@@ -137,7 +144,7 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
         }
     };
     Ok(vec![
-        Action::FixBootstrapExpect.because(format!("{problem}: {how}")),
+        Action::FixBootstrapExpect.because(format!("{problem}: {fix}")),
         recreate,
     ])
 }
@@ -145,47 +152,51 @@ pub fn correct_expect(situation: &Situation) -> RuleResult {
 /// Returns the Pod template with `bootstrap_expect` changed from 1 to the replica count. `None` if
 /// the template has no such setting.
 pub fn template_with_corrected_expect(view: &ClusterState) -> Option<Value> {
-    corrected(
+    replace_expect_of_one(
         &json!(view.objects.stateful_set.template),
         view.servers.len(),
     )
 }
 
-/// Edits the template as JSON text, so that it finds the setting in flags, scripts and inline
-/// config alike.
-fn corrected(template: &Value, replicas: usize) -> Option<Value> {
+/// Replaces each `bootstrap_expect` of 1 with `replicas`. Edits the template as JSON text, to find
+/// the setting in flags, scripts and inline config alike. `None` if nothing changes.
+fn replace_expect_of_one(template: &Value, replicas: usize) -> Option<Value> {
     // Only punctuation such as `=` or `": ` separates the name from its value.
     let is_punctuation = |next: char| !next.is_alphanumeric();
     let text = template.to_string();
     let mut parts = text.split("expect");
-    let mut corrected = parts.next()?.to_owned();
+    let mut edited_text = parts.next()?.to_owned();
     for part in parts {
-        let is_name = corrected
+        let follows_bootstrap = edited_text
             .trim_end_matches(['-', '_'])
             .ends_with("bootstrap");
-        let is_one = part
+        let has_value_one = part
             .trim_start_matches(is_punctuation)
             .strip_prefix('1')
             .is_some_and(|rest| rest.starts_with(is_punctuation));
-        corrected += "expect";
-        corrected += &part.replacen('1', &replicas.to_string(), usize::from(is_name && is_one));
+        edited_text += "expect";
+        edited_text += &part.replacen(
+            '1',
+            &replicas.to_string(),
+            usize::from(follows_bootstrap && has_value_one),
+        );
     }
-    serde_json::from_str(&corrected)
+    serde_json::from_str(&edited_text)
         .ok()
         .filter(|new| new != template)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::corrected;
+    use super::replace_expect_of_one;
     use crate::cluster::RescueRecord;
     use crate::rescue::fixtures::*;
 
     #[test]
     fn rolls_back_only_a_rollout_in_progress() {
-        let ended = changed(healthy(3), |view| crash(view, 2, ""));
-        assert_eq!(outcome(&ended), Ok(vec![]));
-        let mut view = ended;
+        let completed_rollout = changed(healthy(3), |view| crash(view, 2, ""));
+        assert_eq!(outcome(&completed_rollout), Ok(vec![]));
+        let mut view = completed_rollout;
         (view.servers[0].revision, view.servers[1].revision) =
             (Some("old".into()), Some("old".into()));
         assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), roll_back(&[2])]));
@@ -242,27 +253,27 @@ mod tests {
 
     #[test]
     fn only_a_bootstrap_expect_of_one_is_corrected() {
-        let three = |given: Value| corrected(&given, 3);
+        let correct_to_three = |template: Value| replace_expect_of_one(&template, 3);
         assert_eq!(
-            three(json!(["-bootstrap-expect=1"])),
+            correct_to_three(json!(["-bootstrap-expect=1"])),
             Some(json!(["-bootstrap-expect=3"]))
         );
         assert_eq!(
-            three(json!(["-bootstrap-expect", "1"])),
+            correct_to_three(json!(["-bootstrap-expect", "1"])),
             Some(json!(["-bootstrap-expect", "3"]))
         );
         let config = json!("{\"bootstrap_expect\": 1, \"ui\": 1}");
         assert_eq!(
-            three(config),
+            correct_to_three(config),
             Some(json!("{\"bootstrap_expect\": 3, \"ui\": 1}"))
         );
-        for given in [
+        for template in [
             json!("-bootstrap-expect=13"),
             json!("-bootstrap -x=1"),
             json!("-expect=1"),
             json!("-bootstrap-expect=$EXPECT"),
         ] {
-            assert_eq!(three(given), None);
+            assert_eq!(correct_to_three(template), None);
         }
     }
 }

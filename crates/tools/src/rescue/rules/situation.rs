@@ -16,7 +16,7 @@ pub const AGENT_START_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 /// How long a majority may take to elect a leader.
 pub const ELECTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 
-/// A rule's steps, which are empty if it does not apply.
+/// The steps that a rule plans, which are empty if the rule does not apply.
 pub type RuleResult = Result<Vec<RescueStep>, Blocker>;
 
 pub struct Situation<'a> {
@@ -98,40 +98,41 @@ impl<'a> Situation<'a> {
 
     /// Whether the voters that are running with their data form a quorum.
     pub fn has_majority(&self, voters: &[Voter]) -> bool {
-        let present = voters
+        let present_voters = voters
             .iter()
             .filter(|voter| self.data_of_voter(voter) == ServerData::Present);
-        is_majority(present.count(), voters.len())
+        is_majority(present_voters.count(), voters.len())
     }
 
-    /// Marks a step that starts servers as possibly losing writes, unless the cluster accepts
-    /// writes. Those servers will take part in an election before their logs have been compared.
-    /// `unread` holds their names, formatted for the message, and is empty if there are none.
-    pub fn with_start_risk(&self, step: RescueStep, unread: &str) -> RescueStep {
-        if unread.is_empty() || self.view.accepts_writes() {
+    /// Marks a step that starts servers as possibly losing writes, because those servers will take
+    /// part in an election before their logs have been compared. The step is left unchanged if the
+    /// cluster accepts writes. `unread_servers` holds the names of those servers, formatted for the
+    /// message, and is empty if there are none.
+    pub fn with_start_risk(&self, step: RescueStep, unread_servers: &str) -> RescueStep {
+        if unread_servers.is_empty() || self.view.accepts_writes() {
             return step;
         }
         step.loses(Loss::Unverified(format!(
-            "the log of {unread} was not compared"
+            "the log of {unread_servers} was not compared"
         )))
     }
 
     /// Whether [`ELECTION_TIMEOUT`] has passed since a leader was last seen and since the last
     /// action.
     pub fn has_election_timed_out(&self) -> bool {
-        let since = self.history.leader_seen_at.max(self.history.last_action_at);
-        !self.view.is_within(ELECTION_TIMEOUT, since)
+        let last_activity_at = self.history.leader_seen_at.max(self.history.last_action_at);
+        !self.view.is_within(ELECTION_TIMEOUT, last_activity_at)
     }
 
     /// Whether a server's Pod is starting or stopping, or its agent has not had time to respond
     /// yet.
     pub fn is_starting(&self, server: &Server) -> bool {
-        let is_young = server
+        let has_just_started = server
             .started
             .is_some_and(|started| self.view.is_within(AGENT_START_TIMEOUT, started));
         match server.state {
             PodState::Transitioning(_) => true,
-            PodState::Running => is_young && server.agent.get().is_none(),
+            PodState::Running => has_just_started && server.agent.get().is_none(),
             _ => false,
         }
     }
@@ -149,36 +150,36 @@ impl<'a> Situation<'a> {
         })
     }
 
-    /// Fails if the status of any of these servers' data is unknown.
+    /// Fails if it is unknown whether one of these servers still has its data.
     pub fn require_known(
         &self,
         servers: impl IntoIterator<Item = &'a Server>,
     ) -> Result<(), Blocker> {
-        let unknown: Vec<_> = servers
+        let unknown_servers: Vec<_> = servers
             .into_iter()
             .filter(|server| self.data(server) == ServerData::Unknown)
             .collect();
-        let mut slow = unknown.clone();
-        slow.retain(|server| self.view.is_slow(server));
-        if let Some(blocker) = Blocker::slow_pods(&slow) {
+        let mut slow_servers = unknown_servers.clone();
+        slow_servers.retain(|server| self.view.is_slow(server));
+        if let Some(blocker) = Blocker::slow_pods(&slow_servers) {
             return Err(blocker);
         }
-        let starting = names(
-            unknown
+        let starting_names = names(
+            unknown_servers
                 .iter()
                 .copied()
                 .filter(|server| self.is_starting(server)),
         );
-        if !starting.is_empty() {
+        if !starting_names.is_empty() {
             return Err(Blocker::transient(format!(
-                "servers that may have data are starting or stopping: {starting}"
+                "servers that may have data are starting or stopping: {starting_names}"
             )));
         }
-        if unknown.is_empty() {
+        if unknown_servers.is_empty() {
             return Ok(());
         }
         let mut problem = "these servers may have data that the cluster needs:".to_owned();
-        for server in &unknown {
+        for server in &unknown_servers {
             problem += &format!("\n  {} {}", server.name, self.view.role_text(server));
             if server.is_empty() {
                 problem += ": was its disk wiped, or is it just not mounted?";
@@ -187,14 +188,15 @@ impl<'a> Situation<'a> {
                 problem += &format!(": {cause}");
             }
         }
-        let has_cause = (unknown.iter()).any(|server| known_cause(self.view, server).is_some());
+        let has_known_cause =
+            (unknown_servers.iter()).any(|server| known_cause(self.view, server).is_some());
         // Never suggest `--lost` for the only servers that may still have data.
-        let can_suggest_lost =
-            self.view.all().any(Server::has_data) || unknown.iter().all(|server| server.is_empty());
-        let advice = if has_cause {
+        let can_suggest_lost = self.view.all().any(Server::has_data)
+            || unknown_servers.iter().all(|server| server.is_empty());
+        let advice = if has_known_cause {
             "There is no sign that their data is lost. Fix that cause first.".to_owned()
         } else if can_suggest_lost {
-            let lost = server_names(unknown.iter().copied()).join(",");
+            let lost = server_names(unknown_servers.iter().copied()).join(",");
             format!(
                 "Restore access to their data. Only if it is permanently lost, set --lost={lost}"
             )
@@ -204,7 +206,7 @@ impl<'a> Situation<'a> {
         let blocker = Blocker::needs_operator(problem, advice);
         // A running server may still respond, so wait for it. If even its disk could not be
         // inspected, report a lack of access rather than a decision for the operator.
-        let mut unresponsive = unknown
+        let mut unresponsive = unknown_servers
             .iter()
             .filter(|server| server.state == PodState::Running && !server.is_empty());
         Err(match unresponsive.next() {

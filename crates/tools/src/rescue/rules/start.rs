@@ -20,7 +20,7 @@ const BLOCKING_FILES: [(LogPattern, &str); 3] = [
 ];
 
 /// Restarts agents whose Raft log was sealed by a full disk, since nothing else makes them write
-/// again. They persist no entries, so the leader loses nothing while they are down.
+/// again. These agents persist no entries anyway, so the restart does not weaken the quorum.
 pub fn restart_sealed_logs(situation: &Situation) -> RuleResult {
     let mut servers = servers_with_sealed_log(situation.view);
     servers.retain(|server| can_restart(server) && !situation.is_declared_lost(server));
@@ -49,7 +49,7 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
         .filter(|server| {
             steps
                 .iter()
-                .any(|step| starts_unread(view, &step.action, server))
+                .any(|step| starts_before_disk_is_read(view, &step.action, server))
         })
         .filter(|server| server.state == PodState::Missing)
         .filter(|server| server.claim().is_some_and(|claim| claim.volume.is_some()))
@@ -64,14 +64,14 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
             // An unmountable volume must not keep the other servers from starting.
             situation.history.attempts_at(&step.action).all(|attempt| {
                 (attempt.error.as_ref())
-                    .is_some_and(|failed| failed.kind != ActionErrorKind::NotMounted)
+                    .is_some_and(|error| error.kind != ActionErrorKind::NotMounted)
             })
         })
         .collect()
 }
 
 /// Whether `action` would start `server` alongside others before its disk has been read.
-fn starts_unread(view: &ClusterState, action: &Action, server: &Server) -> bool {
+fn starts_before_disk_is_read(view: &ClusterState, action: &Action, server: &Server) -> bool {
     match action {
         _ if view.accepts_writes() => false,
         // A single server has no peer that could overwrite its log, and is saved as soon as it is
@@ -79,7 +79,7 @@ fn starts_unread(view: &ClusterState, action: &Action, server: &Server) -> bool 
         Action::Scale(replicas @ 2..) => {
             (view.first_ordinal..view.first_ordinal + replicas).contains(&server.ordinal)
         }
-        // With `Parallel`, Kubernetes may create the Pod at any moment anyway.
+        // With `Parallel`, saving first is pointless: Kubernetes may create the Pod at any moment.
         Action::CreatePod(name) => {
             let policy = &view.objects.stateful_set.pod_management_policy;
             *name == server.name && policy.as_deref() != Some("Parallel")
@@ -97,24 +97,26 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
         .filter(|server| server.is_down() && !situation.is_declared_lost(server))
     {
         // Consul refuses to start a server that was offline for too long, because its cluster may
-        // have moved on. Override that only if it is still a voter.
-        let is_listed = view.most_current().is_none()
+        // have moved on. Override that refusal only if the server may still be a voter.
+        let may_be_voter = view.most_current().is_none()
             || view.voter_names().contains(&server.name)
             || situation.history.was_voter(server);
-        let found = BLOCKING_FILES
+        let blocking_file = BLOCKING_FILES
             .iter()
             .find(|(pattern, _)| server.has_logged(*pattern));
-        if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(view, server)) {
+        if let Some((_, file)) =
+            blocking_file.filter(|_| may_be_voter && can_reach_disk(view, server))
+        {
             let reason = format!(
                 "{} cannot start because of {file}, which holds no data: remove it",
                 server.name
             );
-            let unread = names(Some(server).filter(|it| it.disk.get().is_none()));
+            let unread_server = names(Some(server).filter(|it| it.disk.get().is_none()));
             let server = server.name.clone();
-            steps.push(
-                situation
-                    .with_start_risk(Action::RemoveFile { server, file }.because(reason), &unread),
-            );
+            steps.push(situation.with_start_risk(
+                Action::RemoveFile { server, file }.because(reason),
+                &unread_server,
+            ));
         }
     }
     Ok(steps)
@@ -134,7 +136,7 @@ fn is_read_write_once_pod(view: &ClusterState, server: &Server) -> bool {
         .filter(|claim| {
             server
                 .claim()
-                .is_some_and(|own| own.name == claim.name_any())
+                .is_some_and(|server_claim| server_claim.name == claim.name_any())
         })
         .filter_map(|claim| claim.spec.as_ref()?.access_modes.as_ref())
         .any(|modes| modes.iter().any(|mode| mode == "ReadWriteOncePod"))
@@ -162,11 +164,12 @@ pub fn report_unremovable_file(situation: &Situation) -> RuleResult {
     Ok(Vec::new())
 }
 
-/// Creates the Pods that the StatefulSet controller is holding back. With `OrderedReady` it waits
-/// for the previous Pod to be ready, which never happens without a leader. After a rejection, for
-/// example by a quota, it backs off for up to 15 minutes.
+/// Creates the Pods that the StatefulSet controller is holding back. With `OrderedReady`, the
+/// controller waits for the previous Pod to be ready, which never happens without a leader. After a
+/// Pod is rejected, for example by a quota, the controller backs off for up to 15 minutes.
 pub fn create_pods(situation: &Situation) -> RuleResult {
-    // `--lost` needs every Pod, because no server is emptied while another's data is unknown.
+    // A working cluster needs no help, except with `--lost`: no server is emptied while another's
+    // data is unknown, so every Pod must exist.
     if situation.view.accepts_writes() && situation.declared_lost.is_empty() {
         return Ok(Vec::new());
     }
@@ -174,7 +177,7 @@ pub fn create_pods(situation: &Situation) -> RuleResult {
         .view
         .servers
         .iter()
-        // A missing PVC is created only by the controller, together with its Pod.
+        // Skip a server without a PVC, which only the controller creates, together with the Pod.
         .filter(|server| server.state == PodState::Missing && server.storage != Storage::ClaimGone)
         .map(|server| {
             let reason = format!(
@@ -189,8 +192,8 @@ pub fn create_pods(situation: &Situation) -> RuleResult {
         .collect())
 }
 
-/// Binds a Pod that is blocked only by anti-affinity to another server's node, unless an autoscaler
-/// is adding a node for it.
+/// Binds a Pod to another server's node if only anti-affinity or topology spread keeps it from
+/// being scheduled. Skips a Pod for which an autoscaler is adding a node.
 pub fn bind_pods(situation: &Situation) -> RuleResult {
     let (view, mut steps) = (situation.view, Vec::new());
     if view.accepts_writes() {
@@ -203,7 +206,8 @@ pub fn bind_pods(situation: &Situation) -> RuleResult {
         if view.is_slow(server) && server.expects_node() {
             continue;
         }
-        let is_kept_apart = why.contains("anti-affinity") || why.contains("topology spread");
+        let is_blocked_by_spreading =
+            why.contains("anti-affinity") || why.contains("topology spread");
         let mut running = view
             .servers
             .iter()
@@ -211,7 +215,7 @@ pub fn bind_pods(situation: &Situation) -> RuleResult {
         let neighbor = running.find(|other| can_mount_on_node_of(server, other));
         if let Some(node) = neighbor
             .and_then(|other| other.node.clone())
-            .filter(|_| is_kept_apart)
+            .filter(|_| is_blocked_by_spreading)
         {
             let reason = format!(
                 "{} is unschedulable because it may not share a node: start it on {node}",
@@ -234,9 +238,11 @@ fn can_mount_on_node_of(server: &Server, other: &Server) -> bool {
         Some(claim) if claim.volume.is_none() => false,
         Some(claim) => match &claim.nodes {
             Known::Is(None) => true,
-            Known::Is(Some(_)) => other.claim().is_some_and(|own| own.nodes == claim.nodes),
-            // The scheduler checks volumes before Pod affinity, so its message would mention a
-            // conflict.
+            Known::Is(Some(_)) => other
+                .claim()
+                .is_some_and(|other_claim| other_claim.nodes == claim.nodes),
+            // The volume's node affinity is unknown, so rely on the scheduler's message. The
+            // scheduler checks volumes before Pod affinity, so it would mention a volume conflict.
             Known::Unknown(_) => !server.state.text().to_lowercase().contains("volume"),
         },
         None => server.storage == Storage::Pod,
@@ -252,40 +258,42 @@ pub fn scale(situation: &Situation) -> RuleResult {
     if situation.has_leader() || view.extra.is_empty() || situation.has_majority(&view.voters()) {
         return Ok(Vec::new());
     }
-    let above = view
+    let beyond_replicas = view
         .extra
         .iter()
         .filter(|extra| extra.ordinal >= view.first_ordinal);
-    let voting = view.voter_names();
-    let (voters, others): (Vec<_>, Vec<_>) = above.partition(|extra| voting.contains(&extra.name));
-    let needed: Vec<_> = voters
+    let voter_names = view.voter_names();
+    let (voters, non_voters): (Vec<_>, Vec<_>) =
+        beyond_replicas.partition(|extra| voter_names.contains(&extra.name));
+    let needed_voters: Vec<_> = voters
         .into_iter()
         .filter(|voter| situation.data(voter) != ServerData::Lost)
         .collect();
-    let Some(last) = needed.last() else {
+    let Some(last_voter) = needed_voters.last() else {
         return Ok(Vec::new());
     };
-    // Only the newest log has the authoritative Raft configuration.
+    // Only the newest log has the authoritative Raft configuration, so fail unless that log can be
+    // identified.
     situation.require_known(&view.servers)?;
     situation.newest(&situation.servers_with_present_data())?;
     let problem = format!(
         "the StatefulSet's replica count excludes the voters {}",
-        names(needed.iter().copied())
+        names(needed_voters.iter().copied())
     );
-    let below = names(
-        others
+    let also_started = names(
+        non_voters
             .into_iter()
-            .filter(|other| other.ordinal < last.ordinal),
+            .filter(|other| other.ordinal < last_voter.ordinal),
     );
-    if !below.is_empty() {
+    if !also_started.is_empty() {
         let advice = format!(
-            "Scaling up would also start {below}, whose data may be from an earlier cluster. \
-             Delete those PVCs first, if you do not need them."
+            "Scaling up would also start {also_started}, whose data may be from an earlier \
+             cluster. Delete those PVCs first, if you do not need them."
         );
         return Err(Blocker::needs_operator(problem, advice));
     }
-    let step = Action::Scale(last.ordinal - view.first_ordinal + 1).because(problem);
-    Ok(vec![situation.with_start_risk(step, &names(needed))])
+    let step = Action::Scale(last_voter.ordinal - view.first_ordinal + 1).because(problem);
+    Ok(vec![situation.with_start_risk(step, &names(needed_voters))])
 }
 
 /// Starts only the first server, whose Raft configuration then reveals the other voters.
@@ -314,8 +322,11 @@ fn scale_from_zero(situation: &Situation) -> RuleResult {
 /// Returns instructions for scaling up to include every PVC.
 pub fn manual_scale_advice(situation: &Situation) -> String {
     let view = situation.view;
-    let last = view.all().map(|server| server.ordinal).max();
-    let count = last.unwrap_or_default().saturating_sub(view.first_ordinal) + 1;
+    let last_ordinal = view.all().map(|server| server.ordinal).max();
+    let count = last_ordinal
+        .unwrap_or_default()
+        .saturating_sub(view.first_ordinal)
+        + 1;
     let scale = [
         "scale",
         &format!("statefulset/{}", view.name),

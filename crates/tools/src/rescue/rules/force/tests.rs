@@ -1,4 +1,5 @@
-//! Tests when a leader is forced, and which data is fenced first.
+//! Tests when a leader is forced, and which servers are first fenced, that is, kept from starting
+//! with their old data.
 
 use crate::rescue::fixtures::*;
 
@@ -9,10 +10,10 @@ fn forces_leader_immediately_if_majority_is_provably_lost() {
         outcome(&view),
         Ok(vec![save(&[0]), force_leader(0, &[1, 2])])
     );
-    let forced = (force_leader(0, &[1, 2]), Loss::Writes(names(&[1, 2])));
+    let force_step = (force_leader(0, &[1, 2]), Loss::Writes(names(&[1, 2])));
     assert_eq!(
         TestRescue::of(&view).succeeded(save(&[0])).next_step(),
-        Ok(forced)
+        Ok(force_step)
     );
 }
 
@@ -23,11 +24,11 @@ fn never_forces_leader_while_a_majority_may_exist() {
         outcome(&changed(leaderless(3), |view| lose(view, 2))),
         Ok(vec![save(&[0, 1]), join(&[2], 1)])
     );
-    let may_have_one = changed(leaderless(3), |view| {
+    let may_have_majority = changed(leaderless(3), |view| {
         crash(view, 1, "");
         lose(view, 2);
     });
-    assert_eq!(gives_up(may_have_one), (2, Needs::Operator));
+    assert_eq!(gives_up(may_have_majority), (2, Needs::Operator));
 }
 
 #[test]
@@ -41,9 +42,11 @@ fn forces_newest_log_after_fencing_older_ones() {
         force_leader(1, &[2, 3, 4]),
     ];
     assert_eq!(outcome(&view), Ok(expected));
-    let peers = kubectl_calls(&view, &force_leader(1, &[])).remove(0);
+    let peers_json_call = kubectl_calls(&view, &force_leader(1, &[])).remove(0);
     assert!(
-        peers.starts_with("exec consul-1 ") && peers.contains(&id(1)) && !peers.contains(&id(0))
+        peers_json_call.starts_with("exec consul-1 ")
+            && peers_json_call.contains(&id(1))
+            && !peers_json_call.contains(&id(0))
     );
     // An unknown log must not be treated as stale.
     agent(&mut view, 1).last_log = None;
@@ -63,7 +66,7 @@ fn forces_newest_log_after_fencing_older_ones() {
 
 #[test]
 fn data_declared_lost_is_fenced_first() {
-    let fenced = |state: PodState| {
+    let fencing_calls = |state: PodState| {
         let mut view = changed(leaderless(3), |view| lose(view, 2));
         stop(&mut view, 1, state);
         assert_eq!(outcome(&view), Err(Needs::Operator));
@@ -74,11 +77,17 @@ fn data_declared_lost_is_fenced_first() {
         );
         kubectl_calls(&view, &actions[1])
     };
-    let beside = fenced(PodState::Down("crashes".into()));
-    assert!(beside[0].starts_with("create ") && beside[2].starts_with("delete pod consul-1 "));
-    let replaced = fenced(PodState::NodeUnreachable);
-    assert!(replaced[0].starts_with("patch pv pv-1 ") && replaced[0].contains("Retain"));
-    assert!(replaced[1].starts_with("delete pvc data-consul-1 "));
+    let helper_pod_calls = fencing_calls(PodState::Down("crashes".into()));
+    assert!(
+        helper_pod_calls[0].starts_with("create ")
+            && helper_pod_calls[2].starts_with("delete pod consul-1 ")
+    );
+    let replace_disk_calls = fencing_calls(PodState::NodeUnreachable);
+    assert!(
+        replace_disk_calls[0].starts_with("patch pv pv-1 ")
+            && replace_disk_calls[0].contains("Retain")
+    );
+    assert!(replace_disk_calls[1].starts_with("delete pvc data-consul-1 "));
 }
 
 #[test]
@@ -87,24 +96,24 @@ fn never_forces_leader_if_other_data_cannot_be_fenced() {
     stop(&mut view, 1, PodState::NodeUnreachable);
     view.servers[1].storage = Storage::Volume;
     assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
-    // Its Pod has started on another node.
+    // The server's Pod has since started on another node.
     empty(&mut view, 1);
     view.servers[1].state = PodState::Running;
-    let forced = vec![save(&[0]), force_leader(0, &[1, 2])];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(forced));
+    let force_plan = vec![save(&[0]), force_leader(0, &[1, 2])];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(force_plan));
 }
 
 #[test]
 fn never_empties_a_server_while_other_data_is_unknown() {
     let mut view = changed(healthy(5), |view| crash(view, 1, ""));
-    let emptied = vec![save(&[0, 2, 3, 4]), Action::MoveDataAside(name(1))];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(emptied));
+    let move_aside_plan = vec![save(&[0, 2, 3, 4]), Action::MoveDataAside(name(1))];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(move_aside_plan));
     crash(&mut view, 2, "");
     assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
     // With OrderedReady, Kubernetes would wait for the damaged server.
     stop(&mut view, 2, PodState::Missing);
-    let created = vec![save(&[0, 3, 4]), Action::CreatePod(name(2))];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(created));
+    let create_pod_plan = vec![save(&[0, 3, 4]), Action::CreatePod(name(2))];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(create_pod_plan));
 }
 
 #[test]
@@ -135,8 +144,8 @@ fn external_voter_is_presumed_alive_until_declared_lost() {
 #[test]
 fn never_empties_a_server_that_would_bootstrap_alone() {
     let mut view = changed(healthy(3), |view| crash(view, 1, ""));
-    let emptied = vec![save(&[0, 2]), Action::MoveDataAside(name(1))];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(emptied));
+    let move_aside_plan = vec![save(&[0, 2]), Action::MoveDataAside(name(1))];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(move_aside_plan));
     view.servers[0].settings.bootstraps_alone = true;
     assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
 }
@@ -149,17 +158,18 @@ fn possibly_unmounted_disk_is_fenced_or_warned_about() {
         let steps = plan(view, &request, &RescueHistory::default());
         steps.unwrap().pop().unwrap().reason
     };
-    let (unfenced, warned) = (vec![save(&[0]), force_leader(0, &[1, 2])], reason(&view));
-    assert_eq!(outcome_of(&view, &request), Ok(unfenced));
+    let (unfenced_plan, unfenced_reason) =
+        (vec![save(&[0]), force_leader(0, &[1, 2])], reason(&view));
+    assert_eq!(outcome_of(&view, &request), Ok(unfenced_plan));
     for server in &mut view.servers[1..] {
         claim(server).is_replaceable = true;
     }
-    let replaced = [1, 2].map(|number| Action::ReplaceDisk(name(number)));
-    assert_eq!(outcome_of(&view, &request).unwrap()[1..3], replaced);
-    assert!(warned.contains("consul-1, consul-2") && !reason(&view).contains("consul-1"));
+    let replace_disks = [1, 2].map(|number| Action::ReplaceDisk(name(number)));
+    assert_eq!(outcome_of(&view, &request).unwrap()[1..3], replace_disks);
+    assert!(unfenced_reason.contains("consul-1, consul-2") && !reason(&view).contains("consul-1"));
     // PVCs beyond the replica count are replaced too.
     let scaled = changed(leaderless(3), |view| scale(view, 1));
-    assert_eq!(outcome_of(&scaled, &request).unwrap()[1..3], replaced);
+    assert_eq!(outcome_of(&scaled, &request).unwrap()[1..3], replace_disks);
 }
 
 #[test]
@@ -193,7 +203,8 @@ fn pvcs_of_an_earlier_cluster_are_not_started() {
         outcome(&view),
         Ok(vec![save(&[0]), force_leader(0, &[1, 2, 3, 4])])
     );
-    // This server may have joined while the first was reachable by gossip but received no entries.
+    // This PVC is newer than server 0's data. Its server may have joined the cluster while server 0
+    // was reachable by gossip but received no log entries.
     claim(&mut view.extra[0]).created = ago(DAY);
     assert_eq!(outcome(&view), Err(Needs::Operator));
 }
@@ -209,15 +220,19 @@ fn never_restarts_a_server_whose_data_is_not_on_a_volume() {
 #[test]
 fn insufficient_disk_space_blocks_the_plan() {
     let mut view = two_disks_lost();
-    let first = disk(&mut view, 0);
-    (first.raft_size, first.snapshot_sizes) = (Some(300 * MB), vec![90 * MB, 100 * MB]);
-    first.free = Some(270 * MB);
-    let forced = vec![save(&[0]), force_leader(0, &[1, 2])];
+    let survivor_disk = disk(&mut view, 0);
+    (survivor_disk.raft_size, survivor_disk.snapshot_sizes) =
+        (Some(300 * MB), vec![90 * MB, 100 * MB]);
+    survivor_disk.free = Some(270 * MB);
+    let force_plan = vec![save(&[0]), force_leader(0, &[1, 2])];
     let blocker = plan(&view, &RescueRequest::default(), &RescueHistory::default()).unwrap_err();
     let manual_steps = actions(blocker.manual_steps);
-    assert_eq!((blocker.needs, &manual_steps), (Needs::Operator, &forced));
+    assert_eq!(
+        (blocker.needs, &manual_steps),
+        (Needs::Operator, &force_plan)
+    );
     disk(&mut view, 0).free = Some(280 * MB);
-    assert_eq!(outcome(&view), Ok(forced));
+    assert_eq!(outcome(&view), Ok(force_plan));
 
     let mut view = two_clusters();
     disk(&mut view, 1).raft_size = Some(100 * MB);
@@ -238,11 +253,11 @@ fn dry_runs_recover_before_moving_intact_data_aside() {
         server: name(1),
         lost: names(&[0]),
     };
-    let aside = Action::MoveDataAside(name(2));
+    let move_aside = Action::MoveDataAside(name(2));
     let expected = vec![
         save(&[1, 2]),
         check.clone(),
-        aside.clone(),
+        move_aside.clone(),
         force_leader(1, &[0]),
     ];
     assert_eq!(outcome(&view), Ok(expected));
@@ -255,7 +270,7 @@ fn dry_runs_recover_before_moving_intact_data_aside() {
     assert_eq!(rescue.outcome(), Err(Needs::Operator));
     assert_eq!(
         rescue.succeeded(check).outcome(),
-        Ok(vec![aside, force_leader(1, &[0])])
+        Ok(vec![move_aside, force_leader(1, &[0])])
     );
 }
 
@@ -266,25 +281,25 @@ fn plain_consul_is_snapshotted_unless_its_version_keeps_all_entries() {
         snapshot_log(),
         force_leader_with_snapshot(),
     ]);
-    let without = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
+    let without_snapshot = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
     assert_eq!(outcome(&with_1_22(two_disks_lost())), with_snapshot);
-    assert_eq!(outcome(&two_disks_lost()), without);
-    let unknown = changed(two_disks_lost(), |view| agent(view, 0).members = None);
-    assert_eq!(outcome(&unknown), with_snapshot);
+    assert_eq!(outcome(&two_disks_lost()), without_snapshot);
+    let unknown_version = changed(two_disks_lost(), |view| agent(view, 0).members = None);
+    assert_eq!(outcome(&unknown_version), with_snapshot);
     let with_convene = changed(with_1_22(two_disks_lost()), |view| {
         disk(view, 0).has_convene = true;
     });
-    assert_eq!(outcome(&with_convene), without);
+    assert_eq!(outcome(&with_convene), without_snapshot);
 }
 
 #[test]
 fn retakes_snapshot_that_predates_the_last_leader() {
     let mut rescue = TestRescue::of(&with_1_22(two_disks_lost()));
     rescue.succeeded(save(&[0])).succeeded(snapshot_log());
-    let forced = (force_leader_with_snapshot(), Loss::Writes(names(&[1, 2])));
-    assert_eq!(rescue.next_step(), Ok(forced));
-    let led = changed(healthy(3), |view| view.now = ago(-1));
-    rescue.history.observe(&led);
+    let force_step = (force_leader_with_snapshot(), Loss::Writes(names(&[1, 2])));
+    assert_eq!(rescue.next_step(), Ok(force_step));
+    let with_leader = changed(healthy(3), |view| view.now = ago(-1));
+    rescue.history.observe(&with_leader);
     assert_eq!(rescue.next_step(), Ok((snapshot_log(), Loss::Nothing)));
 }
 
@@ -293,12 +308,12 @@ fn without_room_for_a_copy_the_first_plan_shows_the_loss_of_entries() {
     let mut view = with_1_22(two_disks_lost());
     disk(&mut view, 0).raft_size = Some(100 << 20);
     disk(&mut view, 0).free = Some((264 << 20) - 1);
-    let forced = (
+    let force_step = (
         force_leader(0, &[1, 2]),
         Loss::WritesAndIntentions(names(&[1, 2])),
     );
     let mut rescue = TestRescue::of(&view);
-    assert_eq!(rescue.succeeded(save(&[0])).next_step(), Ok(forced));
+    assert_eq!(rescue.succeeded(save(&[0])).next_step(), Ok(force_step));
     disk(&mut rescue.view, 0).free = Some(264 << 20);
     assert_eq!(rescue.next_step(), Ok((snapshot_log(), Loss::Nothing)));
 }

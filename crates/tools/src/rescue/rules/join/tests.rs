@@ -11,19 +11,19 @@ fn loss(view: &ClusterState) -> Loss {
 }
 
 #[test]
-fn the_newest_log_joins_just_enough_others_for_a_majority() {
-    for (ends, joined) in [
+fn joins_only_servers_that_cannot_outvote_the_newest_log() {
+    for (last_indexes, expected_joiners) in [
         (vec![73, 73, 105], vec![0]),
         (vec![73, 104, 105], vec![1]),
         (vec![73, 105, 105], vec![0, 1]),
         (vec![73, 73, 73, 73, 105], vec![0, 1]),
     ] {
-        let all = Vec::from_iter(0..ends.len());
-        let mut view = changed(leaderless(ends.len()), |view| isolate(view, &all));
-        for (number, end) in ends.iter().enumerate() {
-            agent(&mut view, number).last_log = Some((2, *end));
+        let all = Vec::from_iter(0..last_indexes.len());
+        let mut view = changed(leaderless(last_indexes.len()), |view| isolate(view, &all));
+        for (number, last_index) in last_indexes.iter().enumerate() {
+            agent(&mut view, number).last_log = Some((2, *last_index));
         }
-        let expected = vec![save(&all), join(&joined, ends.len() - 1)];
+        let expected = vec![save(&all), join(&expected_joiners, last_indexes.len() - 1)];
         assert_eq!((outcome(&view), loss(&view)), (Ok(expected), Loss::Nothing));
         assert!(show::status(&view).contains("105"));
     }
@@ -43,10 +43,14 @@ fn older_logs_join_an_election_only_after_the_loss_is_shown() {
 
 #[test]
 fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
-    let loss_of = |end| {
+    let loss_of = |last_log| {
         let mut view = changed(healthy(3), |view| isolate(view, &[2]));
-        let last = agent(&mut view, 2);
-        (last.leader, last.commits, last.last_log) = (None, Some(false), end);
+        let isolated_agent = agent(&mut view, 2);
+        (
+            isolated_agent.leader,
+            isolated_agent.commits,
+            isolated_agent.last_log,
+        ) = (None, Some(false), last_log);
         loss(&view)
     };
     assert_eq!(loss_of(Some((2, 90))), Loss::Nothing);
@@ -69,9 +73,9 @@ fn servers_with_data_of_one_cluster_are_joined() {
     // With its old node ID, the empty server would vote for any candidate.
     view.servers[0].node_id = Some(id(0));
     assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[1], 2)]));
-    let second = agent(&mut view, 1);
-    (second.cluster_id, second.raft) = (None, None);
-    second.peers.pop();
+    let second_agent = agent(&mut view, 1);
+    (second_agent.cluster_id, second_agent.raft) = (None, None);
+    second_agent.peers.pop();
     assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
@@ -108,8 +112,8 @@ fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
     let refusal = "Encryption is configured but remote state is not encrypted";
     logs(&mut view, 2, &[(5, refusal)]);
-    let aside = Action::MoveKeyringAside(name(2));
-    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), aside]));
+    let move_aside = Action::MoveKeyringAside(name(2));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), move_aside]));
     for change in [
         (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a")))
             as fn(&mut ClusterState),

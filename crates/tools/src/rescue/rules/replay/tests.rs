@@ -4,7 +4,7 @@ use crate::rescue::fixtures::*;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
 use convene_consul::survivors::ContainerMemory;
 
-const SMALL_POD: Option<ContainerMemory> = Some(ContainerMemory {
+const LOW_MEMORY: Option<ContainerMemory> = Some(ContainerMemory {
     limit: 200 * MB,
     used: 90 * MB,
 });
@@ -15,7 +15,7 @@ fn agent_snapshot() -> Action {
 
 /// A rescue with `--lose-writes` that has saved a log with a snapshot at index 10 and an intention
 /// at index 90.
-fn saved(view: &ClusterState, last_chunk_index: u64) -> TestRescue {
+fn rescue_after_save(view: &ClusterState, last_chunk_index: u64) -> TestRescue {
     let mut rescue = TestRescue::with(view, &allowing(Some(Consent::LoseWrites)));
     let log = Replay {
         snapshot: 10,
@@ -35,7 +35,7 @@ fn saved(view: &ClusterState, last_chunk_index: u64) -> TestRescue {
 fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
     let with_convene = changed(two_disks_lost(), |view| disk(view, 0).has_convene = true);
     for view in [two_disks_lost(), with_1_22(two_disks_lost()), with_convene] {
-        let mut rescue = saved(&view, 95);
+        let mut rescue = rescue_after_save(&view, 95);
         for _ in 0..2 {
             assert_eq!(
                 rescue.next_step(),
@@ -55,7 +55,7 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
 
 #[test]
 fn log_copy_preserves_entries_missing_from_the_agent_snapshot() {
-    let mut rescue = saved(&with_1_22(two_disks_lost()), 50);
+    let mut rescue = rescue_after_save(&with_1_22(two_disks_lost()), 50);
     disk(&mut rescue.succeeded(agent_snapshot()).view, 0).snapshot_index = Some(89);
     assert_eq!(
         rescue.outcome(),
@@ -66,7 +66,7 @@ fn log_copy_preserves_entries_missing_from_the_agent_snapshot() {
 #[test]
 fn starts_no_extra_agent_when_memory_is_short() {
     let mut view = with_1_22(two_disks_lost());
-    (disk(&mut view, 0).memory, disk(&mut view, 0).snapshot_index) = (SMALL_POD, Some(10));
+    (disk(&mut view, 0).memory, disk(&mut view, 0).snapshot_index) = (LOW_MEMORY, Some(10));
     assert_eq!(
         outcome(&view),
         Ok(vec![save(&[0]), agent_snapshot(), force_leader(0, &[1, 2])])
@@ -76,7 +76,7 @@ fn starts_no_extra_agent_when_memory_is_short() {
         (89, Ok(Loss::WritesAndIntentions(names(&[1, 2])))),
         (90, Ok(Loss::Writes(names(&[1, 2])))),
     ] {
-        let mut rescue = saved(&view, 0);
+        let mut rescue = rescue_after_save(&view, 0);
         // Without a writable /tmp, Consul takes the snapshot but cannot send it.
         rescue
             .failed(agent_snapshot(), ActionErrorKind::Other)
@@ -95,14 +95,14 @@ fn recovery_that_failed_on_the_copy_is_not_applied_to_the_original() {
             Ok((agent_snapshot(), Loss::DroppedAtStart)),
         ),
     ] {
-        let mut rescue = saved(&with_1_22(two_disks_lost()), 0);
+        let mut rescue = rescue_after_save(&with_1_22(two_disks_lost()), 0);
         assert_eq!(rescue.failed(snapshot_log(), kind).next_step(), expected);
     }
 }
 
 #[test]
 fn saves_log_again_if_it_predates_the_last_leader() {
-    let mut rescue = saved(&two_disks_lost(), 0);
+    let mut rescue = rescue_after_save(&two_disks_lost(), 0);
     rescue
         .history
         .observe(&changed(healthy(3), |view| view.now = ago(-1)));

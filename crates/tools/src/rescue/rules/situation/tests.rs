@@ -4,21 +4,20 @@ use crate::cluster::{InitContainer, RaftRole};
 use crate::collect::pod::attribute_exit_to_rescue;
 use crate::rescue::fixtures::*;
 
-/// Records that the server's container terminated `age` seconds ago, after running for `ran`
-/// seconds.
+/// Records that the server's container terminated `seconds_ago`, after running for `run_seconds`.
 fn record_termination(
     view: &mut ClusterState,
     number: usize,
     code: i32,
     reason: &str,
-    age: i64,
-    ran: i64,
+    seconds_ago: i64,
+    run_seconds: i64,
 ) {
     crash(view, number, "");
-    let ended = json!({"exitCode": code, "reason": reason, "startedAt": ago(age + ran), "finishedAt": ago(age)});
+    let termination = json!({"exitCode": code, "reason": reason, "startedAt": ago(seconds_ago + run_seconds), "finishedAt": ago(seconds_ago)});
     let status = json!({
         "name": "consul", "image": "", "imageID": "", "ready": false, "restartCount": 4,
-        "lastState": {"terminated": ended},
+        "lastState": {"terminated": termination},
     });
     let pod = view.servers[number].pod.as_mut().unwrap();
     pod.status = typed(json!({"containerStatuses": [status]}));
@@ -26,15 +25,15 @@ fn record_termination(
 
 #[test]
 fn unresponsive_server_is_neither_present_nor_lost() {
-    let slow = changed(leaderless(3), |view| {
+    let unresponsive = changed(leaderless(3), |view| {
         make_unresponsive(view, 1);
         lose(view, 2);
     });
-    assert_eq!(gives_up(slow.clone()), (60, Needs::Operator));
-    let forbidden = changed(slow, |view| {
+    assert_eq!(gives_up(unresponsive.clone()), (60, Needs::Operator));
+    let disk_forbidden = changed(unresponsive, |view| {
         view.servers[1].disk = Known::Unknown("forbidden".into())
     });
-    assert_eq!(gives_up(forbidden), (60, Needs::Connectivity));
+    assert_eq!(gives_up(disk_forbidden), (60, Needs::Connectivity));
     assert_eq!(
         outcome(&changed(two_clusters(), |view| make_unresponsive(view, 2))),
         Err(Needs::Operator)
@@ -53,16 +52,17 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
         // The disk was replaced a day ago, and is not mounted today.
         (DAY, 100, 90, 1, false),
         (DAY, DAY, 90, 2, false),
-        // With OrderedReady, a PVC is newer than the first server.
+        // With OrderedReady, this PVC is created after the first server has started, so it is newer
+        // without being a replacement.
         (100 * DAY - 5, 100, 100 * DAY - 30, 1, false),
     ] {
         let mut view = two_disks_lost();
         claim(&mut view.servers[1]).created = ago(claim_age);
         (view.servers[1].created, view.servers[1].starts) = (Some(ago(pod_age)), starts);
         disk(&mut view, 1).first_start = Some(ago(id_age));
-        let forced = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
+        let force_plan = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
         let expected = if is_lost {
-            forced.clone()
+            force_plan.clone()
         } else {
             Err(Needs::Operator)
         };
@@ -71,9 +71,9 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
             expected,
             "{claim_age} {pod_age} {id_age} {starts}"
         );
-        assert_eq!(outcome_of(&view, &lost(&[1])), forced);
+        assert_eq!(outcome_of(&view, &lost(&[1])), force_plan);
         disk(&mut view, 1).has_set_aside = true;
-        assert_eq!(outcome(&view), forced);
+        assert_eq!(outcome(&view), force_plan);
     }
 }
 
@@ -102,66 +102,70 @@ fn lost_flag_does_not_apply_to_data_received_later() {
     let mut rescue = TestRescue::with(&view, &request);
     (rescue.view, rescue.history.leader_seen_at) = (leaderless(3), ago(60));
     assert_eq!(rescue.outcome(), Ok(vec![]));
-    // Nor does it affect a healthy server.
+    // `--lost` does not affect a healthy server either.
     assert_eq!(outcome_of(&healthy(3), &request), Ok(vec![]));
 }
 
 #[test]
 fn lost_flag_is_not_suggested_for_a_crash_with_a_known_cause() {
-    let offers = |mut view: ClusterState, change: fn(&mut ClusterState, usize)| {
-        let down = if view.accepts_writes() { 2..3 } else { 1..3 };
-        down.for_each(|number| change(&mut view, number));
+    let suggests_lost = |mut view: ClusterState, change: fn(&mut ClusterState, usize)| {
+        let down_servers = if view.accepts_writes() { 2..3 } else { 1..3 };
+        down_servers.for_each(|number| change(&mut view, number));
         advice(&view).contains("--lost=")
     };
-    let fails: fn(&mut ClusterState, usize) =
-        |view, at| record_termination(view, at, 1, "Error", 9, 1);
-    assert!(offers(leaderless(3), fails));
-    let others: [fn(&mut ClusterState, usize); 2] = [
-        |view, at| record_termination(view, at, 137, "OOMKilled", 9, 9),
-        |view, at| crash(view, at, "flag provided but not defined: -x"),
+    let unexplained_crash: fn(&mut ClusterState, usize) =
+        |view, number| record_termination(view, number, 1, "Error", 9, 1);
+    assert!(suggests_lost(leaderless(3), unexplained_crash));
+    let explained_crashes: [fn(&mut ClusterState, usize); 2] = [
+        |view, number| record_termination(view, number, 137, "OOMKilled", 9, 9),
+        |view, number| crash(view, number, "flag provided but not defined: -x"),
     ];
-    for change in others {
-        assert!(!offers(healthy(3), change) && !offers(leaderless(3), change));
+    for change in explained_crashes {
+        assert!(!suggests_lost(healthy(3), change) && !suggests_lost(leaderless(3), change));
     }
 }
 
 #[test]
 fn waits_for_an_agent_restarted_by_an_earlier_run() {
-    for (code, reason, age, ran, expected) in [
+    for (code, reason, seconds_ago, run_seconds, expected) in [
         (2, "Error", 20, DAY, Needs::Time),
         (2, "Error", 20, 1, Needs::Operator),
         (2, "Error", 900, DAY, Needs::Operator),
         (137, "OOMKilled", 20, DAY, Needs::Operator),
     ] {
         let mut view = changed(two_disks_lost(), |view| {
-            record_termination(view, 0, code, reason, age, ran)
+            record_termination(view, 0, code, reason, seconds_ago, run_seconds)
         });
         attribute_exit_to_rescue(&mut view.servers[0], "consul", ago(21));
-        assert_eq!(outcome(&view), Err(expected), "{code} {age} {ran}");
+        assert_eq!(
+            outcome(&view),
+            Err(expected),
+            "{code} {seconds_ago} {run_seconds}"
+        );
     }
 }
 
 /// Without a token, neither the gossip members nor the Raft configuration can be read.
 #[test]
 fn identifies_voters_from_disk_when_acls_deny_access() {
-    let hidden = |mut view: ClusterState| {
+    let without_token = |mut view: ClusterState| {
         for number in 0..3 {
             let agent = agent(&mut view, number);
             (agent.raft, agent.members, agent.keys) = (None, None, None);
         }
         view
     };
-    let view = hidden(healthy(3));
+    let view = without_token(healthy(3));
     let roles: Vec<_> = view
         .servers
         .iter()
         .map(|server| view.role(server))
         .collect();
     assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
-    let mut view = hidden(two_disks_lost());
+    let mut view = without_token(two_disks_lost());
     // Without a token, the version of Consul is unknown.
-    let (snapshot, lead) = (snapshot_log(), force_leader_with_snapshot());
-    assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, lead]));
+    let (snapshot, force) = (snapshot_log(), force_leader_with_snapshot());
+    assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, force]));
     // An address used by two servers identifies neither.
     disk(&mut view, 0)
         .members
@@ -171,7 +175,7 @@ fn identifies_voters_from_disk_when_acls_deny_access() {
 
 #[test]
 fn lost_flag_is_not_suggested_for_a_pod_blocked_by_another_cause() {
-    let offers = |change: &dyn Fn(&mut Server)| {
+    let suggests_lost = |change: &dyn Fn(&mut Server)| {
         let mut view = leaderless(3);
         for number in 1..3 {
             stop(
@@ -184,7 +188,7 @@ fn lost_flag_is_not_suggested_for_a_pod_blocked_by_another_cause() {
         }
         advice(&view).contains("--lost=")
     };
-    for (reason, message, is_offered) in [
+    for (reason, message, is_suggested) in [
         (
             "FailedMount",
             r#"failed for volume "certs" : secret "certs" not found"#,
@@ -206,15 +210,15 @@ fn lost_flag_is_not_suggested_for_a_pod_blocked_by_another_cause() {
             json!([{"metadata": {}, "involvedObject": {}, "reason": reason, "message": message}]);
         let events = Known::Is(serde_json::from_value::<Vec<_>>(event).unwrap());
         assert_eq!(
-            offers(&|server| server.events = events.clone()),
-            is_offered,
+            suggests_lost(&|server| server.events = events.clone()),
+            is_suggested,
             "{message}"
         );
     }
-    assert!(!offers(
+    assert!(!suggests_lost(
         &|server| server.init = Some(InitContainer::default())
     ));
-    assert!(!offers(
+    assert!(!suggests_lost(
         &|server| server.state = PodState::Unscheduled("Insufficient cpu".into())
     ));
 }

@@ -4,41 +4,43 @@ use crate::rescue::fixtures::*;
 
 #[test]
 fn removes_only_a_file_identified_by_the_agent_log() {
-    let removed = |message: &str| outcome(&changed(healthy(3), |view| crash(view, 1, message)));
-    let remove = |file| {
+    let outcome_after_crash =
+        |message: &str| outcome(&changed(healthy(3), |view| crash(view, 1, message)));
+    let removal_plan = |file| {
         let server = name(1);
         Ok(vec![save(&[0, 2]), Action::RemoveFile { server, file }])
     };
     assert_eq!(
-        removed("refusing to rejoin cluster because server has been offline"),
-        remove("server_metadata.json")
+        outcome_after_crash("refusing to rejoin cluster because server has been offline"),
+        removal_plan("server_metadata.json")
     );
     assert_eq!(
-        removed("Failed to start Raft: recovery failed to parse peers.json"),
-        remove("raft/peers.json")
+        outcome_after_crash("Failed to start Raft: recovery failed to parse peers.json"),
+        removal_plan("raft/peers.json")
     );
-    // The kubelet may just be delaying the restart that reads a new peers.json.
-    assert_eq!(removed("SIGQUIT: quit"), Ok(vec![]));
-    let unlisted = changed(healthy(3), |view| {
+    // Other exits remove nothing: the kubelet may just be delaying the restart that reads a new
+    // peers.json.
+    assert_eq!(outcome_after_crash("SIGQUIT: quit"), Ok(vec![]));
+    let no_longer_voter = changed(healthy(3), |view| {
         crash(view, 1, "refusing to rejoin cluster");
         [0, 2]
             .into_iter()
             .for_each(|number| set_voters(agent(view, number), &[0, 2]));
     });
-    assert_eq!(outcome(&unlisted), Ok(vec![]));
+    assert_eq!(outcome(&no_longer_voter), Ok(vec![]));
     // The server was a voter until this rescue brought the leader back.
     let mut rescue = TestRescue::of(&leaderless(3));
-    rescue.view = unlisted;
-    assert_eq!(rescue.outcome(), remove("server_metadata.json"));
+    rescue.view = no_longer_voter;
+    assert_eq!(rescue.outcome(), removal_plan("server_metadata.json"));
     // The election finishes while a view is being collected: no response reports the leader yet,
     // but the voter is gone.
-    let torn = changed(leaderless(3), |view| {
+    let inconsistent_view = changed(leaderless(3), |view| {
         (0..3).for_each(|number| set_voters(agent(view, number), &[0, 2]));
     });
-    rescue.history.observe(&torn);
-    assert_eq!(rescue.outcome(), remove("server_metadata.json"));
+    rescue.history.observe(&inconsistent_view);
+    assert_eq!(rescue.outcome(), removal_plan("server_metadata.json"));
     // A second such view shows that the server was removed before any election.
-    rescue.history.observe(&torn);
+    rescue.history.observe(&inconsistent_view);
     assert_eq!(rescue.outcome(), Ok(vec![]));
 }
 
@@ -46,16 +48,21 @@ fn removes_only_a_file_identified_by_the_agent_log() {
 fn scales_up_only_to_start_voters() {
     assert_eq!(
         outcome(&changed(leaderless(3), |view| scale(view, 1))),
-        Ok(vec![save(&[0]), stopped(1), stopped(2), Action::Scale(3)])
+        Ok(vec![
+            save(&[0]),
+            save_stopped(1),
+            save_stopped(2),
+            Action::Scale(3)
+        ])
     );
-    let alone = changed(leaderless(3), |view| {
+    let only_voter = changed(leaderless(3), |view| {
         scale(view, 1);
         set_voters(agent(view, 0), &[0]);
     });
-    assert_eq!(outcome(&alone), Ok(vec![]));
+    assert_eq!(outcome(&only_voter), Ok(vec![]));
     // No server reports the Raft configuration.
     assert_eq!(
-        outcome(&changed(alone, |view| make_unresponsive(view, 0))),
+        outcome(&changed(only_voter, |view| make_unresponsive(view, 0))),
         Err(Needs::Operator)
     );
     assert_eq!(
@@ -67,11 +74,11 @@ fn scales_up_only_to_start_voters() {
         outcome(&changed(leaderless(5), |view| scale(view, 3))),
         Ok(vec![])
     );
-    let gap = changed(leaderless(5), |view| {
+    let non_voters_between = changed(leaderless(5), |view| {
         scale(view, 1);
         set_voters(agent(view, 0), &[0, 3, 4]);
     });
-    assert_eq!(outcome(&gap), Err(Needs::Operator));
+    assert_eq!(outcome(&non_voters_between), Err(Needs::Operator));
 }
 
 #[test]
@@ -79,7 +86,11 @@ fn creates_pods_that_the_controller_holds_back() {
     let view = changed(leaderless(3), |view| stop(view, 1, PodState::Missing));
     assert_eq!(
         outcome(&view),
-        Ok(vec![save(&[0, 2]), stopped(1), Action::CreatePod(name(1))])
+        Ok(vec![
+            save(&[0, 2]),
+            save_stopped(1),
+            Action::CreatePod(name(1))
+        ])
     );
     let pod = created_pod(&view, &Action::CreatePod(name(1)));
     assert_eq!(pod["metadata"]["name"], "consul-1");
@@ -93,13 +104,13 @@ fn creates_pods_that_the_controller_holds_back() {
 
 #[test]
 fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
-    let apart = "2 node(s) didn't match pod anti-affinity rules";
-    let on = |node: &str| Known::Is(Some(node.to_owned()));
-    for (why, nodes, is_placed) in [
-        (apart, Known::Is(None), true),
-        (apart, on("node-0"), true),
-        (apart, on("node-2"), false),
-        (apart, Known::default(), true),
+    let anti_affinity = "2 node(s) didn't match pod anti-affinity rules";
+    let pinned_to = |node: &str| Known::Is(Some(node.to_owned()));
+    for (why, nodes, is_bound) in [
+        (anti_affinity, Known::Is(None), true),
+        (anti_affinity, pinned_to("node-0"), true),
+        (anti_affinity, pinned_to("node-2"), false),
+        (anti_affinity, Known::default(), true),
         (
             "anti-affinity rules, 1 node(s) had volume node affinity conflict",
             Known::default(),
@@ -112,8 +123,8 @@ fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
         (
             claim(&mut view.servers[0]).nodes,
             claim(&mut view.servers[2]).nodes,
-        ) = (on("node-0"), nodes);
-        let place = Ok(vec![
+        ) = (pinned_to("node-0"), nodes);
+        let bind_plan = Ok(vec![
             save(&[0]),
             Action::BindPod {
                 server: name(2),
@@ -122,8 +133,8 @@ fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
         ]);
         assert_eq!(
             outcome(&view),
-            if is_placed {
-                place
+            if is_bound {
+                bind_plan
             } else {
                 Err(Needs::Operator)
             },
@@ -134,16 +145,22 @@ fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
 
 #[test]
 fn agents_restart_when_their_full_disks_have_space_again() {
-    let rotate = "[ERROR] agent.server.raft.logstore.wal: rotate error: no space left on device";
-    let sealed = "[ERROR] agent.server.raft: failed to commit logs: error=\"segment is sealed\"";
-    let restarted = Ok(vec![save(&[0, 1, 2]), Action::Restart(names(&[0, 1]))]);
-    let only_saved = Ok(vec![save(&[0, 1, 2])]);
+    let rotate_error =
+        "[ERROR] agent.server.raft.logstore.wal: rotate error: no space left on device";
+    let sealed_error =
+        "[ERROR] agent.server.raft: failed to commit logs: error=\"segment is sealed\"";
+    let restart_plan = Ok(vec![save(&[0, 1, 2]), Action::Restart(names(&[0, 1]))]);
+    let save_only_plan = Ok(vec![save(&[0, 1, 2])]);
     for (lines, free, expected) in [
-        (&[(200, sealed)][..], 80 * MB, &restarted),
-        (&[(9, rotate), (5, sealed)], 80 * MB, &restarted),
-        (&[(5, sealed)], 20 * MB, &only_saved),
+        (&[(200, sealed_error)][..], 80 * MB, &restart_plan),
         (
-            &[(9, sealed), (5, "==> Starting Consul agent...")],
+            &[(9, rotate_error), (5, sealed_error)],
+            80 * MB,
+            &restart_plan,
+        ),
+        (&[(5, sealed_error)], 20 * MB, &save_only_plan),
+        (
+            &[(9, sealed_error), (5, "==> Starting Consul agent...")],
             80 * MB,
             &Ok(vec![]),
         ),
@@ -157,7 +174,7 @@ fn agents_restart_when_their_full_disks_have_space_again() {
     }
     // These restarts would lose the data, or force a leader.
     let mut view = leaderless(3);
-    (0..2).for_each(|number| logs(&mut view, number, &[(5, sealed)]));
+    (0..2).for_each(|number| logs(&mut view, number, &[(5, sealed_error)]));
     view.servers[0].storage = Storage::Container;
     disk(&mut view, 1).has_peers_json = true;
     assert_eq!(gives_up(view), (10, Needs::Operator));
@@ -166,23 +183,23 @@ fn agents_restart_when_their_full_disks_have_space_again() {
 #[test]
 fn starts_stopped_server_unsaved_only_if_its_volume_is_unmountable() {
     let view = changed(leaderless(3), |view| scale(view, 1));
-    for (kind, attempts_at, expected) in [
+    for (kind, failure_count, expected) in [
         (ActionErrorKind::NotMounted, 1, Ok(vec![Action::Scale(3)])),
         (
             ActionErrorKind::Other,
             1,
-            Ok(vec![stopped(2), Action::Scale(3)]),
+            Ok(vec![save_stopped(2), Action::Scale(3)]),
         ),
         (ActionErrorKind::Other, 2, Err(Needs::Operator)),
     ] {
         let mut rescue = TestRescue::of(&view);
-        rescue.succeeded(save(&[0])).succeeded(stopped(1));
-        for _ in 0..attempts_at {
-            rescue.failed(stopped(2), kind);
+        rescue.succeeded(save(&[0])).succeeded(save_stopped(1));
+        for _ in 0..failure_count {
+            rescue.failed(save_stopped(2), kind);
         }
         assert_eq!(rescue.outcome(), expected);
     }
-    let commands = commands(&view, &stopped(2));
+    let commands = commands(&view, &save_stopped(2));
     let [
         StepCommand::Write { content: pod, .. },
         ..,
