@@ -267,7 +267,10 @@ fn shell_blocks_stop_at_the_first_failure() {
         if file.ends_with("runbook.md") || file.ends_with("recovery.md") {
             continue;
         }
-        for block in markdown.blocks_with_language("sh run").map(|block| &block.code) {
+        for block in markdown
+            .blocks_with_language("sh run")
+            .map(|block| &block.code)
+        {
             // bash prints a function with `;` between its commands, and indents nested ones more.
             let script = format!("block() {{\n{block}\n}}; declare -f block");
             let printed = support::command::run(Command::new("bash").args(["-c", &script]));
@@ -356,7 +359,10 @@ fn documented_files_reasons_and_make_targets_exist() {
                 )
             });
         }
-        for block in markdown.blocks_with_language("yaml").map(|block| &block.code) {
+        for block in markdown
+            .blocks_with_language("yaml")
+            .map(|block| &block.code)
+        {
             let examples = serde_saphyr::from_multiple::<Value>(block);
             let examples = examples.unwrap_or_else(|_| panic!("{}: {block}", file.display()));
             // Only examples for the Helm chart have this key.

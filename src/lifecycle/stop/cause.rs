@@ -185,7 +185,9 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
 /// Whether this server advertises a per-Pod Service that no longer accepts connections.
 pub async fn is_service_gone(config: &Config, state: &PersistedState) -> bool {
     match state.advertise {
-        Some(ip) if state.has_stable_address => !port::accepts((ip, config.server_port).into()).await,
+        Some(ip) if state.has_stable_address => {
+            !port::accepts((ip, config.server_port).into()).await
+        }
         _ => false,
     }
 }

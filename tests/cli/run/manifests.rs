@@ -57,7 +57,10 @@ fn server_in_a_deployment_keeps_its_node_name() {
     for pod in ["consul-5d8f9c7b6d-x2k9p", "consul-5d8f9c7b6d-q7w4z"] {
         server.set("POD_NAME", pod);
         assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
-        assert_eq!(server.rendered_config()["node_name"], "consul-5d8f9c7b6d-x2k9p");
+        assert_eq!(
+            server.rendered_config()["node_name"],
+            "consul-5d8f9c7b6d-x2k9p"
+        );
         // If this server lost its volume, it would return under another name. Autopilot must then
         // remove the old one, so convene leaves dead server cleanup enabled.
         assert_eq!(server.rendered_config()["autopilot"], Value::Null);

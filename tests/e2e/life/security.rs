@@ -91,7 +91,10 @@ fn assert_rejects_unauthenticated(life: &Lifecycle) {
 }
 
 fn change_and_roll_back(life: &mut Lifecycle) {
-    let log_levels = |life: &Lifecycle| life.servers.agent_self_values("/DebugConfig/Logging/LogLevel");
+    let log_levels = |life: &Lifecycle| {
+        life.servers
+            .agent_self_values("/DebugConfig/Logging/LogLevel")
+    };
     let before = log_levels(life);
     life.values = json!({"extraConfig": {"log_level": "warn"}});
     life.step(

@@ -28,7 +28,11 @@ impl RescueWorld {
                 servers,
                 to_suspend,
                 source,
-            } => self.adopt(servers, to_suspend, saved[ordinal(source)].as_ref().unwrap()),
+            } => self.adopt(
+                servers,
+                to_suspend,
+                saved[ordinal(source)].as_ref().unwrap(),
+            ),
             Action::RemoveFile { server, .. } => {
                 self.servers[ordinal(server)].fault = None;
                 self.restart_after_change(ordinal(server));

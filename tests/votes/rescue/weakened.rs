@@ -89,7 +89,10 @@ impl RuleSet {
                     }
                 }
                 Self::CountsKeys => {
-                    let smallest = server.data_counts.as_mut().filter(|it| Some(it.keys) == fewest);
+                    let smallest = server
+                        .data_counts
+                        .as_mut()
+                        .filter(|it| Some(it.keys) == fewest);
                     smallest
                         .into_iter()
                         .for_each(|it| *it = DataCounts::default());

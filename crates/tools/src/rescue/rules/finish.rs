@@ -238,7 +238,11 @@ pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
 /// keep returning. A leader that runs convene removes those itself, so it is skipped.
 pub fn reset_token(situation: &Situation) -> RuleResult {
     let is_denied = situation.view.leader().is_some_and(|leader| {
-        !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_write_denied)
+        !leader.uses_convene()
+            && leader
+                .agent
+                .get()
+                .is_some_and(|agent| agent.is_write_denied)
     });
     let has_token = situation.request.has_token
         || situation

@@ -25,7 +25,9 @@ fn keeps_lost_voter_while_quorum_depends_on_its_replacement() {
 
 #[test]
 fn full_disk_is_saved_but_never_written_to() {
-    let view = changed(two_disks_lost(), |view| disk(view, 0).used_percent = Some(100));
+    let view = changed(two_disks_lost(), |view| {
+        disk(view, 0).used_percent = Some(100)
+    });
     assert_eq!(outcome(&view), Ok(vec![save(&[0])]));
     let after_save = TestRescue::of(&view).succeeded(save(&[0])).outcome();
     assert_eq!(after_save, Err(Needs::Operator));
@@ -111,7 +113,10 @@ fn healthy_only_if_applications_can_use_every_server() {
         problems_after(|view| agent(view, 1).last_log = Some((2, 55))),
         0
     );
-    assert_eq!(problems_after(|view| disk(view, 1).used_percent = Some(100)), 1);
+    assert_eq!(
+        problems_after(|view| disk(view, 1).used_percent = Some(100)),
+        1
+    );
     assert_eq!(
         problems_after(|view| stop(view, 1, PodState::Unscheduled(String::new()))),
         0
