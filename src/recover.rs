@@ -108,7 +108,7 @@ pub async fn recover(
         return Ok(print_preconditions(&results, &print));
     }
     let needs_snapshot = matches!(protection, ReplayProtection::SnapshotBy(_));
-    if fresh_facts.this_server.log_end != this_server.log_end
+    if fresh_facts.this_server.last_log != this_server.last_log
         && (needs_snapshot || replay::read(context)?.would_crash())
     {
         print(

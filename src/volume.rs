@@ -175,7 +175,7 @@ impl DataDir {
 
     /// Whether the volume has a Raft log. Snapshots alone do not count, because the record of the
     /// server's votes is stored with the log.
-    pub fn has_raft_data(&self) -> Result<bool, Error> {
+    pub fn has_raft_log(&self) -> Result<bool, Error> {
         let exists = |file: &str| {
             self.path
                 .join(file)
@@ -188,7 +188,7 @@ impl DataDir {
     /// Whether the Raft directory contains anything, even if it is only snapshots. An empty
     /// directory does not count, because it may be a symlink or a mount point that the user
     /// prepared.
-    pub fn has_raft_files(&self) -> Result<bool, Error> {
+    pub fn has_nonempty_raft_dir(&self) -> Result<bool, Error> {
         Ok(self
             .entries("raft")?
             .iter()

@@ -12,7 +12,7 @@ use crate::cli::CheckArgs;
 use crate::lifecycle::cluster::confirm::confirm_ready;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::monitor::observer::{AgentObserver, Probe};
-use crate::lifecycle::monitor::state::{UNREADY_AFTER, not_storing_failure};
+use crate::lifecycle::monitor::state::{UNREADY_AFTER, log_stalled_failure};
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
 use crate::lifecycle::rejoin::join_running_servers;
@@ -95,7 +95,7 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     let local = observer.local_agent();
     let voter_check_error = observer.state().voter.check_error().cloned();
     if let Some(failure) = voter_check_error
-        && catch_up::has_passed_before(&local, &data)
+        && catch_up::was_ready_before(&local, &data)
     {
         let line = format!("ready: based on an earlier check ({failure})");
         observer.state().voter.restore_success(line);
@@ -105,7 +105,7 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     if let Some(leader) = leader
         && is_log_stalled(&local, leader, &data).await
     {
-        return Err(not_storing_failure(&DiskView::default()));
+        return Err(log_stalled_failure(&DiskView::default()));
     }
     Ok(line)
 }

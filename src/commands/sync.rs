@@ -55,7 +55,7 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
 /// Warns if HTTPS to a remote agent is unverified because no CA is set, unless the user opted out
 /// of verification.
 fn warn_if_ca_missing(agent: &AgentClient) {
-    let is_https = matches!(agent.local, Endpoint::Tcp { tls: true, .. });
+    let is_https = matches!(agent.endpoint, Endpoint::Tcp { tls: true, .. });
     let has_ca = agent.tls.ca_file.is_some() || agent.tls.ca_path.is_some();
     if agent.is_remote && is_https && !has_ca && !agent.tls.unverified {
         warn!(

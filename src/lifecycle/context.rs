@@ -131,9 +131,9 @@ impl Context {
 
     /// This server's addresses, including the one it advertised at its last start.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
-        let mut own = self.config.own_addresses();
-        own.extend(self.state().advertise);
-        own
+        let mut addresses = self.config.own_addresses();
+        addresses.extend(self.state().advertise);
+        addresses
     }
 
     /// Returns the PVC that holds this server's data. `None` if there is none or it is unreadable.

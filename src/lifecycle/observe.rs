@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct LocalAgent {
     pub agent: AgentClient,
     /// All addresses at which the local agent's server port may be reachable.
-    pub own: ServerAddrs,
+    pub own_addresses: ServerAddrs,
     pub advertised: Option<SocketAddr>,
 }
 
@@ -125,14 +125,14 @@ impl LocalAgent {
     pub fn new(config: &Config, advertise: Option<IpAddr>) -> Self {
         Self {
             agent: config.agent_client.clone(),
-            own: config.own_rpc_addresses(advertise),
+            own_addresses: config.own_rpc_addresses(advertise),
             advertised: advertise.map(|ip| (ip, config.server_port).into()),
         }
     }
 
     /// Queries the local server port, trying the advertised address first.
     pub async fn report(&self) -> Option<ServerStatus> {
-        let mut addresses = Vec::from_iter(&self.own);
+        let mut addresses = Vec::from_iter(&self.own_addresses);
         addresses.sort_by_key(|address| Some(**address) != self.advertised);
         for address in addresses {
             if let Some(report) = port::report(&self.agent, *address, port::RESPONSE_TIMEOUT).await
@@ -168,7 +168,7 @@ impl LocalAgent {
         let mut view = self.own_view().await;
         let peers = view.peers.clone().unwrap_or_default();
         let (leader, mut followers): (ServerAddrs, ServerAddrs) = (&peers | previous_peers)
-            .difference(&self.own)
+            .difference(&self.own_addresses)
             .partition(|server| view.leader_status == LeaderStatus::Leader(**server));
         // Use a shorter timeout without a leader. If this server is partitioned, it stays in its
         // Services and fails requests for as long as this query takes.
@@ -210,7 +210,7 @@ impl LocalAgent {
         };
         let report = report.unwrap_or_default();
         ClusterView {
-            own: self.own.clone(),
+            own_addresses: self.own_addresses.clone(),
             leader_status,
             last_log: report.last_log,
             peers: peers.ok().map(ServerAddrs::from_iter).or(report.peers),

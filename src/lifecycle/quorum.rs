@@ -79,7 +79,7 @@ impl ClusterView {
     /// Whether `servers` include a majority of the voters, not counting this server.
     pub fn are_majority(&self, servers: &ServerAddrs) -> bool {
         majority_of(&self.voters(), |voter| {
-            servers.contains(voter) && !self.own.contains(voter)
+            servers.contains(voter) && !self.own_addresses.contains(voter)
         })
     }
 
@@ -94,9 +94,9 @@ impl ClusterView {
     /// to run.
     pub fn commits(&self, down: &ServerAddrs) -> Commits {
         // Some logs may be unknown, so compute bounds for the last entry that a majority has.
-        let lower_bound = self.majority_log_end(down, None);
+        let lower_bound = self.majority_last_log(down, None);
         let upper_bound = self
-            .majority_log_end(down, Some(UNBOUNDED))
+            .majority_last_log(down, Some(UNBOUNDED))
             .filter(|end| *end != UNBOUNDED);
         let stalled = upper_bound.map_or(Commits::Unknown, Commits::StalledAt);
         if self.replication_status() == ReplicationStatus::NoLeader {
@@ -115,7 +115,7 @@ impl ClusterView {
 
     /// The last entry that a majority of the voters has, including this server. `assumed` stands in
     /// for the logs that are unknown.
-    fn majority_log_end(
+    fn majority_last_log(
         &self,
         down: &ServerAddrs,
         assumed: Option<LogPosition>,
@@ -123,14 +123,14 @@ impl ClusterView {
         let voters = self.voters();
         let mut ends: Vec<_> = voters
             .difference(down)
-            .filter_map(|voter| self.log_end_of(voter).or(assumed))
+            .filter_map(|voter| self.last_log_of(voter).or(assumed))
             .collect();
         ends.sort_unstable();
         ends.into_iter().nth_back(quorum_size(voters.len()) - 1)
     }
 
-    fn log_end_of(&self, server: &SocketAddr) -> Option<LogPosition> {
-        if self.own.contains(server) {
+    fn last_log_of(&self, server: &SocketAddr) -> Option<LogPosition> {
+        if self.own_addresses.contains(server) {
             return self.last_log;
         }
         self.others.get(server)?.last_log
@@ -151,7 +151,10 @@ impl ClusterView {
 
     /// Whether the healthy voters are a majority of those that remain after this server leaves.
     pub fn keeps_quorum_after_leave(&self) -> bool {
-        let is_peer = self.peers.iter().any(|peers| !peers.is_disjoint(&self.own));
+        let is_peer = self
+            .peers
+            .iter()
+            .any(|peers| !peers.is_disjoint(&self.own_addresses));
         is_peer
             && is_majority(
                 self.healthy_voters().len(),
@@ -177,7 +180,7 @@ impl ClusterView {
             .values()
             .filter(|other| other.has_fresh_contact)
             .filter_map(|other| other.leader)
-            .filter(|leader| !self.own.contains(leader))
+            .filter(|leader| !self.own_addresses.contains(leader))
             .collect();
         reported_leaders.iter().any(|leader| {
             let followers = reported_leaders

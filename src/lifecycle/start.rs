@@ -73,7 +73,7 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
     let lock = lock_data_dir(context).await?;
     // Until the agent starts, respond on the server RPC port with a greeting, so that peers can see
     // that this server is starting and whether it has data.
-    let greeting = advertise::greet(&context.config, context.data.has_raft_data()?);
+    let greeting = advertise::greet(&context.config, context.data.has_raft_log()?);
     let config_argument = tokio::select! {
         argument = prepare_server(context) => argument?,
         never = greeting => match never {},
@@ -136,7 +136,7 @@ async fn wait_for_start<'a>(
     let mut has_announced_predecessor = false;
     loop {
         let mut marker = read_marker(context).await;
-        if !context.data.has_raft_data()? {
+        if !context.data.has_raft_log()? {
             marker = record_own_loss(context, &marker).await.unwrap_or(marker);
         }
         let mut facts = observe(context, marker, own_ips, start_time).await?;
@@ -365,7 +365,7 @@ fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
 /// client or a server with data.
 fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
     let failure = error.into();
-    if context.config.role == Role::Server && !context.data.has_raft_data()? {
+    if context.config.role == Role::Server && !context.data.has_raft_log()? {
         let fix =
             "free space on the volume, or let the Pod's user write to it (securityContext.fsGroup)";
         return Err(Failure::new(

@@ -264,7 +264,7 @@ async fn healthy_external_voters(context: &Context, local: &LocalAgent) -> Serve
     voters
 }
 
-fn not_left(why: &str) -> Failure {
+fn leave_failure(why: &str) -> Failure {
     Failure::new(
         Reason::NotLeft,
         format!("this server did not leave the cluster, because {why}"),
@@ -308,7 +308,7 @@ impl Shutdown<'_> {
             }
             Verdict::NoCluster => Ok(Reason::Restarting),
             Verdict::Stay(why) => Ok(self.stay(why).await),
-            Verdict::GiveUp => Err(not_left(&format!(
+            Verdict::GiveUp => Err(leave_failure(&format!(
                 "the remaining voters would have no quorum: {}",
                 self.voter_summary()
             ))),
@@ -324,7 +324,7 @@ impl Shutdown<'_> {
         let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
         match self.progress.keep_vote_reason {
             Some(KeepVoteReason::LockHeld) => {
-                return Err(not_left("another server holds the lock"));
+                return Err(leave_failure("another server holds the lock"));
             }
             Some(KeepVoteReason::FirstOrdinal) => {
                 let why = "this server has the first ordinal, which no scale-down removes, so it \

@@ -46,7 +46,7 @@ pub struct ServerStatus {
 #[derive(Debug, Clone, Default)]
 pub struct ClusterView {
     /// The addresses under which this server may appear in the Raft configuration.
-    pub own: ServerAddrs,
+    pub own_addresses: ServerAddrs,
     pub leader_status: LeaderStatus,
     pub last_log: Option<LogPosition>,
     /// The Raft peers, including this server. Empty if it never joined a cluster.
@@ -128,7 +128,7 @@ impl ClusterView {
     pub fn is_leader(&self) -> bool {
         self.leader_status
             .leader()
-            .is_some_and(|leader| self.own.contains(&leader))
+            .is_some_and(|leader| self.own_addresses.contains(&leader))
     }
 
     /// The term of the last entry in this server's log.

@@ -30,8 +30,8 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         );
         return Ok(true);
     }
-    let has_raft_data = data.has_raft_data()?;
-    let node_id = data.node_id()?.filter(|_| has_raft_data);
+    let has_raft_log = data.has_raft_log()?;
+    let node_id = data.node_id()?.filter(|_| has_raft_log);
     // Require data from a cluster member: if the server never joined a cluster, Consul 1.22.6
     // rejects `peers.json` on every start.
     let was_in_cluster = state.as_ref().is_none_or(|state| state.in_cluster);
@@ -61,7 +61,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
     let results = [
         ("ClusterData", cluster_data),
         ("NoLeader", no_leader),
-        ("OnlyCopy", only_copy(context, marker.marker()).await),
+        ("OnlyCopy", check_only_copy(context, marker.marker()).await),
     ];
     if !print_preconditions(&results, &print) {
         return Ok(false);
@@ -104,7 +104,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
 
 /// Uses the cluster marker to check that no other volume of this StatefulSet holds cluster data, so
 /// that at most one copy is adopted.
-async fn only_copy(context: &Context, marker: Option<&Marker>) -> PreconditionResult {
+async fn check_only_copy(context: &Context, marker: Option<&Marker>) -> PreconditionResult {
     let Some(marker) = marker else {
         return PreconditionResult::Met(
             "unless you already adopted another copy, which convene cannot check without the \

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// Saves a best-effort backup snapshot if that is safe, and returns a status message. The recovery
 /// does not depend on it.
 pub async fn save_backup(context: &Context, this_server: &ThisServer, log: &Replay) -> String {
-    let why = if this_server.log_end.is_none() {
+    let why = if this_server.last_log.is_none() {
         "the agent does not respond"
     } else if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
         "the recovery may need the disk space"
@@ -36,7 +36,7 @@ pub async fn save_backup(context: &Context, this_server: &ThisServer, log: &Repl
 
 /// Saves a snapshot, and returns a message with its path or the reason for the failure.
 pub async fn save(context: &Context, this_server: &ThisServer) -> String {
-    let (term, index) = this_server.log_end.unwrap_or_default();
+    let (term, index) = this_server.last_log.unwrap_or_default();
     let data = &context.data;
     let name = format!("recovery-{term}-{index}.snap");
     let temporary_name = format!("{name}.incomplete");

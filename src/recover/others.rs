@@ -258,7 +258,7 @@ impl PeerInspector<'_> {
         else {
             return DataStatus::Intact(None);
         };
-        let log_end = connection.last_log_position().await.ok();
+        let last_log = connection.last_log_position().await.ok();
         // Log positions from different clusters are not comparable.
         match self
             .this_server
@@ -269,7 +269,7 @@ impl PeerInspector<'_> {
                 "has data from another cluster: back up both, and decide which one to keep"
                     .to_owned(),
             ),
-            _ => DataStatus::Intact(log_end),
+            _ => DataStatus::Intact(last_log),
         }
     }
 }

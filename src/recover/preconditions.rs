@@ -60,7 +60,7 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
             )),
         ),
         ("NoLeader", no_leader(facts)),
-        ("OthersKnown", others_known(&facts.others)),
+        ("OthersKnown", check_others_known(&facts.others)),
         ("QuorumLost", quorum_lost(facts)),
         ("LatestData", latest_data(facts)),
     ]
@@ -110,7 +110,7 @@ fn describe(OtherServer { name, data, .. }: &OtherServer) -> String {
     }
 }
 
-fn others_known(others: &[OtherServer]) -> PreconditionResult {
+fn check_others_known(others: &[OtherServer]) -> PreconditionResult {
     let text = others.iter().map(describe).collect::<Vec<_>>().join("; ");
     let is_unverified = others
         .iter()
@@ -153,7 +153,7 @@ fn latest_data(facts: &RecoveryFacts) -> PreconditionResult {
         let DataStatus::Intact(other_log_end) = data else {
             continue;
         };
-        let own_log = (facts.this_server.log_end, &facts.this_server.node_id);
+        let own_log = (facts.this_server.last_log, &facts.this_server.node_id);
         match newest(&[(*other_log_end, id), own_log], |log| log) {
             Some(newest) if newest == own_log => {}
             Some(_) => {

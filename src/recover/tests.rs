@@ -35,7 +35,7 @@ fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
     let raft_peers = (0..=statuses.len() as u8).map(raft_peer).collect();
     let this_server = ThisServer {
         node_id: "0".to_owned(),
-        log_end: Some((2, 100)),
+        last_log: Some((2, 100)),
         raft_peers,
         ..ThisServer::default()
     };
@@ -88,10 +88,10 @@ fn preconditions_depend_on_peer_data_and_quorum() {
         assert_unmet(&facts(&statuses), &unmet);
     }
     let mut offline = facts(&[lost(), lost()]);
-    offline.this_server.log_end = None;
+    offline.this_server.last_log = None;
     assert_unmet(&offline, &[]);
     let mut offline = facts(&[lost(), lost(), lost(), intact(1, 1)]);
-    offline.this_server.log_end = None;
+    offline.this_server.last_log = None;
     assert_unmet(&offline, &["LatestData"]);
 }
 

@@ -20,7 +20,7 @@ pub struct ThisServer {
     /// Whether the agent is running.
     pub is_running: bool,
     /// The last log term and index. `None` if the agent does not report them.
-    pub log_end: Option<LogPosition>,
+    pub last_log: Option<LogPosition>,
     /// This server's copy of the Raft configuration, including itself. Empty if it never joined a
     /// cluster.
     pub raft_peers: Vec<RaftPeer>,
@@ -59,17 +59,17 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
     };
     let files = RaftFiles::read(&data.path);
     let mut node_id = data.node_id()?;
-    let (raft_peers, log_end) = match &agent_self {
+    let (raft_peers, last_log) = match &agent_self {
         Some(agent_self) => {
             check_name(agent_self, data.state()?.as_ref())?;
             // If the node ID is set in the configuration, the volume may not have it yet.
             node_id.get_or_insert_with(|| agent_self.config.node_id.clone());
-            let log_end = agent_self
+            let last_log = agent_self
                 .numeric_raft_stat("last_log_term")
                 .zip(agent_self.numeric_raft_stat("last_log_index"));
-            (agent_self.raft_peers(), log_end)
+            (agent_self.raft_peers(), last_log)
         }
-        None if data.has_raft_data()? => {
+        None if data.has_raft_log()? => {
             // Prefer the Raft files: with `convene init`, the state file can lag by five minutes.
             let saved_peers = data.state()?.and_then(|state| state.raft_peers);
             let peers = match (saved_peers, &files) {
@@ -80,19 +80,19 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
                     return Err(Failure::from_error(Reason::DataDirUnusable, error));
                 }
             };
-            let log_end = if is_running {
-                own_log_end(context).await
+            let last_log = if is_running {
+                query_own_last_log(context).await
             } else {
                 None
             };
-            (peers, log_end)
+            (peers, last_log)
         }
         None => (Vec::new(), None),
     };
     Ok(node_id.map(|node_id| ThisServer {
         node_id,
         is_running,
-        log_end,
+        last_log,
         raft_peers,
         cluster_id: files.ok().and_then(|files| files.cluster_id),
     }))
@@ -110,7 +110,7 @@ async fn query_agent_self(agent: &AgentClient) -> Result<AgentSelf, Error> {
 }
 
 /// Queries the last log term and index over the server RPC port, which needs no ACL token.
-async fn own_log_end(context: &Context) -> Option<LogPosition> {
+async fn query_own_last_log(context: &Context) -> Option<LogPosition> {
     for ip in context.own_addresses() {
         let address = SocketAddr::new(ip, context.config.server_port);
         if let Ok(mut server) = Connection::connect(&context.config.agent_client, address).await {

@@ -21,13 +21,14 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
         .text(&format!("addresses.{protocol}"))
         .or_else(|| agent.text("client_addr"));
     let listen_address = listen_address.unwrap_or("127.0.0.1");
-    let mut listener_of = None;
-    let local = match listen_address.strip_prefix("unix://") {
+    let mut data_dir_for_lookup = None;
+    let endpoint = match listen_address.strip_prefix("unix://") {
         Some(path) => Endpoint::Unix(path.split_whitespace().next().unwrap_or_default().into()),
         None => {
             let ip = address(listen_address);
             if ip.is_none() {
-                listener_of = Some(agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into());
+                data_dir_for_lookup =
+                    Some(agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into());
             }
             let name = ip.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string();
             let port = agent
@@ -37,14 +38,14 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
         }
     };
     let agent_client = AgentClient {
-        local,
-        listener_of,
+        endpoint,
+        data_dir_for_lookup,
         is_remote: false,
         tls: agent.tls("https"),
         token: None,
         basic_auth: None,
-        servers_name: agent.servers_name(),
-        servers_tls: agent.servers_tls(),
+        rpc_server_name: agent.rpc_server_name(),
+        rpc_tls: agent.rpc_tls(),
     };
     apply_env_overrides(agent_client)
 }
@@ -74,8 +75,8 @@ pub(super) fn apply_env_overrides(mut agent_client: AgentClient) -> AgentClient 
     // Ignore a Service address, which may be set for applications: each request to it could reach a
     // different server.
     if let Some(endpoint) = http_addr().ok().flatten().filter(is_on_this_host) {
-        agent_client.local = endpoint;
-        agent_client.listener_of = None;
+        agent_client.endpoint = endpoint;
+        agent_client.data_dir_for_lookup = None;
     }
     let override_path = |name: &str, value: &mut Option<PathBuf>| {
         *value = env_var(name).map(PathBuf::from).or(value.take());
@@ -113,7 +114,7 @@ mod tests {
 
     #[test]
     fn api_endpoint_follows_the_agent_config() {
-        for (words, local) in [
+        for (words, expected) in [
             ("", "http://127.0.0.1:8500"),
             ("-client=0.0.0.0 -http-port=1", "http://127.0.0.1:1"),
             ("-client=[::]", "http://[::1]:8500"),
@@ -124,8 +125,8 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                agent_client(&agent(words)).local.to_string(),
-                local,
+                agent_client(&agent(words)).endpoint.to_string(),
+                expected,
                 "{words}"
             );
         }
@@ -139,7 +140,7 @@ mod tests {
                 .map(|(_, ip)| *ip);
             let agent_client = agent_client(&AgentCommand::read(command).unwrap().config);
             assert_eq!(
-                agent_client.local,
+                agent_client.endpoint,
                 Endpoint::tcp(
                     false,
                     Host {

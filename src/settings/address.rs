@@ -90,7 +90,7 @@ impl Config {
 fn ran_without_bind(data_dir: &Path) -> Option<bool> {
     let data = DataDir::open(data_dir).ok()?;
     let rendered = data.read(RENDERED_CONFIG).ok()?.unwrap_or_default();
-    Some(data.has_raft_data().ok()? && !rendered.contains("\"bind_addr\""))
+    Some(data.has_raft_log().ok()? && !rendered.contains("\"bind_addr\""))
 }
 
 /// Returns the configured address: `advertise_addr`, or else `bind_addr`. A Pod IP yields `Auto`,

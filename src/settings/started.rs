@@ -45,7 +45,7 @@ impl Config {
         let is_prepared_by_init = state.is_some_and(|state| state.is_prepared_by_init);
         let init_mismatch = running
             .as_ref()
-            .and_then(|running| running.check_prepared(data_dir, is_prepared_by_init));
+            .and_then(|running| running.check_loads_rendered_config(data_dir, is_prepared_by_init));
         let saved =
             state.filter(|state| !(state.is_prepared_by_init && is_running_config_reliable));
         // A state file without a node name was not written at startup, and can only belong to a
@@ -82,9 +82,9 @@ impl Config {
         };
         // The state file may hold a previous Pod's IP, which another agent may have reused. Use the
         // address from the config in that case.
-        if !is_on_this_host(&agent_client.local) {
-            agent_client.local = config.agent_client.local;
-            agent_client.listener_of = config.agent_client.listener_of;
+        if !is_on_this_host(&agent_client.endpoint) {
+            agent_client.endpoint = config.agent_client.endpoint;
+            agent_client.data_dir_for_lookup = config.agent_client.data_dir_for_lookup;
         }
         config.agent_client = apply_env_overrides(agent_client);
         config
@@ -96,10 +96,10 @@ impl Config {
         let mut config = Self::for_started_agent(None, state, data_dir);
         let endpoint = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
         if let Some(endpoint) = endpoint {
-            config.agent_client.local = endpoint;
-            config.agent_client.listener_of = None;
+            config.agent_client.endpoint = endpoint;
+            config.agent_client.data_dir_for_lookup = None;
         }
-        config.agent_client.is_remote = !is_on_this_host(&config.agent_client.local);
+        config.agent_client.is_remote = !is_on_this_host(&config.agent_client.endpoint);
         Ok(config)
     }
 
@@ -117,7 +117,7 @@ impl Config {
         // Without an agent or a state file, connect to the servers with the Consul CLI's TLS
         // settings, such as `CONSUL_CACERT`.
         if !has_api_settings && config.agent_client.tls != Tls::default() {
-            config.agent_client.servers_tls = Some(config.agent_client.tls.clone());
+            config.agent_client.rpc_tls = Some(config.agent_client.tls.clone());
         }
         config
     }

@@ -171,6 +171,6 @@ fn previous_pod_ip_is_never_queried() {
             ..PersistedState::default()
         };
         let config = Config::for_started_agent(None, Some(&state), directory.path());
-        assert_eq!(config.agent_client.local.to_string(), expected);
+        assert_eq!(config.agent_client.endpoint.to_string(), expected);
     }
 }

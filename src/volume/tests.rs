@@ -5,15 +5,15 @@ use std::os::unix::fs::symlink;
 fn archive_keeps_the_state_file_in_place() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
-    assert!(!data.has_raft_data().unwrap());
+    assert!(!data.has_raft_log().unwrap());
     for (file, text) in [("raft/raft.db", "data"), ("node-id", "ID\n"), (STATE, "{}")] {
         data.write(file, text).unwrap();
     }
-    assert!(data.has_raft_data().unwrap());
+    assert!(data.has_raft_log().unwrap());
     assert_eq!(data.node_id().unwrap().as_deref(), Some("id"));
     let archive = data.archive().unwrap();
     assert!(archive.join("raft/raft.db").is_file() && archive.join("node-id").is_file());
-    assert!(!data.has_raft_data().unwrap() && data.node_id().unwrap().is_none());
+    assert!(!data.has_raft_log().unwrap() && data.node_id().unwrap().is_none());
     assert!(data.state().unwrap().is_some());
 }
 
@@ -219,11 +219,11 @@ fn data_directory_and_raft_directory_may_be_symlinks() {
     symlink(&real, &link).unwrap();
     symlink(&disk, real.join("raft")).unwrap();
     let data = DataDir::open(&link).unwrap();
-    assert!(!data.has_raft_files().unwrap());
+    assert!(!data.has_nonempty_raft_dir().unwrap());
 
     data.write(PEERS_JSON, "peers").unwrap();
     data.rename(PEERS_JSON, CANCELLED_PEERS_JSON).unwrap();
-    assert!(disk.join("peers.json.void").is_file() && data.has_raft_files().unwrap());
+    assert!(disk.join("peers.json.void").is_file() && data.has_nonempty_raft_dir().unwrap());
     let copy = data.archive_copy().unwrap();
     assert!(!copy.join("raft").is_symlink() && copy.join(CANCELLED_PEERS_JSON).is_file());
     assert!(data.delete_file(CANCELLED_PEERS_JSON).unwrap());

@@ -35,8 +35,8 @@ pub fn serve_peer_while(
     });
 }
 
-/// Like [`serve_peer`], but closes the port at the first connection after `has_exited` returns
-/// true.
+/// Like [`serve_peer`], but simulates a server that exits. `has_exited` is checked on each new
+/// connection. Once it returns true, that connection is dropped and the port is closed.
 pub fn serve_peer_until(
     ip: IpAddr,
     responses: Value,

@@ -84,11 +84,11 @@ pub fn cluster_view(
     report: impl Fn(usize) -> Option<ServerStatus>,
 ) -> ClusterView {
     let peers = || raft.peers().iter();
-    let own = report(address).unwrap_or_default();
+    let own_report = report(address).unwrap_or_default();
     ClusterView {
-        own: [raft::socket(address)].into(),
-        leader_status: own.leader.into(),
-        last_log: own.last_log,
+        own_addresses: [raft::socket(address)].into(),
+        leader_status: own_report.leader.into(),
+        last_log: own_report.last_log,
         peers: Some(peers().map(raft::ConfigPeer::socket).collect()),
         non_voters: peers()
             .filter(|peer| !peer.votes && !hides_votes)

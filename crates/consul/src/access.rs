@@ -59,17 +59,18 @@ pub enum Endpoint {
 }
 
 /// A client for the local agent's HTTP API, plus the settings for RPC connections to peers.
-/// Persisted in the state file, except for the fields that serde skips.
+/// Persisted in convene's state file on the volume, except for the fields that serde skips. The
+/// serialized names must not change, because other versions read that file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AgentClient {
-    /// The address of the agent's HTTP API. Despite the field's name, it is on another host if
-    /// [`Self::is_remote`] is set.
-    pub local: Endpoint,
+    /// The address of the agent's HTTP API.
+    #[serde(rename = "local")]
+    pub endpoint: Endpoint,
     /// The agent's data directory, set only if the listen address cannot be derived from the
-    /// config. In that case only the port in `local` is valid. Each request then finds the agent's
-    /// process by this directory, and looks up the address among that process's sockets.
-    #[serde(default)]
-    pub listener_of: Option<PathBuf>,
+    /// config. In that case only the port in `endpoint` is valid. Each request then finds the
+    /// agent's process by this directory, and looks up the address among that process's sockets.
+    #[serde(default, rename = "listener_of")]
+    pub data_dir_for_lookup: Option<PathBuf>,
     /// Whether the agent runs on another host, as it may for `convene sync`. A remote agent's
     /// certificate is verified if the user configured a CA.
     #[serde(skip)]
@@ -82,15 +83,16 @@ pub struct AgentClient {
     #[serde(skip)]
     pub basic_auth: Option<Secret>,
     /// The hostname in every server's certificate: `server.DATACENTER.DOMAIN`.
-    pub servers_name: String,
+    #[serde(rename = "servers_name")]
+    pub rpc_server_name: String,
     /// The TLS files for RPC connections to peers. `None` if RPC does not use TLS.
-    #[serde(default)]
-    pub servers_tls: Option<Tls>,
+    #[serde(default, rename = "servers_tls")]
+    pub rpc_tls: Option<Tls>,
 }
 
 impl AgentClient {
     pub fn datacenter(&self) -> &str {
-        self.servers_name.split('.').nth(1).unwrap_or_default()
+        self.rpc_server_name.split('.').nth(1).unwrap_or_default()
     }
 }
 

@@ -171,7 +171,7 @@ impl AgentConfig {
     }
 
     /// Returns the TLS settings for server RPC, if the agent uses TLS for outgoing RPC.
-    pub fn servers_tls(&self) -> Option<Tls> {
+    pub fn rpc_tls(&self) -> Option<Tls> {
         let is_enabled = |key: &str| {
             tls_keys("internal_rpc", key)
                 .iter()
@@ -205,7 +205,7 @@ impl AgentConfig {
     }
 
     /// The hostname in every server certificate: `server.DATACENTER.DOMAIN`.
-    pub fn servers_name(&self) -> String {
+    pub fn rpc_server_name(&self) -> String {
         let datacenter = self.text("datacenter").unwrap_or("dc1").to_lowercase();
         let domain = self.text("domain").unwrap_or("consul").trim_matches('.');
         format!("server.{datacenter}.{domain}")

@@ -26,8 +26,9 @@ enum Purpose {
     User,
 }
 
-/// The environment variables that the script reads. `CONSUL_DISABLE_PERM_MGMT` is omitted, because
-/// it only disables a part of the script.
+/// The environment variables that the script reads. `CONSUL_DISABLE_PERM_MGMT` is not listed: it
+/// turns off the script's `chown` of Consul's directories, so bypassing the script has the same
+/// effect.
 const VARIABLES: [(&str, Purpose); 10] = [
     (LOCAL_CONFIG, Purpose::File),
     ("CONSUL_BIND", Purpose::Flag),
@@ -65,15 +66,15 @@ pub fn ignored_variables(
         .take(agent_at + 1)
         .rposition(is_entrypoint)
         .and_then(|at| words.get(at + 1).copied());
-    let directory = match value_of("CONSUL_CONFIG_DIR") {
+    // The text that the command contains if it loads the directory with `local.json`.
+    let search_text = match value_of("CONSUL_CONFIG_DIR") {
         Some(EnvValue::Literal(directory)) if !directory.is_empty() => directory,
         // The directory is unknown, so any `-config-dir` or `-config-file` flag might refer to it.
-        // Search the command for the common prefix of these flags instead of a path.
         Some(EnvValue::Unknown) => "-config-".to_owned(),
         _ => CONFIG_DIR.to_owned(),
     };
     let reads_local_json =
-        command.contains(directory.trim_end_matches('/')) || words.contains(&"CONSUL_CONFIG_DIR");
+        command.contains(search_text.trim_end_matches('/')) || words.contains(&"CONSUL_CONFIG_DIR");
 
     VARIABLES
         .into_iter()
@@ -152,7 +153,7 @@ mod tests {
     const UID: &str = "CONSUL_UID";
 
     #[test]
-    fn reports_variables_unused_by_script_and_command() {
+    fn reports_variables_that_never_reach_the_agent() {
         let all = [LOCAL, BIND, DATA, UID];
         let run = Some("/convene/convene run --");
         let cases: [(Option<&str>, &str, &[&str]); 15] = [

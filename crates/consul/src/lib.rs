@@ -198,7 +198,7 @@ impl AgentClient {
 
     fn parse_address(&self, text: &str) -> Result<SocketAddr, Error> {
         text.parse().map_err(|_| Error::Unexpected {
-            url: self.local.to_string(),
+            url: self.endpoint.to_string(),
             reason: "invalid server address".to_owned(),
         })
     }
@@ -352,7 +352,7 @@ impl AgentClient {
 
     async fn get<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Error> {
         let body = self.call(Method::GET, path, timeout).await?;
-        api::parse(&format!("{}{path}", self.local), &body)
+        api::parse(&format!("{}{path}", self.endpoint), &body)
     }
 
     async fn call(&self, method: Method, path: &str, timeout: Duration) -> Result<Vec<u8>, Error> {

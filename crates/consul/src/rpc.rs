@@ -190,7 +190,7 @@ pub async fn connect_with_timeout(
 impl Connection {
     /// Connects to the server RPC port at `address`, using TLS if the local agent does.
     pub async fn connect(agent: &AgentClient, address: SocketAddr) -> Result<Self, Error> {
-        let mut connection = match &agent.servers_tls {
+        let mut connection = match &agent.rpc_tls {
             Some(tls) => {
                 let open = |files| Self::open_with_tls(agent, address, tls, files);
                 let result = CERTIFICATES.call(tls, Certificates::read(tls), open).await;
@@ -219,7 +219,7 @@ impl Connection {
     ) -> Result<Self, Error> {
         let mut connection = Self::open(address, RESPONSE_TIMEOUT)
             .await?
-            .start_tls(tls_config(tls, &certificates)?, &agent.servers_name)
+            .start_tls(tls_config(tls, &certificates)?, &agent.rpc_server_name)
             .await?;
         connection.write(&[PROTOCOL_RPC]).await?;
         // In TLS 1.3, a rejected client certificate only surfaces on the first read. If there is a

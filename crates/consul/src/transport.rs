@@ -48,7 +48,7 @@ impl AgentClient {
             timeout,
         };
         let send = |certificates| Box::pin(self.send_with(certificates, &request));
-        match self.local {
+        match self.endpoint {
             Endpoint::Tcp { tls: true, .. } => {
                 let files = Certificates::read_identity(&self.tls);
                 CERTIFICATES.call(&self.tls, files, send).await
@@ -66,7 +66,7 @@ impl AgentClient {
     ) -> Result<Vec<u8>, Error> {
         let identity = certificates.identity.as_deref();
         let result = self.send_via(self.client(identity)?, request).await;
-        let can_change_source = !self.is_remote && matches!(self.local, Endpoint::Tcp { .. });
+        let can_change_source = !self.is_remote && matches!(self.endpoint, Endpoint::Tcp { .. });
         if !can_change_source || !result.as_ref().is_err_and(may_be_connection_limit) {
             return result;
         }
@@ -100,7 +100,7 @@ impl AgentClient {
     }
 
     fn url(&self) -> Result<String, Error> {
-        Ok(match (&self.local, &self.listener_of) {
+        Ok(match (&self.endpoint, &self.data_dir_for_lookup) {
             (Endpoint::Unix(_), _) => format!("http://127.0.0.1:{HTTP_PORT}"),
             (Endpoint::Tcp { tls, host, prefix }, Some(data_dir)) => {
                 let port = host.port.unwrap_or(HTTP_PORT);
@@ -122,7 +122,7 @@ impl AgentClient {
     /// Returns the HTTP client for this endpoint. All plain HTTP requests over TCP share one.
     fn client(&self, identity: Option<&[u8]>) -> Result<Client, Error> {
         static PLAIN: OnceLock<Client> = OnceLock::new();
-        match &self.local {
+        match &self.endpoint {
             Endpoint::Unix(path) => {
                 client::build(client::builder(None)?.unix_socket(path.as_path()))
             }

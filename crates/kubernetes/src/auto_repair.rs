@@ -4,8 +4,8 @@
 /// The Pod annotation that overrides `--auto-repair`.
 pub const ANNOTATION: &str = "convene.dev/auto-repair";
 
-/// Parses a value of the flag or the annotation. Accepts the same spellings as convene's other
-/// boolean environment variables.
+/// Parses a value of the flag or the annotation. Accepts the same spellings as the boolean
+/// `CONVENE_…` environment variables.
 pub fn parse(value: &str) -> Result<bool, &'static str> {
     match value.trim().to_lowercase().as_str() {
         "true" | "t" | "yes" | "y" | "on" | "1" => Ok(true),

@@ -135,8 +135,8 @@ impl Dns {
             .resolver
             .as_ref()
             .map_err(|reason| lookup_error(reason.clone()))?;
-        // Parse the name here, because Docker Compose names contain underscores, which hickory
-        // accepts in a `Name` but not in a string.
+        // Use `Name::from_ascii`, because hickory's default parser rejects the underscores in
+        // Docker Compose names.
         let query_name = Name::from_ascii(self.with_cluster_domain(name))
             .map_err(|error| lookup_error(error.to_string()))?;
         let result = match kind {

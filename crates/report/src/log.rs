@@ -24,8 +24,8 @@ static QUEUE: Mutex<Option<(NonBlocking, WorkerGuard)>> = Mutex::new(None);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// Match the agent's format, since both write to the same log. Commands that run no agent log
-    /// plain text, and interactive commands also omit the timestamps.
+    /// Match the agent's format, since both write to the same log. For commands without an agent,
+    /// use plain text. Interactive commands also omit the timestamps.
     Auto,
     /// One JSON object per line.
     Json,
@@ -69,7 +69,7 @@ pub fn start(format: LogFormat, level: Level) {
 /// Hands log lines to a background thread from now on, so that a full pipe blocks neither the
 /// probes nor a shutdown. Call [`flush`] before the process exits or calls `exec`.
 ///
-/// Does nothing if stderr is a regular file, which has no reader that could stall.
+/// Does nothing if stderr is a regular file: unlike a pipe, a file never blocks on a slow reader.
 pub fn write_in_background() {
     let file = stderr().as_fd().try_clone_to_owned().map(File::from);
     if file

@@ -41,6 +41,9 @@ impl From<Code> for ExitCode {
 macro_rules! reasons {
     ($($(#[$doc:meta])+ $name:ident => $code:ident,)+) => {
         /// Why something happened. The reason of a failure determines the exit code.
+        ///
+        /// The variant names are a frozen public interface, because alerts and scripts match on
+        /// them. Where a name is ambiguous, its description gives the meaning.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Reason { $($(#[$doc])+ $name,)+ }
 
@@ -70,14 +73,14 @@ reasons! {
     /// The server lost its volume and is starting without data, so the leader removed the Raft peer
     /// with this server's previous node ID.
     PredecessorRemoved => Success,
-    /// The server has a new address, and its previous agent stopped without leaving the cluster.
-    /// convene marked the gossip member at the old address as `left`, so the peers accept the new
-    /// address immediately.
+    /// The gossip member at this server's old address is now marked as `left`, so the peers accept
+    /// the new address immediately. convene marked it because the previous agent had stopped
+    /// without leaving the cluster.
     OldAddressLeft => Success,
-    /// The server has a new address, but convene could not mark the gossip member at the old
-    /// address as `left`. The agent starts anyway. To do: Wait a minute. If the server is still not
-    /// a voter, look for a second agent with the same name, such as one that runs on a copy of its
-    /// volume.
+    /// The gossip member at this server's old address is still listed, because convene could not
+    /// mark it as `left`. The agent starts at its new address anyway. To do: Wait a minute. If the
+    /// server is still not a voter, look for a second agent with the same name, such as one that
+    /// runs on a copy of this server's volume.
     OldAddressKept => Success,
     /// convene moved stale data to `convene/archive` on the volume. To do: Delete the archived data
     /// when you no longer need it. convene never deletes it.
@@ -101,10 +104,11 @@ reasons! {
     KubernetesForbidden => Success,
 
     // Reasons why convene delays the agent's start.
-    /// This server cannot start safely yet, because a peer is unresponsive, has data but is still
-    /// starting, or does not report the leader. To do: Wait, or start the peer. If its disk is
-    /// permanently lost, [replace it](../runbook.md#a-disk-or-node-is-permanently-lost), or remove its
-    /// Raft peer with the command in the message.
+    /// The state of a peer is unknown, so this server cannot start safely yet. The peer is
+    /// unresponsive, has data but is still starting, or does not report the leader. To do: Wait, or
+    /// start the peer. If the peer's disk is permanently lost, [replace the
+    /// disk](../runbook.md#a-disk-or-node-is-permanently-lost), or remove the peer from the Raft
+    /// configuration with the command in the message.
     PeerUnknown => TryAgain,
     /// convene could not discover the other servers, because DNS, the Kubernetes API or another
     /// source did not respond. To do: Fix the source named in the message.
@@ -173,9 +177,9 @@ reasons! {
     /// The server has not applied the leader's log yet, so stale reads from it would miss data. To
     /// do: Wait. Catching up takes seconds with 1 GB of data.
     NotCaughtUp => Negative,
-    /// The server's Raft log has been stalled for 30 s while a majority commits writes without it.
-    /// To do: Check whether its disk [hangs](../runbook.md#a-disk-hangs) or [is
-    /// full](../runbook.md#the-disk-is-full).
+    /// The server is not persisting new writes: its Raft log has been stalled for 30 s while a
+    /// majority commits writes without it. To do: Check whether its disk
+    /// [hangs](../runbook.md#a-disk-hangs) or [is full](../runbook.md#the-disk-is-full).
     NotStoring => Negative,
     /// A write to the volume has not completed within `--disk-timeout`. To do: Repair [the
     /// disk](../runbook.md#a-disk-hangs). The server then recovers automatically.
@@ -217,12 +221,13 @@ reasons! {
     NodeCritical => Unavailable,
 
     // Reasons that `convene secrets` reports.
-    /// The CA's private key was lost, so convene created a new CA. Agents trust both the old CA and
-    /// the new one. To do: Distribute the ConfigMap `consul-ca` again to applications and to
-    /// clients in other namespaces.
+    /// convene created a new certificate authority (CA), because the old CA's private key was lost.
+    /// Agents trust both CAs. To do: Distribute the ConfigMap `consul-ca` again to applications and
+    /// to clients in other namespaces.
     AuthorityReplaced => Success,
-    /// The CA certificate expires within 90 days. Once it has expired, the servers reject each
-    /// other's certificates. To do: [Replace the CA](../security.md#a-new-certificate-authority).
+    /// The certificate of the certificate authority (CA) expires within 90 days. Once it has
+    /// expired, the servers reject each other's certificates. To do: [Replace the
+    /// CA](../security.md#a-new-certificate-authority).
     AuthorityEnds => Success,
     /// The management token was replaced, but the running servers still have the old one in memory.
     /// To do: Restart the servers, then [delete the old
@@ -234,9 +239,10 @@ reasons! {
     /// Consul rejected a request to create or read a policy or a token. To do: Fix the error from
     /// Consul that is quoted in the message.
     AclRefused => Unavailable,
-    /// A Secret or ConfigMap is incomplete or invalid, or TLS between `convene secrets` and the
-    /// servers fails. convene never overwrites such an object. To do: Correct the object as
-    /// described in the message, or delete it to get a new one.
+    /// A Secret or ConfigMap is incomplete or invalid, and convene never overwrites such an object.
+    /// This reason is also reported if TLS between `convene secrets` and the servers fails. To do:
+    /// Correct the object as described in the message, or delete it so that convene creates a new
+    /// one.
     SecretUnusable => NeedsOperator,
 
     // Reasons for which `convene inject` prints no manifest.
@@ -256,8 +262,9 @@ reasons! {
 
     // Reasons that need the operator's attention.
     /// convene cannot read part of the configuration, or does not recognize a setting. To do:
-    /// Correct the setting named in the message. Until then, convene ignores it. If the setting is
-    /// essential, convene [starts the command unchanged](agent.md#the-agents-configuration).
+    /// Correct the setting named in the message. Until then, convene ignores it. If convene needs
+    /// that setting, it [runs the agent's command as given](agent.md#the-agents-configuration),
+    /// without managing the agent's startup or shutdown.
     ConfigurationUnclear => Usage,
     /// An agent flag overrides one of convene's settings, because `convene init` can only write a
     /// config file. To do: Remove the flag from the commands of both containers.
@@ -284,8 +291,8 @@ reasons! {
     /// The message lists the valid ones.
     InvalidConfiguration => Usage,
     /// No cluster exists yet and the expected number of servers is unknown, so this server only
-    /// tries to join others. To do: Set `bootstrap_expect` or `--expect=N`, unless another server
-    /// has `bootstrap_expect`.
+    /// tries to join others. To do: Set `bootstrap_expect` or `--expect=N`. No action is needed if
+    /// another server has `bootstrap_expect`, because that server bootstraps the cluster.
     ExpectUnknown => Usage,
     /// `CONSUL_HTTP_ADDR` is the address of another server's agent.
     /// To do: Remove this variable, or set it to the address of this Pod's agent.
@@ -296,8 +303,8 @@ reasons! {
     /// The Kubernetes API is unavailable. To do: Restore access to the API. A server that has data
     /// starts without it.
     KubernetesUnavailable => Unavailable,
-    /// convene could not determine whether the server has a per-Pod Service. To do: Restore the
-    /// Kubernetes API or DNS. Until then, the server keeps its last address.
+    /// It is unknown whether the server has a per-Pod Service, because convene could not look it
+    /// up. To do: Restore the Kubernetes API or DNS. Until then, the server keeps its last address.
     ServiceUnknown => Unavailable,
     /// The server is unreachable through its per-Pod Service. To do: Compare the Service with
     /// `deploy/server/services.yaml`: ports, selector, `publishNotReadyAddresses`,
@@ -313,9 +320,9 @@ reasons! {
     /// shutdown, and killing it then loses no data.
     AgentKilled => TryAgain,
     /// convene restarted the agent. Possible causes: the agent lost contact with the cluster, its
-    /// Raft log remained stalled after the volume had been full, it was a leader with a hung disk
-    /// or stuck replication, or its leave was interrupted. To do: If this happens repeatedly, read
-    /// the agent's log.
+    /// Raft log did not resume after space was freed on a full volume, it was a leader with a hung
+    /// disk or stuck replication, or its attempt to leave the cluster was interrupted. To do: If
+    /// this happens repeatedly, read the agent's log.
     AgentRestarted => TryAgain,
     /// Replication to a follower has been stuck since that follower's volume was full. Only an
     /// election resumes it, so convene transfers leadership or restarts the leader's agent. To do:
@@ -341,8 +348,9 @@ reasons! {
     /// The StatefulSet was scaled before a cluster had formed, so the agent restarts with a new
     /// `bootstrap_expect`. To do: Nothing: Kubernetes restarts the container.
     ExpectChanged => TryAgain,
-    /// The load balancer of the per-Pod Service reports a DNS name instead of an IP address. To do:
-    /// Use a load balancer that reports an IP address, or set `advertise_addr` for each server.
+    /// The load balancer of the per-Pod Service has a DNS name instead of the IP address that the
+    /// server needs to advertise. To do: Use a load balancer that reports an IP address, or set
+    /// `advertise_addr` for each server.
     LoadBalancerNamed => NeedsOperator,
     /// The port set by `--probe-port` is already in use. To do: Choose a free port. With
     /// `hostNetwork`, each Pod on a node needs a different port.
@@ -351,8 +359,8 @@ reasons! {
     /// directory, and give the agent's user read and write permission.
     DataDirUnusable => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
-    /// the data directory. To keep existing data, run `consul snapshot save` before that, and
-    /// `consul snapshot restore` afterwards.
+    /// the data directory. To keep existing data, run `consul snapshot save` before you change the
+    /// mount, and `consul snapshot restore` afterwards.
     DataNotPersistent => NeedsOperator,
     /// The PVC of a running server was deleted. Kubernetes removes the PVC and its data when the
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
@@ -364,12 +372,13 @@ reasons! {
     DataLost => NeedsOperator,
     /// During a recovery, Consul 1.22 and later drops the intentions, proxy registrations and
     /// configuration entries written since its last snapshot, and convene cannot prevent that on
-    /// this server. To do: Follow the message. After the recovery, [get the entries
-    /// back](../runbook.md#intentions-are-missing-after-a-recovery).
+    /// this server. To do: Follow the instructions in the message. After the recovery, [restore the
+    /// dropped entries](../runbook.md#intentions-are-missing-after-a-recovery).
     RecoveryDropsEntries => NeedsOperator,
     /// Consul would crash on every start with `peers.json`, because a chunked log entry (a large
-    /// value) is not in a snapshot yet. To do: Follow the message, or [let empty servers elect the
-    /// surviving server](../recovery.md#recover-by-election).
+    /// value) is not in a snapshot yet. To do: Follow the instructions in the message, or [recover
+    /// by election](../recovery.md#recover-by-election), in which servers with empty volumes vote
+    /// for the server that still has the data.
     RecoveryWouldCrash => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
     /// permission. A server with data starts anyway.
@@ -391,9 +400,8 @@ reasons! {
 }
 
 impl Reason {
-    /// Whether the operator can make a server with an empty volume skip a startup wait that has
-    /// this reason, by creating the file `convene/start-now`. A wait cannot be skipped if the
-    /// volume is stale or in use.
+    /// Whether creating the file `convene/start-now` starts a server with an empty volume that is
+    /// waiting for this reason. A wait cannot be skipped if the volume is stale or in use.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,

@@ -65,7 +65,8 @@ pub fn has_recovery_snapshot(data: &DataDir) -> Result<bool, Error> {
     Ok(last_snapshot(data)?.is_some_and(|snapshot| is_recovery_snapshot(data, &snapshot)))
 }
 
-/// Deletes the snapshots that were built for a recovery. Their data is still in Consul's own files.
+/// Deletes the snapshots that `convene recover` built. This loses no data, because they were built
+/// from Consul's Raft log and earlier snapshots, which are still on the volume.
 pub fn delete_recovery_snapshots(data: &DataDir) -> Result<(), Error> {
     for name in data.entries(SNAPSHOTS)? {
         let snapshot = format!("{SNAPSHOTS}/{name}");

@@ -173,7 +173,7 @@ pub async fn read_marker(context: &Context) -> MarkerStatus {
 
 pub fn read_volume(data: &DataDir) -> Result<VolumeRecord, volume::Error> {
     Ok(VolumeRecord {
-        has_data: data.has_raft_data()?,
+        has_data: data.has_raft_log()?,
         node_id: data.node_id()?,
         has_peers_json: peers_json::exists(data)?,
         state: data.state()?,

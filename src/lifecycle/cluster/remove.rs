@@ -28,7 +28,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -> bool {
     let sends_token = agent_client.token.is_some()
         && agent_client
-            .servers_tls
+            .rpc_tls
             .as_ref()
             .is_some_and(|tls| !tls.unverified);
     sends_token || agent.is_some_and(|agent| agent.debug_config.acls_enabled == Some(false))

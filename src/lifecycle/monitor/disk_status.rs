@@ -24,7 +24,7 @@ pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Fai
     let starved_at = rules::starved_at(&state);
     if fsync.is_err()
         || state.disk.view().error.is_some()
-        || state.replication.is_not_storing() && starved_at.is_none()
+        || state.replication.is_unready_from_stall() && starved_at.is_none()
     {
         return Err(Failure::new(
             Reason::NotStoring,
@@ -32,7 +32,7 @@ pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Fai
         ));
     }
     Ok(PeerDiskStatus {
-        addresses: local.own,
+        addresses: local.own_addresses,
         leader: report.and_then(|report| report.leader),
         starved_at,
         busy: Some(state.disk.view().busy),
@@ -48,7 +48,7 @@ impl Monitor {
         let own_ips = self
             .observer
             .local_agent()
-            .own
+            .own_addresses
             .iter()
             .map(SocketAddr::ip)
             .collect();

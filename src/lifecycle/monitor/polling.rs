@@ -34,7 +34,7 @@ pub fn observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
 }
 
 fn client_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
-    let catalog_interval = if state.agent.not_in_catalog().is_some() {
+    let catalog_interval = if state.agent.catalog_failure().is_some() {
         STEADY_POLL_INTERVAL
     } else {
         CLIENT_MEMBERSHIP_POLL_INTERVAL
@@ -123,7 +123,7 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
         }
         Leader => Some(FAST_POLL_INTERVAL),
         Members if !has_leader && agent.leader_status() != LeaderStatus::RateLimited => None,
-        Members if agent.no_server_alive().is_some() => Some(CLIENT_POLL_INTERVAL),
+        Members if agent.members_failure().is_some() => Some(CLIENT_POLL_INTERVAL),
         Members => Some(CLIENT_MEMBERSHIP_POLL_INTERVAL),
         Voter if !voter.is_voter() || !voter.is_readiness_recorded() && !voter.is_verified() => {
             has_leader.then_some(URGENT_POLL_INTERVAL)

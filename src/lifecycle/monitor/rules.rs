@@ -27,7 +27,7 @@ use super::auto_repair::Repair;
 use super::polling::observations;
 use super::restart_cause::RestartCause;
 use super::schedule::{Query, Task};
-use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, not_storing_failure};
+use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, log_stalled_failure};
 use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
 use crate::lifecycle::view::{DiskView, LeaderStatus, ReplicationStatus, ServerAddrs};
 use convene_consul::rpc::LogPosition;
@@ -139,7 +139,7 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     let is_leader = agent
         .leader_status()
         .leader()
-        .is_some_and(|leader| state.replication.view().own.contains(&leader));
+        .is_some_and(|leader| state.replication.view().own_addresses.contains(&leader));
     let must_mark_pod = is_leader && state.failover.pod_to_mark().is_some();
     vec![
         search,
@@ -341,7 +341,7 @@ fn search_interval(state: &MonitorState) -> Option<Duration> {
         agent, replication, ..
     } = state;
     let peers = replication.peers();
-    let is_only_peer = peers.len() == 1 && peers.is_subset(&replication.view().own);
+    let is_only_peer = peers.len() == 1 && peers.is_subset(&replication.view().own_addresses);
     let initial_delay = if is_only_peer {
         SINGLE_SERVER_ELECTION_TIMEOUT
     } else {
@@ -379,8 +379,8 @@ pub fn after_search(
         (LeaderStatus::Refused | LeaderStatus::RateLimited | LeaderStatus::Unknown, _) => {
             AfterSearch::Wait
         }
-        (LeaderStatus::Leader(_), _) if agent.not_in_catalog().is_some() => AfterSearch::Join,
-        (LeaderStatus::Leader(_), _) if agent.no_server_alive().is_none() => AfterSearch::Wait,
+        (LeaderStatus::Leader(_), _) if agent.catalog_failure().is_some() => AfterSearch::Join,
+        (LeaderStatus::Leader(_), _) if agent.members_failure().is_none() => AfterSearch::Wait,
         (_, Some(true)) if is_stuck && state.may_restart() => AfterSearch::Restart,
         // In both cases the client already reaches a server, so another join would not help. Joins
         // are also expensive, because each one exchanges the full member list.
@@ -412,8 +412,8 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
     }
     let is_disk_healthy =
         disk.is_fast() && disk.view().error.is_none() && disk.space() == DiskSpace::Ok;
-    if replication.is_not_storing() {
-        warnings.push(not_storing_failure(disk.view()));
+    if replication.is_unready_from_stall() {
+        warnings.push(log_stalled_failure(disk.view()));
     } else if replication.is_stall_overdue() && is_disk_healthy && disk.is_snapshot_idle() {
         let message = "the leader's heartbeats arrive, but its log entries reach neither this \
                        server nor a majority. This server's disk is healthy: check whether the \

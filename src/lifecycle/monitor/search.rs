@@ -31,7 +31,7 @@ impl Monitor {
             return self.state().request_restart(restart);
         }
         let joined_probe_failure = self.state().joined().err();
-        let Some(failure) = joined_probe_failure.or(self.state().agent.not_in_catalog().cloned())
+        let Some(failure) = joined_probe_failure.or(self.state().agent.catalog_failure().cloned())
         else {
             return;
         };

@@ -17,7 +17,7 @@ mod voter;
 pub use address::AdvertisedAddress;
 pub use agent::AgentHealth;
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
-pub use probes::not_storing_failure;
+pub use probes::log_stalled_failure;
 pub use replication::{Replication, UNREADY_AFTER};
 pub use restart::RestartGate;
 pub use voter::VoterHealth;

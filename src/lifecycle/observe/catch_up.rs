@@ -29,7 +29,8 @@ struct CatchUp {
     agent: Vec<String>,
     leader: Option<SocketAddr>,
     /// The leader's last log index when the agent first reported this leader.
-    log_end: u64,
+    #[serde(rename = "log_end")]
+    target_index: u64,
     /// Whether the server has caught up, as far as convene can determine.
     is_applied: bool,
 }
@@ -57,21 +58,21 @@ impl FsmSample {
         })
     }
 
-    /// Whether the FSM has applied the entry at `log_end`, given a `later` second sample.
+    /// Whether the FSM has applied the entry at `target_index`, given a `later` second sample.
     ///
     /// A batch is dequeued before it is applied, so a single sample with an empty queue proves
     /// nothing. Under constant load the queue may never be empty, so the check also passes once the
-    /// index is beyond `log_end` by more than the queued entries.
-    fn has_applied(self, later: Self, log_end: u64) -> bool {
-        let is_idle = self.index >= log_end && self.pending == 0 && later.pending == 0;
+    /// index is beyond `target_index` by more than the queued entries.
+    fn has_applied(self, later: Self, target_index: u64) -> bool {
+        let is_idle = self.index >= target_index && self.pending == 0 && later.pending == 0;
         let max_unapplied = (later.pending + 1) * MAX_BATCH_SIZE;
-        is_idle || later.index.saturating_sub(max_unapplied) >= log_end
+        is_idle || later.index.saturating_sub(max_unapplied) >= target_index
     }
 }
 
 /// Whether an earlier check found the running agent ready, and no later check has found that it
 /// lost its vote.
-pub fn has_passed_before(local: &LocalAgent, data: &DataDir) -> bool {
+pub fn was_ready_before(local: &LocalAgent, data: &DataDir) -> bool {
     let current_sockets = listening_sockets(local);
     CatchUp::read(data).is_some_and(|saved| {
         saved.is_applied
@@ -88,7 +89,12 @@ pub(super) fn forget(data: &DataDir) {
 }
 
 fn listening_sockets(local: &LocalAgent) -> Vec<String> {
-    local.own.iter().copied().flat_map(socket_ids).collect()
+    local
+        .own_addresses
+        .iter()
+        .copied()
+        .flat_map(socket_ids)
+        .collect()
 }
 
 /// Fails until this server has applied the target index. Passes if the progress cannot be stored,
@@ -106,21 +112,21 @@ pub(super) async fn check(
     let agent_sockets = agent_self
         .and_then(AgentSelf::rpc_bind_address)
         .map_or_else(|| listening_sockets(local), socket_ids);
-    let log_end = match CatchUp::read(data).filter(|saved| saved.agent == agent_sockets) {
+    let target_index = match CatchUp::read(data).filter(|saved| saved.agent == agent_sockets) {
         Some(saved) if saved.is_applied => return Ok(()),
-        Some(saved) if saved.leader == Some(leader) => saved.log_end,
+        Some(saved) if saved.leader == Some(leader) => saved.target_index,
         _ => leader_last_index(local, agent_self, leader)
             .await
             .unwrap_or_default(),
     };
     let (index, is_applied) = match agent_self.and_then(FsmSample::of) {
-        Some(sample) if sample.index < log_end => (sample.index, false),
+        Some(sample) if sample.index < target_index => (sample.index, false),
         Some(sample) => {
             sleep(SAMPLE_INTERVAL).await;
             let later = FsmSample::of(&local.agent.agent_self().await?);
             (
                 sample.index,
-                later.is_some_and(|later| sample.has_applied(later, log_end)),
+                later.is_some_and(|later| sample.has_applied(later, target_index)),
             )
         }
         None => {
@@ -129,14 +135,14 @@ pub(super) async fn check(
             };
             let index = port::last_index(&local.agent, own_address)
                 .await
-                .unwrap_or(log_end);
-            (index, index >= log_end)
+                .unwrap_or(target_index);
+            (index, index >= target_index)
         }
     };
     let progress = CatchUp {
         agent: agent_sockets,
         leader: Some(leader),
-        log_end,
+        target_index,
         is_applied,
     };
     let write_result =
@@ -146,7 +152,7 @@ pub(super) async fn check(
     }
     let message = format!(
         "this server is still catching up with the leader's log, so its stale reads are \
-         incomplete: it has reached index {index} of {log_end}"
+         incomplete: it has reached index {index} of {target_index}"
     );
     failed(Reason::NotCaughtUp, &message)
 }

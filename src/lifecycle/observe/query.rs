@@ -49,7 +49,7 @@ pub struct PeerView {
     /// them, or if the server has had no contact with a peer since it started.
     pub servers: Option<Vec<RaftServer>>,
     /// The term and index of the server's last log entry.
-    pub log_end: Option<LogPosition>,
+    pub last_log: Option<LogPosition>,
 }
 
 impl PeerView {
@@ -129,7 +129,7 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
         leader,
         raft_peers,
         servers,
-        log_end: stats.last_log_position(),
+        last_log: stats.last_log_position(),
     }))
 }
 

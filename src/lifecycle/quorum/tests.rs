@@ -22,7 +22,7 @@ pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
         has_fresh_contact: number != leader,
     };
     ClusterView {
-        own: servers(&[own]),
+        own_addresses: servers(&[own]),
         leader_status: LeaderStatus::Leader(at(leader)),
         last_log: Some((1, 9)),
         others: (0..size)

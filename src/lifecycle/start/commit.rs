@@ -25,7 +25,7 @@ pub(super) async fn record_start(
 ) -> Result<Decision, Failure> {
     // An earlier agent may have left snapshots without a log. Archive them, so that the server
     // really starts empty.
-    if !facts.volume.has_data && context.data.has_raft_files()? {
+    if !facts.volume.has_data && context.data.has_nonempty_raft_dir()? {
         archive(&context.data)?;
     }
     let agent_start = AgentStart {

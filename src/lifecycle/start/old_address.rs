@@ -150,7 +150,7 @@ impl MovedServer<'_> {
     }
 
     /// Whether `member` is another node that is still listed at this server's new address.
-    fn is_occupant(&self, member: &GossipMember) -> bool {
+    fn occupies_new_address(&self, member: &GossipMember) -> bool {
         member.name != self.name
             && member.is_present()
             && member.address() == Some(self.gossip_address)
@@ -165,7 +165,7 @@ impl MovedServer<'_> {
     }
 
     fn must_leave(&self, member: &GossipMember) -> bool {
-        self.is_old_entry(member) || self.is_occupant(member)
+        self.is_old_entry(member) || self.occupies_new_address(member)
     }
 }
 

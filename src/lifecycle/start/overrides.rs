@@ -16,7 +16,7 @@ use tracing::warn;
 pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
     let Context { config, data, .. } = context;
     let is_empty_server =
-        config.role == Role::Server && data.has_raft_data().is_ok_and(|has_data| !has_data);
+        config.role == Role::Server && data.has_raft_log().is_ok_and(|has_data| !has_data);
     let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     if is_empty_server && containers.any(forces_bootstrap) && !config.forces_bootstrap() {
         config.overrides.put("bootstrap_expect", 1.into());

@@ -137,9 +137,13 @@ pub async fn transfer(
     choice: NextLeader,
     avoid: &ServerAddrs,
 ) -> Result<Option<String>, Error> {
-    let LocalAgent { agent, own, .. } = local;
+    let LocalAgent {
+        agent,
+        own_addresses,
+        ..
+    } = local;
     let leader = agent.leader().await?;
-    let Some(leader) = leader.filter(|leader| own.contains(leader)) else {
+    let Some(leader) = leader.filter(|leader| own_addresses.contains(leader)) else {
         return Ok(None);
     };
     let servers = agent.raft_configuration().await?;
@@ -170,7 +174,7 @@ pub async fn transfer(
         while started.elapsed() < TRANSFER_TIMEOUT {
             // While there is no leader, the transfer is still in progress.
             match agent.leader().await {
-                Ok(Some(leader)) if !own.contains(&leader) => {
+                Ok(Some(leader)) if !own_addresses.contains(&leader) => {
                     return Ok(Some(next_leader.node.clone()));
                 }
                 Ok(Some(_))

@@ -3,7 +3,7 @@
 use super::leadership::{NextLeader, transfer};
 use super::rules::StayReason;
 use super::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
-use super::{POLL_INTERVAL, Shutdown, not_left};
+use super::{POLL_INTERVAL, Shutdown, leave_failure};
 use crate::lifecycle::cluster::confirm::has_committed_peers;
 use crate::lifecycle::cluster::record::record;
 use crate::lifecycle::cluster::restart_lock;
@@ -96,9 +96,9 @@ impl Shutdown<'_> {
                 Ok(Reason::Left)
             }
             LeaveStatus::StillVoter => Ok(self.stay(StayReason::Last).await),
-            LeaveStatus::Unknown => Err(not_left("its removal was not confirmed in time")),
+            LeaveStatus::Unknown => Err(leave_failure("its removal was not confirmed in time")),
             LeaveStatus::Interrupted => {
-                Err(not_left("its agent exited in the middle of the leave"))
+                Err(leave_failure("its agent exited in the middle of the leave"))
             }
         }
     }
@@ -155,7 +155,7 @@ impl Shutdown<'_> {
     ) {
         let others = self.progress.observed.cluster.voters_with_leader();
         let excludes_self =
-            |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own);
+            |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own_addresses);
         let mut next_removal_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
         let mut has_requested_removal = false;
         loop {

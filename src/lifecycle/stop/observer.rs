@@ -68,7 +68,7 @@ impl Shutdown<'_> {
 
     /// Returns the voters that accept no connections, if that could confirm a stall.
     async fn down_voters(&self, cluster: &ClusterView) -> ServerAddrs {
-        let mut unresponsive = &cluster.voters() - &cluster.own;
+        let mut unresponsive = &cluster.voters() - &cluster.own_addresses;
         unresponsive.retain(|voter| !cluster.others.contains_key(voter));
         if !self.should_probe_for_stall()
             || !matches!(cluster.commits(&unresponsive), Commits::StalledAt(_))
@@ -177,7 +177,7 @@ impl Shutdown<'_> {
             .await
         {
             None => Siblings::MayKeepRunning,
-            Some(first) if cluster.own.contains(&first) => Siblings::ThisIsFirst,
+            Some(first) if cluster.own_addresses.contains(&first) => Siblings::ThisIsFirst,
             Some(first) if port::is_agent_running(&self.local.agent, first).await => {
                 Siblings::FirstRunning
             }
@@ -223,7 +223,7 @@ async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Opt
     let names = server_names(shutdown).await;
     let own_name = shutdown
         .local
-        .own
+        .own_addresses
         .iter()
         .find_map(|address| names.get(&address.ip()));
     first_ordinal(
@@ -260,16 +260,19 @@ async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
 /// `-node=POD.NAMESPACE`. A trailing number is not enough, because Kubernetes node names have one
 /// too.
 fn first_ordinal(
-    own: &Ordinal,
+    own_ordinal: &Ordinal,
     own_name: &str,
     peers: &ServerAddrs,
     names: &BTreeMap<IpAddr, String>,
 ) -> Option<SocketAddr> {
-    let (prefix, suffix) = own_name.split_once(&format!("{}-{}", own.stateful_set, own.number))?;
+    let (prefix, suffix) = own_name.split_once(&format!(
+        "{}-{}",
+        own_ordinal.stateful_set, own_ordinal.number
+    ))?;
     let numbered = peers.iter().map(|peer| {
         let name = names.get(&peer.ip())?;
         let pod = Ordinal::of_pod(name.strip_prefix(prefix)?.strip_suffix(suffix)?)?;
-        (pod.stateful_set == own.stateful_set).then_some((pod.number, *peer))
+        (pod.stateful_set == own_ordinal.stateful_set).then_some((pod.number, *peer))
     });
     let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
     numbered.into_iter().min().map(|(_, peer)| peer)
@@ -422,10 +425,10 @@ mod tests {
         ] {
             let names_by_ip = (0..).map(at).zip(names);
             let names_by_ip = names_by_ip.map(|(peer, name)| (peer.ip(), name.to_string()));
-            let own = Ordinal::of_pod("consul-2").unwrap();
+            let own_ordinal = Ordinal::of_pod("consul-2").unwrap();
             let own_name = names.iter().find(|name| name.contains('2')).unwrap();
             let actual = first_ordinal(
-                &own,
+                &own_ordinal,
                 own_name,
                 &[0, 1, 2].map(at).into(),
                 &names_by_ip.collect(),

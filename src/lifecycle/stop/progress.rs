@@ -74,7 +74,7 @@ pub struct ShutdownProgress {
     /// Whether any observation found the first ordinal down. It may have come back since.
     pub first_was_down: bool,
     /// Whether another server has been the leader at any time during this shutdown.
-    pub has_followed: bool,
+    pub has_seen_other_leader: bool,
     /// Whether this server has tried to transfer leadership since it last became the leader.
     pub has_tried_transfer: bool,
     pub lock: LockPhase,
@@ -139,7 +139,8 @@ impl ShutdownProgress {
         let cluster = &observed.cluster;
         self.now = now;
         self.first_was_down |= observed.siblings == Siblings::FirstDown;
-        self.has_followed |= cluster.leader_status.leader().is_some() && !cluster.is_leader();
+        self.has_seen_other_leader |=
+            cluster.leader_status.leader().is_some() && !cluster.is_leader();
         self.has_tried_transfer &= cluster.is_leader();
         if !matches!(
             cluster.leader_status,
@@ -169,7 +170,7 @@ impl ShutdownProgress {
     /// another leader, because leadership may come back before the next observation.
     pub fn record_transfer(&mut self, succeeded: bool, now: Duration) {
         self.has_tried_transfer = true;
-        self.has_followed |= succeeded;
+        self.has_seen_other_leader |= succeeded;
         self.waiting_since = now;
     }
 

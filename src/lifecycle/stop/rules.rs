@@ -180,14 +180,14 @@ impl ShutdownProgress {
         !self.must_leave_now() && self.can_others_recover()
     }
 
-    fn has_just_lagged(&self) -> bool {
+    fn has_lagged_recently(&self) -> bool {
         self.last_lag
             .is_some_and(|time| self.since(time) < STABLE_AFTER_LAG)
     }
 
     /// Whether the cluster keeps its quorum if this server restarts now.
     fn is_restart_safe(&self) -> bool {
-        self.observed.cluster.allows_restart() && !self.has_just_lagged()
+        self.observed.cluster.allows_restart() && !self.has_lagged_recently()
     }
 
     /// Whether this server is the leader, and has time for a transfer that it has not tried yet.
@@ -371,7 +371,7 @@ fn check_first_ordinal(progress: &ShutdownProgress) -> Option<ShutdownStep> {
             StayReason::FirstOrdinalDown,
         ))),
         Siblings::FirstRunning
-            if may_first_be_terminating(progress) && !progress.should_transfer() =>
+            if may_first_ordinal_be_terminating(progress) && !progress.should_transfer() =>
         {
             Some(ShutdownStep::Wait)
         }
@@ -381,7 +381,7 @@ fn check_first_ordinal(progress: &ShutdownProgress) -> Option<ShutdownStep> {
 
 /// Whether the first ordinal may be shutting down although it still responds. Its shutdown can
 /// start later than this one, and then waits for its Services to drain and for a healthy cluster.
-fn may_first_be_terminating(progress: &ShutdownProgress) -> bool {
+fn may_first_ordinal_be_terminating(progress: &ShutdownProgress) -> bool {
     let was_just_degraded = progress
         .last_degraded
         .is_some_and(|time| progress.since(time) < TERMINATION_SKEW);
@@ -400,9 +400,10 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     // too. If the voters other than these two are not a majority, waiting to restart is futile, and
     // a new leader could acknowledge writes that this server lacks. So this server keeps leadership
     // and stops immediately.
-    let keeps_leadership =
-        observed.cluster.is_leader() && progress.has_followed && !observed.cluster.can_spare_two();
-    if progress.should_transfer() && !progress.has_followed {
+    let keeps_leadership = observed.cluster.is_leader()
+        && progress.has_seen_other_leader
+        && !observed.cluster.can_spare_two();
+    if progress.should_transfer() && !progress.has_seen_other_leader {
         ShutdownStep::TransferLeadership(NextLeader::FurthestFromRestart)
     } else if progress.is_draining() {
         ShutdownStep::Wait
@@ -452,7 +453,7 @@ fn check_external_voters(
 fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
     let keeps_quorum = cluster.keeps_quorum_after_leave();
-    let is_unsettled = !keeps_quorum || cluster.has_non_voters() || progress.has_just_lagged();
+    let is_unsettled = !keeps_quorum || cluster.has_non_voters() || progress.has_lagged_recently();
     // If the quorum depends on a server that is not a voter yet, no leave is possible before its
     // promotion. So that wait may also use the time reserved for the leave.
     let needs_promotion = cluster.has_non_voters() && !keeps_quorum;

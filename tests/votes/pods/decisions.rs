@@ -157,7 +157,7 @@ impl PodWorld {
             leader: agent.leader.map(|at| socket(self.pods[at].address)),
             raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
             servers: reports_servers.then(|| raft.peers().iter().map(listed).collect()),
-            log_end: Some(raft.last_log_position()),
+            last_log: Some(raft.last_log_position()),
         }
     }
 }

@@ -161,9 +161,9 @@ impl RescueWorld {
     /// Explains how a candidate that lacks a write can win, if empty servers are the cause.
     fn harm_of_election(&self, candidate: usize, supporters: &[usize]) -> Option<Harm> {
         let is_empty = |at: &usize| self.raft(*at).is_empty();
-        let has_set_aside = |at: &usize| self.disk(*at).has_set_aside;
+        let has_pre_rescue_raft_dir = |at: &usize| self.disk(*at).has_pre_rescue_raft_dir;
         let mut without_lost = supporters.to_vec();
-        without_lost.retain(|at| !is_empty(at) || has_set_aside(at));
+        without_lost.retain(|at| !is_empty(at) || has_pre_rescue_raft_dir(at));
         if self.pre_vote(candidate, &without_lost).is_none() {
             return Some(Harm::EmptyServerVoted);
         }

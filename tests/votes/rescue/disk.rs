@@ -9,7 +9,7 @@ pub struct SimDisk {
     pub id: usize,
     pub first_start: i64,
     /// Whether a rescue has moved earlier Raft data aside on this disk.
-    pub has_set_aside: bool,
+    pub has_pre_rescue_raft_dir: bool,
     /// The gossip members persisted on disk, as pairs of ordinal and address.
     pub members: BTreeSet<(usize, usize)>,
     /// This field and the following ones model the `raft` directory.
@@ -35,7 +35,7 @@ impl SimDisk {
         *self = Self {
             id: self.id,
             first_start: self.first_start,
-            has_set_aside: self.has_set_aside,
+            has_pre_rescue_raft_dir: self.has_pre_rescue_raft_dir,
             members: std::mem::take(&mut self.members),
             ..source
         };
@@ -43,7 +43,7 @@ impl SimDisk {
 
     pub fn set_aside(&mut self) {
         self.replace_raft(Self::default());
-        self.has_set_aside = true;
+        self.has_pre_rescue_raft_dir = true;
     }
 
     /// Counts the KV entries. Even-numbered writes are KV entries, and the others register

@@ -118,8 +118,8 @@ impl RescueWorld {
         let real = &self.servers[at].disk;
         let mut disk = DiskState {
             // An agent creates the directory on startup.
-            has_raft: self.servers[at].agent.is_some() || !real.raft.is_empty(),
-            has_set_aside: real.has_set_aside,
+            has_raft_dir: self.servers[at].agent.is_some() || !real.raft.is_empty(),
+            has_pre_rescue_raft_dir: real.has_pre_rescue_raft_dir,
             has_peers_json: real.peers_json.is_some(),
             has_convene: self.setup.has_convene,
             first_start: (real.id != 0).then(|| time(real.first_start)),

@@ -53,9 +53,13 @@ pub fn check_pod(pod: &PodSpec) -> Option<Failure> {
 
 impl AgentCommand {
     /// Checks that a running agent loads the config file that convene rendered in `data_dir`.
-    /// If the agent loads no rendered config at all, that is only a failure if
-    /// `is_prepared_by_init`, meaning that `convene init` has prepared `data_dir`.
-    pub fn check_prepared(&self, data_dir: &Path, is_prepared_by_init: bool) -> Option<Failure> {
+    /// Returns a failure if the agent loads a file rendered for another directory, or if it loads
+    /// none although `convene init` has written one (`is_prepared_by_init`).
+    pub fn check_loads_rendered_config(
+        &self,
+        data_dir: &Path,
+        is_prepared_by_init: bool,
+    ) -> Option<Failure> {
         let expected_file = data_dir.join(RENDERED_CONFIG);
         if let Some(loaded_file) = &self.rendered_config {
             // The same volume can be mounted at two paths, so compare the content.
@@ -229,7 +233,7 @@ mod tests {
         ] {
             let words = ["consul", "agent", "-data-dir=/tmp", &flag].map(OsString::from);
             let command = AgentCommand::read(words.to_vec()).unwrap();
-            let failure = command.check_prepared(&data, is_prepared_by_init);
+            let failure = command.check_loads_rendered_config(&data, is_prepared_by_init);
             assert_eq!(failure.map(|it| it.reason), expected, "{flag}");
         }
     }

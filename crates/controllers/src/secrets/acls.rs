@@ -87,7 +87,13 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file_stem: &str) -> Result<(),
     let secret = secret_name(file_stem);
     // A user-provided Secret may have no token. Skip it, because Consul would generate a random
     // token that no agent has.
-    let Some(token) = tokens.agents.get(file_stem).into_iter().flatten().next() else {
+    let Some(token) = tokens
+        .agent_tokens
+        .get(file_stem)
+        .into_iter()
+        .flatten()
+        .next()
+    else {
         return Ok(());
     };
     if acl.accessor_id(token).await?.is_some() {

@@ -9,8 +9,11 @@ pub struct Hostnames {
     /// `server.DATACENTER.DOMAIN`, which servers verify on each other, followed by the names of the
     /// `consul` Service. A certificate that lacks any of them is reissued.
     pub required: Vec<String>,
-    /// The required names, plus the DNS names of the other Services and of the Pods, and the names
-    /// of the `consul` service in Consul DNS.
+    /// Every name in a newly issued certificate:
+    ///
+    /// - the required names
+    /// - the Kubernetes DNS names of the headless Service, the per-Pod Services and the Pods
+    /// - Consul's own DNS names for the servers, such as `consul.service.consul`
     pub all: Vec<String>,
 }
 
@@ -24,7 +27,7 @@ impl Hostnames {
                 format!("{host}.{namespace}.svc.{cluster_domain}"),
             ]
         };
-        let mut required = vec![agent.servers_name()];
+        let mut required = vec![agent.rpc_server_name()];
         required.extend(kubernetes_dns_names("consul"));
 
         let mut all = required.clone();
@@ -35,7 +38,8 @@ impl Hostnames {
                 "consul-server-{ordinal}.consul-server"
             )));
         }
-        if let [_, datacenter, domain] = Vec::from_iter(agent.servers_name().splitn(3, '.'))[..] {
+        if let [_, datacenter, domain] = Vec::from_iter(agent.rpc_server_name().splitn(3, '.'))[..]
+        {
             all.push(format!("consul.service.{domain}"));
             all.push(format!("consul.service.{datacenter}.{domain}"));
         }

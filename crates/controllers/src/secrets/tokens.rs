@@ -26,9 +26,9 @@ pub struct Tokens {
     /// The previous management token, if the user has rotated the one in [`MANAGEMENT_ACL_SECRET`]
     /// and [`SERVER_ACL_SECRET`] has not been updated yet.
     pub previous_management: Option<Secret>,
-    /// The token for each policy, keyed by the policy's file name. `None` if a user-provided Secret
-    /// has no token.
-    pub agents: BTreeMap<String, Option<Secret>>,
+    /// Maps the name of each policy file, without its extension, to the token with that policy.
+    /// The value is `None` if the user provided the token's Secret and it holds no token.
+    pub agent_tokens: BTreeMap<String, Option<Secret>>,
 }
 
 /// Returns the name of the Secret with the token for a policy.
@@ -51,9 +51,9 @@ pub async fn ensure(
             ))
         })?,
         None => {
-            // If convene manages `consul-server-acl`, the user deleted the management token's
-            // Secret to rotate the token, so generate a new one. If the user provided
-            // `consul-server-acl`, adopt its `initial_management` token.
+            // The management token's Secret is missing. If the user provided the servers' Secret,
+            // adopt the `initial_management` token from it. Otherwise generate a token: either this
+            // is a new installation, or the user deleted the Secret to rotate the token.
             let is_managed = server_secret
                 .as_ref()
                 .is_some_and(|secret| secret.is_managed);
@@ -74,20 +74,20 @@ pub async fn ensure(
              The old token remains valid"
         )));
     }
-    let mut agents = BTreeMap::new();
+    let mut agent_tokens = BTreeMap::new();
     for policy in policies {
         let name = secret_name(policy);
         let token = match objects.secret(&name).await? {
             Some(secret) => agent_token(&secret)?,
             None => Some(create_agent_token_secret(objects, &name, &management).await?),
         };
-        agents.insert(policy.clone(), token.map(Secret));
+        agent_tokens.insert(policy.clone(), token.map(Secret));
     }
     Ok(Tokens {
         management: Secret(management),
         has_initial_management,
         previous_management: previous_management.map(Secret),
-        agents,
+        agent_tokens,
     })
 }
 

@@ -99,7 +99,7 @@ async fn unresponsive_pod_does_not_shorten_the_timeout_of_others() {
 }
 
 #[tokio::test]
-async fn only_writes_wait_for_admission_webhooks() {
+async fn writes_get_a_longer_timeout_than_reads_to_allow_for_admission_webhooks() {
     let mock = Mock::start(respond_slowly);
     let (reader, writer) = (mock.client(Retry::Never), mock.client(Retry::Never));
     let patch = json!({});
@@ -146,7 +146,7 @@ async fn only_cli_commands_honor_retry_after() {
         // The Pod proxy returns this if nothing listens in the Pod.
         (Retry::Interactive, "503", false),
         (Retry::Never, "429-1", false),
-        // In a Pod, the header must not extend the timeout.
+        // `Backoff` ignores `Retry-After`, so that the header cannot extend the request's timeout.
         (Retry::Backoff, "500-1", false),
     ];
     let cases = cases.map(async |(retry, name, is_retried)| {
@@ -161,14 +161,14 @@ async fn only_cli_commands_honor_retry_after() {
 #[tokio::test]
 async fn list_is_complete_or_fails() {
     fn pages(number: usize, request: &str) -> String {
-        let (pods, token): (&[&str], _) = match number {
+        let (pods, continue_token): (&[&str], _) = match number {
             _ if request.contains("endless") => (&[], "again"),
             0 => (&["a"], "second"),
             _ if request.contains("expired") => return response(410, "", "expired"),
             // A page can be empty if the selector matches none of its objects.
             _ if request.contains("continue=second") => (&[], "third"),
             _ if request.contains("continue=third") => (&["b"], ""),
-            _ => return response(400, "", "no token"),
+            _ => return response(400, "", "missing continue token"),
         };
         let items: Vec<_> = pods
             .iter()
@@ -177,7 +177,7 @@ async fn list_is_complete_or_fails() {
         response(
             200,
             "",
-            &json!({"metadata": {"continue": token}, "items": items}).to_string(),
+            &json!({"metadata": {"continue": continue_token}, "items": items}).to_string(),
         )
     }
     for (labels, expected) in [("app", Some("a b")), ("expired", None), ("endless", None)] {

@@ -48,7 +48,7 @@ pub struct Settings {
     pub api_tls: Option<Tls>,
     pub server_port: u16,
     /// The TLS files for server RPC. `None` if RPC does not use TLS.
-    pub servers_tls: Option<Tls>,
+    pub rpc_tls: Option<Tls>,
 }
 
 impl Settings {
@@ -88,7 +88,7 @@ impl Settings {
             api_port,
             api_tls: (!has_http).then(|| config.tls("https")),
             server_port: config.port("ports.server").unwrap_or(SERVER_PORT),
-            servers_tls: config.servers_tls(),
+            rpc_tls: config.rpc_tls(),
         }
     }
 }
@@ -131,6 +131,6 @@ mod tests {
         let with_key = Settings::read(["agent", "-encrypt", "a2V5"], []);
         assert_eq!(with_key.gossip_key, Some(KeyId::of("a2V5")));
         assert_eq!(settings.advertise, "10.96.0.7".parse().ok());
-        assert!(!settings.bootstraps_alone && settings.servers_tls.is_none());
+        assert!(!settings.bootstraps_alone && settings.rpc_tls.is_none());
     }
 }

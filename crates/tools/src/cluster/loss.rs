@@ -66,7 +66,11 @@ impl ClusterState {
     /// Determines what happened to the volume that held the server's data before. If a rescue has
     /// moved data aside on the current volume, that is the same volume.
     pub fn old_volume(&self, server: &Server) -> OldVolume {
-        if server.disk.get().is_some_and(|disk| disk.has_set_aside) {
+        if server
+            .disk
+            .get()
+            .is_some_and(|disk| disk.has_pre_rescue_raft_dir)
+        {
             return OldVolume::Mounted;
         }
         match &server.storage {

@@ -131,7 +131,7 @@ pub struct Claim {
 /// The state read from the file system of a server's container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DiskState {
-    pub has_raft: bool,
+    pub has_raft_dir: bool,
     /// The size of the directory `raft`, in bytes.
     pub raft_size: Option<u64>,
     /// The size of each snapshot in `raft/snapshots`, in bytes.
@@ -144,7 +144,7 @@ pub struct DiskState {
     /// `encrypt` setting.
     pub keyring: Vec<KeyId>,
     /// Whether a rescue has moved earlier Raft data aside, to a directory `raft.before-rescue-*`.
-    pub has_set_aside: bool,
+    pub has_pre_rescue_raft_dir: bool,
     pub has_peers_json: bool,
     /// Whether convene starts this server.
     pub has_convene: bool,
@@ -213,10 +213,9 @@ impl Server {
         match &self.agent {
             Known::Is(agent) => !agent.has_data(),
             // Without an agent, only convene's files confirm that this is the data directory.
-            Known::Unknown(_) => self
-                .disk
-                .get()
-                .is_some_and(|disk| !disk.has_raft && (disk.has_convene || disk.has_set_aside)),
+            Known::Unknown(_) => self.disk.get().is_some_and(|disk| {
+                !disk.has_raft_dir && (disk.has_convene || disk.has_pre_rescue_raft_dir)
+            }),
         }
     }
 

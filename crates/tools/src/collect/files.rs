@@ -91,8 +91,9 @@ impl Shell<'_> {
     /// Runs `convene discover`, which changes nothing, and returns the problems that it reports.
     /// `None` if that fails, or if the Pod's convene is too old to report any.
     pub async fn diagnoses(&self, container: &Container) -> Option<Vec<Diagnosis>> {
-        // Clear `CONVENE_DISCOVER`, so that the command uses the agent's settings from the state
-        // file. Ignore the exit code, which is 1 if no peer was found.
+        // Clear `CONVENE_DISCOVER`, so that the command uses the discovery sources that convene
+        // saved on the volume when it started the agent. Ignore the exit code, which is 1 if no
+        // peer was found.
         let command = format!(
             "CONVENE_DISCOVER= {} discover --output=json; true",
             quoted(convene_program(container))
@@ -110,7 +111,7 @@ impl Shell<'_> {
             "command -v {} || grep -qx convene /proc/1/comm",
             quoted(convene_program(container))
         );
-        let tls = settings.servers_tls.clone().unwrap_or_default();
+        let tls = settings.rpc_tls.clone().unwrap_or_default();
         let [
             variables,
             certificate,
@@ -151,7 +152,7 @@ impl Shell<'_> {
             )));
         };
         Ok(DiskState {
-            has_raft: entries.lines().any(|name| name == "raft"),
+            has_raft_dir: entries.lines().any(|name| name == "raft"),
             raft_size: raft_du_output.as_deref().and_then(kibibytes),
             snapshot_sizes: (snapshots_du_output.iter().flat_map(|text| text.lines()))
                 .filter_map(kibibytes)
@@ -163,7 +164,7 @@ impl Shell<'_> {
             keyring: keyring.as_deref().map(key_ids).unwrap_or_default(),
             members: parse_serf_snapshot(&serf_snapshot.unwrap_or_default()),
             free: df_output.as_deref().and_then(free_bytes),
-            has_set_aside: entries.contains("raft.before-rescue-"),
+            has_pre_rescue_raft_dir: entries.contains("raft.before-rescue-"),
             has_peers_json: raft_entries
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
             has_convene: convene_lookup.is_some() && entries.lines().any(|name| name == "convene"),

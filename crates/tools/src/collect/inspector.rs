@@ -200,7 +200,7 @@ impl Inspector {
         }
         // The RPC port reports the last log index without a token.
         if session.rpc_identity.is_none() {
-            session.rpc_identity = shell.identity(settings.servers_tls.as_ref()).await;
+            session.rpc_identity = shell.identity(settings.rpc_tls.as_ref()).await;
         }
         let rpc_result = query_through_tunnel(
             shell,

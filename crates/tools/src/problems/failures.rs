@@ -98,7 +98,7 @@ pub fn log_sealed(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(format!("{}: {}", names(servers), line.text), fix))
 }
 
-pub fn not_storing(view: &ClusterState) -> Option<Finding> {
+pub fn log_stalled(view: &ClusterState) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         // Ignore a stall just after a restart, when the leader's backoff can delay replication by
         // 10 s.
@@ -271,7 +271,7 @@ fn certificate_locations(view: &ClusterState, servers: &[&Server]) -> String {
 
 /// Describes where a server's certificate is stored: its file, and its Secret if any.
 fn certificate_location(view: &ClusterState, server: &Server) -> Option<String> {
-    let file = server.settings.servers_tls.as_ref()?.cert_file.as_deref()?;
+    let file = server.settings.rpc_tls.as_ref()?.cert_file.as_deref()?;
     let secret = view
         .objects
         .container

@@ -96,7 +96,7 @@ pub fn healthy_cluster(
         (server.node_id, server.disk) = (
             Some(format!("id-{name}")),
             Known::Is(DiskState {
-                has_raft: true,
+                has_raft_dir: true,
                 ..DiskState::default()
             }),
         );

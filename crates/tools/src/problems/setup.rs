@@ -139,7 +139,7 @@ pub fn pre_stop(objects: &Objects) -> Option<String> {
 
 /// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set. `None` if
 /// they are unknown.
-fn variables_from_env_from(view: &ClusterState) -> Option<&[String]> {
+fn env_from_variable_names(view: &ClusterState) -> Option<&[String]> {
     if view.objects.container.env_from.iter().flatten().count() == 0 {
         return Some(&[]);
     }
@@ -177,7 +177,7 @@ pub fn has_stable_addresses(view: &ClusterState) -> bool {
 pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
     let ignored = ignored_in(
         &view.objects.container,
-        variables_from_env_from(view).unwrap_or_default(),
+        env_from_variable_names(view).unwrap_or_default(),
     );
     // Offer no command, because a rollout with different settings can split the cluster.
     let fix = "remove these environment variables, or move their settings to flags or a config \
@@ -192,7 +192,8 @@ pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
     if LaunchMode::of(&view.objects) != LaunchMode::Init || replicas < 2 {
         return None;
     }
-    // Parse the command both as given, which keeps an `-hcl` value intact, and as a shell script.
+    // Parse the command twice. The manifest's own words keep an `-hcl` value with spaces intact.
+    // Splitting them like a shell finds the flags inside an `sh -c` script.
     let container = &view.objects.container;
     let raw_words = container.command.iter().chain(&container.args).flatten();
     let shell_words = arguments(container);
@@ -218,7 +219,8 @@ pub fn grace_period(view: &ClusterState) -> Option<Finding> {
         return None;
     }
     let fix = format!(
-        "# or keep the grace period, and give convene --grace-period={actual}s\n{}",
+        "# extend the grace period with this command. To keep it instead, give convene \
+         --grace-period={actual}s\n{}",
         view.patch_pods(&json!({"spec": {"terminationGracePeriodSeconds": assumed}}))
     );
     Some(view.finding(format!("{actual} s instead of {assumed} s"), fix))
@@ -269,7 +271,7 @@ pub fn lacks_token(view: &ClusterState) -> bool {
             });
         denies_anonymous && !server.settings.has_default_token
     });
-    let Some(env_from_names) = variables_from_env_from(view) else {
+    let Some(env_from_names) = env_from_variable_names(view) else {
         return false;
     };
     let scripts = format!(
@@ -289,18 +291,20 @@ pub fn token_missing(view: &ClusterState) -> Option<Finding> {
     if !lacks_token(view) || view.servers.len() < 2 {
         return None;
     }
-    let mut details = "without operator:write, a leader cannot transfer leadership and therefore \
-                       leaves last, and convene cannot remove a lost server from the Raft \
-                       configuration\n\
+    let mut details =
+        "without operator:write, a terminating leader cannot transfer leadership, so \
+                       it waits for the other terminating servers to leave first, and convene \
+                       cannot remove a lost server from the Raft configuration\n\
                        without operator:read, convene cannot check whether a server is a voter\n\
                        without agent:write, convene cannot make a server rejoin its peers"
-        .to_owned();
+            .to_owned();
     let mut fix = mount_token_commands(view);
     if LaunchMode::of(&view.objects).exits_before_agent() {
         details += "\n\
-                    without agent:write, a server leaves on SIGINT. That leave can be \
-                    interrupted, and with init or run --exec, no convene process remains to \
-                    complete it. A scale-down can then leave the cluster without a leader";
+                    without agent:write, convene makes a server leave by sending SIGINT to its \
+                    agent. That leave can be interrupted, and with init or run --exec, no convene \
+                    process remains to complete it. A scale-down can then leave the cluster \
+                    without a leader";
         fix += "\n\
                 # convene run can complete a leave without a token: start the agent as in \
                 deploy/examples/entrypoint-dns.yaml";

@@ -36,7 +36,7 @@ checks! {
         "A server's disk is full, so it can neither vote nor persist writes.";
     LogSealed Error Cause [Logs] failures::log_sealed,
         "A server's disk was full, and its Raft log rejects all writes until the agent restarts.";
-    NotStoring Error Related [Agents] failures::not_storing,
+    NotStoring Error Related [Agents] failures::log_stalled,
         "A server is not persisting writes, so it does not count toward the quorum. If it is the \
          leader, Consul accepts no writes.";
     OutOfMemory Error Cause [] crashes::out_of_memory,

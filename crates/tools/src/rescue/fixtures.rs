@@ -23,6 +23,11 @@ pub fn ago(seconds: i64) -> Timestamp {
     "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap() - SignedDuration::from_secs(seconds)
 }
 
+/// Returns the time `seconds` after the view was collected.
+pub fn seconds_later(seconds: i64) -> Timestamp {
+    ago(-seconds)
+}
+
 pub fn ip(number: usize) -> IpAddr {
     format!("10.0.0.{number}").parse().unwrap()
 }
@@ -105,7 +110,7 @@ pub fn server(view: &ClusterState, number: usize) -> Server {
             is_replaceable: false,
         }),
         disk: Known::Is(DiskState {
-            has_raft: true,
+            has_raft_dir: true,
             first_start: Some(ago(100 * DAY)),
             members: ordinals
                 .map(|number| (name(number), vec![ip(number)]))
@@ -159,7 +164,7 @@ pub fn empty(view: &mut ClusterState, number: usize) {
         ..AgentState::default()
     });
     server.disk = Known::Is(DiskState {
-        has_raft: true,
+        has_raft_dir: true,
         first_start: Some(ago(90)),
         ..DiskState::default()
     });
@@ -315,7 +320,7 @@ pub fn with_1_22(mut view: ClusterState) -> ClusterState {
     view
 }
 
-pub fn snapshot_log() -> Action {
+pub fn snapshot_from_log_copy() -> Action {
     Action::SnapshotLog(name(0))
 }
 

@@ -166,7 +166,7 @@ fn restarts_for_sealed_log(state: &mut MonitorState) -> bool {
     decide(state).restart == Some(RestartCause::LogSealed)
 }
 
-fn reports_not_storing(state: &mut MonitorState) -> bool {
+fn reports_log_stalled(state: &mut MonitorState) -> bool {
     state
         .ready()
         .is_err_and(|failure| failure.reason == Reason::NotStoring)
@@ -388,7 +388,7 @@ fn follower_becomes_unready_only_if_its_log_is_stalled() {
     ];
     for (name, case, expected) in cases {
         assert_eq!(
-            first_second_when(case, DISK_TIMEOUT, reports_not_storing),
+            first_second_when(case, DISK_TIMEOUT, reports_log_stalled),
             expected,
             "{name}"
         );
@@ -399,7 +399,7 @@ fn follower_becomes_unready_only_if_its_log_is_stalled() {
 fn server_in_restart_backoff_still_becomes_unready() {
     let sealed: Timeline = |s| IDLE.volume_full(s == 0).status(Behind);
     assert_eq!(
-        first_second_when(sealed, DISK_TIMEOUT, reports_not_storing),
+        first_second_when(sealed, DISK_TIMEOUT, reports_log_stalled),
         Some(30)
     );
     let restart = first_second_when(sealed, DISK_TIMEOUT, |state| {
@@ -696,13 +696,13 @@ fn stalled_majority_reports_not_replicated_unless_the_disk_is_hung() {
 }
 
 #[test]
-fn not_storing_includes_the_disk_error() {
+fn log_stalled_failure_includes_the_disk_error() {
     let error = std::io::Error::from(nix::errno::Errno::EIO).to_string();
     let disk = DiskView {
         error: Some(error.clone()),
         ..DiskView::default()
     };
-    assert!(not_storing_failure(&disk).message.contains(&error));
+    assert!(log_stalled_failure(&disk).message.contains(&error));
 }
 
 #[test]

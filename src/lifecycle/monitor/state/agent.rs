@@ -18,8 +18,8 @@ pub struct AgentHealth {
     http_leader_status: LeaderStatus,
     http_failure: Option<Failure>,
     liveness: Option<Result<String, Failure>>,
-    no_server_alive: Option<Failure>,
-    not_in_catalog: Option<Failure>,
+    members_failure: Option<Failure>,
+    catalog_failure: Option<Failure>,
 
     /// The HTTP API refuses connections.
     http_refused: Streak,
@@ -81,13 +81,13 @@ impl AgentHealth {
     }
 
     /// Set if the agent's member list has servers, but none of them is alive.
-    pub fn no_server_alive(&self) -> Option<&Failure> {
-        self.no_server_alive.as_ref()
+    pub fn members_failure(&self) -> Option<&Failure> {
+        self.members_failure.as_ref()
     }
 
     /// Set if the catalog does not list this client as alive.
-    pub fn not_in_catalog(&self) -> Option<&Failure> {
-        self.not_in_catalog.as_ref()
+    pub fn catalog_failure(&self) -> Option<&Failure> {
+        self.catalog_failure.as_ref()
     }
 
     pub fn is_disconnected(&self) -> bool {
@@ -123,12 +123,12 @@ impl AgentHealth {
         self.liveness = Some(result);
     }
 
-    pub fn record_members(&mut self, no_server_alive: Option<Failure>) {
-        self.no_server_alive = no_server_alive;
+    pub fn record_members(&mut self, members_failure: Option<Failure>) {
+        self.members_failure = members_failure;
     }
 
-    pub fn record_catalog(&mut self, not_in_catalog: Option<Failure>) {
-        self.not_in_catalog = not_in_catalog;
+    pub fn record_catalog(&mut self, catalog_failure: Option<Failure>) {
+        self.catalog_failure = catalog_failure;
     }
 
     pub(super) fn record_search(
@@ -157,7 +157,7 @@ impl AgentHealth {
     ) {
         let is_disconnected = match leader_status {
             LeaderStatus::Leader(_) => {
-                self.no_server_alive.is_some() || self.not_in_catalog.is_some()
+                self.members_failure.is_some() || self.catalog_failure.is_some()
             }
             LeaderStatus::NoLeader | LeaderStatus::NoServer => true,
             // A client forwards the query, so it may be waiting for servers that no longer exist.

@@ -15,20 +15,21 @@ impl MonitorState {
             }
             _ => format!("leader {}", self.leader()?),
         };
-        match self.agent.no_server_alive() {
+        match self.agent.members_failure() {
             Some(failure) => Err(failure.clone()),
             None => Ok(format!("joined: {summary}")),
         }
     }
 
-    /// The result of `/ready`. A successful voter check stays valid until a conclusive check
-    /// contradicts it.
+    /// The result of `/ready`. Once a check has confirmed that this server is a voter, that result
+    /// is reused until a later check shows otherwise. A check that gets no result does not change
+    /// it.
     pub fn ready(&self) -> Result<String, Failure> {
         if self.agent.is_client() {
             return self.joined();
         }
-        if self.replication.is_not_storing() {
-            return Err(not_storing_failure(self.disk.view()));
+        if self.replication.is_unready_from_stall() {
+            return Err(log_stalled_failure(self.disk.view()));
         }
         let leader = self.leader()?;
         let summary = self
@@ -94,7 +95,7 @@ impl MonitorState {
 }
 
 /// The readiness failure for a stalled Raft log, with the disk's error if there is one.
-pub fn not_storing_failure(disk: &DiskView) -> Failure {
+pub fn log_stalled_failure(disk: &DiskView) -> Failure {
     let cause = match &disk.error {
         Some(error) => format!("writes to the volume fail: {error}"),
         None => "check whether the disk is hung or full".to_owned(),

@@ -23,7 +23,7 @@ pub struct Replication {
     last_log: Option<LogPosition>,
     /// See [`Self::set_previous_stall`].
     previous_stall: Option<LogPosition>,
-    is_not_storing: bool,
+    is_unready_from_stall: bool,
 
     /// This server reports no leader, although a majority has one.
     isolated: Streak,
@@ -89,8 +89,8 @@ impl Replication {
 
     /// Whether this server fails readiness with `NotStoring`, because its log has stalled while a
     /// majority is caught up. This lasts until the log makes progress again.
-    pub fn is_not_storing(&self) -> bool {
-        self.is_not_storing
+    pub fn is_unready_from_stall(&self) -> bool {
+        self.is_unready_from_stall
     }
 
     /// Identifies where the log is stalled: the leader's term, paired with this server's last log
@@ -114,7 +114,7 @@ impl Replication {
     /// Whether an unready server must be removed from its Services immediately, instead of after
     /// [`UNREADY_AFTER`].
     pub(super) fn must_leave_services(&self) -> bool {
-        self.is_not_storing || self.isolated.duration() >= ISOLATED_AFTER
+        self.is_unready_from_stall || self.isolated.duration() >= ISOLATED_AFTER
     }
 
     pub(super) fn record_view(&mut self, now: Duration, view: ClusterView, is_space_freed: bool) {
@@ -134,7 +134,7 @@ impl Replication {
         {
             self.stalled.reset();
             self.sealed.reset();
-            self.is_not_storing = false;
+            self.is_unready_from_stall = false;
         } else if status != ReplicationStatus::Unknown {
             self.sealed.observe(now, is_space_freed);
             if status == ReplicationStatus::Behind {
@@ -153,7 +153,7 @@ impl Replication {
         self.view = view;
         // Require a caught-up majority, because `consul snapshot restore` stalls the logs of all
         // followers, and they must stay ready.
-        self.is_not_storing |= self.is_stall_overdue() && self.view.is_majority_caught_up();
+        self.is_unready_from_stall |= self.is_stall_overdue() && self.view.is_majority_caught_up();
     }
 
     pub(super) fn record_leader_contact(&mut self) {

@@ -55,7 +55,7 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
             leader: leader.map(address),
             servers: Some(listed.iter().map(|number| nameless(*number)).collect()),
             raft_peers,
-            log_end: Some((1, 9)),
+            last_log: Some((1, 9)),
         }),
     )
 }

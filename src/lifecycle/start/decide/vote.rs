@@ -202,7 +202,7 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
 }
 
 fn have_same_last_entry(one: &PeerView, other: &PeerView) -> bool {
-    one.log_end.is_some() && one.log_end == other.log_end
+    one.last_log.is_some() && one.last_log == other.last_log
 }
 
 /// A Raft peer that is, or may be, a voter.

@@ -54,7 +54,7 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         ..saved_log
     };
     if log.would_crash() {
-        return agent_snapshot(situation, name, CHUNKED_ENTRY_PROBLEM);
+        return agent_snapshot_step(situation, name, CHUNKED_ENTRY_PROBLEM);
     }
     if !needs_copy(situation, new_leader) {
         return Ok((None, ReplayOutcome::Kept));
@@ -71,7 +71,7 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         return Ok((None, ReplayOutcome::Kept));
     }
     if let Some(why) = extra_agents_obstacle.filter(|_| newer_snapshot.is_none()) {
-        return agent_snapshot(situation, name, why);
+        return agent_snapshot_step(situation, name, why);
     }
     // `convene recover` takes the snapshot itself, or refuses to proceed.
     if new_leader.uses_convene() {
@@ -133,7 +133,7 @@ fn why_no_extra_agents(
 /// Returns the step in which the running agent takes a snapshot, or a blocker if earlier attempts
 /// have not helped. `why` explains the need for the snapshot, as a phrase that follows the server's
 /// name.
-fn agent_snapshot(situation: &Situation, name: &str, why: &str) -> ReplayPreparation {
+fn agent_snapshot_step(situation: &Situation, name: &str, why: &str) -> ReplayPreparation {
     let action = Action::SnapshotAgent(name.to_owned());
     if !situation.history.is_exhausted(&action) {
         let step = action.because(format!(

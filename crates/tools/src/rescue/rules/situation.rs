@@ -77,8 +77,8 @@ impl<'a> Situation<'a> {
         self.view
             .all()
             .filter(|server| {
-                let has_raft = server.disk.get().is_some_and(|disk| disk.has_raft);
-                server.has_data() || has_raft && !server.is_empty()
+                let has_raft_dir = server.disk.get().is_some_and(|disk| disk.has_raft_dir);
+                server.has_data() || has_raft_dir && !server.is_empty()
             })
             .filter(|server| self.history.save_count(&server.name) == 0)
             .collect()

@@ -160,7 +160,7 @@ fn joins_readiness_and_peer_removal_continue_without_auto_repair() {
         DISK_TIMEOUT,
         |state| {
             state.auto_repair = AutoRepair::new(false);
-            reports_not_storing(state)
+            reports_log_stalled(state)
         },
     );
     assert_eq!(unready, Some(30));

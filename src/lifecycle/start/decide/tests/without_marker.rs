@@ -151,8 +151,8 @@ fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
         ])
     };
     with_server_1_view(|_| ()).starts(Rule::Vote, None);
-    with_server_1_view(|view| view.log_end = Some((1, 8))).waits(Reason::NoLeader);
-    with_server_1_view(|view| view.log_end = None).waits(Reason::NoLeader);
+    with_server_1_view(|view| view.last_log = Some((1, 8))).waits(Reason::NoLeader);
+    with_server_1_view(|view| view.last_log = None).waits(Reason::NoLeader);
 }
 
 /// Server 1 is no longer a voter, and its log is older.
@@ -160,7 +160,7 @@ fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
 fn removed_server_is_ignored_if_aware_of_its_removal() {
     let with_former_voter_listing = |listed| {
         let former_voter = with_view(with_names(1, None, listed), |view| {
-            view.log_end = Some((1, 5))
+            view.last_log = Some((1, 5))
         });
         with_peers(vec![with_names(0, None, &[0, 2]), former_voter])
     };

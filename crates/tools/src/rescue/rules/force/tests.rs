@@ -181,7 +181,7 @@ fn deletes_marker_only_if_all_volumes_are_declared_lost() {
         make_unresponsive(&mut view, number);
         view.servers[number].lacks_agent = true;
         (
-            disk(&mut view, number).has_raft,
+            disk(&mut view, number).has_raft_dir,
             disk(&mut view, number).has_convene,
         ) = (false, true);
     }
@@ -278,7 +278,7 @@ fn dry_runs_recover_before_moving_intact_data_aside() {
 fn plain_consul_is_snapshotted_unless_its_version_keeps_all_entries() {
     let with_snapshot = Ok(vec![
         save(&[0]),
-        snapshot_log(),
+        snapshot_from_log_copy(),
         force_leader_with_snapshot(),
     ]);
     let without_snapshot = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
@@ -295,12 +295,17 @@ fn plain_consul_is_snapshotted_unless_its_version_keeps_all_entries() {
 #[test]
 fn retakes_snapshot_that_predates_the_last_leader() {
     let mut rescue = TestRescue::of(&with_1_22(two_disks_lost()));
-    rescue.succeeded(save(&[0])).succeeded(snapshot_log());
+    rescue
+        .succeeded(save(&[0]))
+        .succeeded(snapshot_from_log_copy());
     let force_step = (force_leader_with_snapshot(), Loss::Writes(names(&[1, 2])));
     assert_eq!(rescue.next_step(), Ok(force_step));
-    let with_leader = changed(healthy(3), |view| view.now = ago(-1));
+    let with_leader = changed(healthy(3), |view| view.now = seconds_later(1));
     rescue.history.observe(&with_leader);
-    assert_eq!(rescue.next_step(), Ok((snapshot_log(), Loss::Nothing)));
+    assert_eq!(
+        rescue.next_step(),
+        Ok((snapshot_from_log_copy(), Loss::Nothing))
+    );
 }
 
 #[test]
@@ -315,5 +320,8 @@ fn without_room_for_a_copy_the_first_plan_shows_the_loss_of_entries() {
     let mut rescue = TestRescue::of(&view);
     assert_eq!(rescue.succeeded(save(&[0])).next_step(), Ok(force_step));
     disk(&mut rescue.view, 0).free = Some(264 << 20);
-    assert_eq!(rescue.next_step(), Ok((snapshot_log(), Loss::Nothing)));
+    assert_eq!(
+        rescue.next_step(),
+        Ok((snapshot_from_log_copy(), Loss::Nothing))
+    );
 }

@@ -1,4 +1,6 @@
-//! Tests the preparation for a forced leader's log replay.
+//! Tests which snapshot a rescue takes before it forces a server to become the leader. That server
+//! replays its Raft log when it restarts, which can crash it or drop entries that no snapshot
+//! covers.
 
 use crate::rescue::fixtures::*;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
@@ -9,7 +11,7 @@ const LOW_MEMORY: Option<ContainerMemory> = Some(ContainerMemory {
     used: 90 * MB,
 });
 
-fn agent_snapshot() -> Action {
+fn snapshot_running_agent() -> Action {
     Action::SnapshotAgent(name(0))
 }
 
@@ -39,9 +41,9 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
         for _ in 0..2 {
             assert_eq!(
                 rescue.next_step(),
-                Ok((agent_snapshot(), Loss::DroppedAtStart))
+                Ok((snapshot_running_agent(), Loss::DroppedAtStart))
             );
-            disk(&mut rescue.succeeded(agent_snapshot()).view, 0).snapshot_index = Some(94);
+            disk(&mut rescue.succeeded(snapshot_running_agent()).view, 0).snapshot_index = Some(94);
         }
         let blocker = rescue.plan().unwrap_err();
         assert_eq!(
@@ -54,12 +56,12 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
 }
 
 #[test]
-fn log_copy_preserves_entries_missing_from_the_agent_snapshot() {
+fn snapshots_a_copy_of_the_raft_log_if_the_agent_snapshot_misses_entries() {
     let mut rescue = rescue_after_save(&with_1_22(two_disks_lost()), 50);
-    disk(&mut rescue.succeeded(agent_snapshot()).view, 0).snapshot_index = Some(89);
+    disk(&mut rescue.succeeded(snapshot_running_agent()).view, 0).snapshot_index = Some(89);
     assert_eq!(
         rescue.outcome(),
-        Ok(vec![snapshot_log(), force_leader_with_snapshot()])
+        Ok(vec![snapshot_from_log_copy(), force_leader_with_snapshot()])
     );
 }
 
@@ -69,7 +71,11 @@ fn starts_no_extra_agent_when_memory_is_short() {
     (disk(&mut view, 0).memory, disk(&mut view, 0).snapshot_index) = (LOW_MEMORY, Some(10));
     assert_eq!(
         outcome(&view),
-        Ok(vec![save(&[0]), agent_snapshot(), force_leader(0, &[1, 2])])
+        Ok(vec![
+            save(&[0]),
+            snapshot_running_agent(),
+            force_leader(0, &[1, 2])
+        ])
     );
     for (index, expected) in [
         (10, Err(Needs::Operator)),
@@ -79,24 +85,27 @@ fn starts_no_extra_agent_when_memory_is_short() {
         let mut rescue = rescue_after_save(&view, 0);
         // Without a writable /tmp, Consul takes the snapshot but cannot send it.
         rescue
-            .failed(agent_snapshot(), ActionErrorKind::Other)
-            .failed(agent_snapshot(), ActionErrorKind::Other);
+            .failed(snapshot_running_agent(), ActionErrorKind::Other)
+            .failed(snapshot_running_agent(), ActionErrorKind::Other);
         disk(&mut rescue.view, 0).snapshot_index = Some(index);
         assert_eq!(rescue.next_step().map(|(_, loss)| loss), expected);
     }
 }
 
 #[test]
-fn recovery_that_failed_on_the_copy_is_not_applied_to_the_original() {
+fn does_not_force_a_leader_if_recovering_a_copy_of_its_raft_log_failed() {
     for (kind, expected) in [
         (ActionErrorKind::Other, Err(Needs::Operator)),
         (
             ActionErrorKind::NoSecondAgent,
-            Ok((agent_snapshot(), Loss::DroppedAtStart)),
+            Ok((snapshot_running_agent(), Loss::DroppedAtStart)),
         ),
     ] {
         let mut rescue = rescue_after_save(&with_1_22(two_disks_lost()), 0);
-        assert_eq!(rescue.failed(snapshot_log(), kind).next_step(), expected);
+        assert_eq!(
+            rescue.failed(snapshot_from_log_copy(), kind).next_step(),
+            expected
+        );
     }
 }
 
@@ -105,7 +114,7 @@ fn saves_log_again_if_it_predates_the_last_leader() {
     let mut rescue = rescue_after_save(&two_disks_lost(), 0);
     rescue
         .history
-        .observe(&changed(healthy(3), |view| view.now = ago(-1)));
+        .observe(&changed(healthy(3), |view| view.now = seconds_later(1)));
     assert_eq!(rescue.next_step(), Ok((save(&[0]), Loss::Nothing)));
 }
 

@@ -72,7 +72,7 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
             "{claim_age} {pod_age} {id_age} {starts}"
         );
         assert_eq!(outcome_of(&view, &lost(&[1])), force_plan);
-        disk(&mut view, 1).has_set_aside = true;
+        disk(&mut view, 1).has_pre_rescue_raft_dir = true;
         assert_eq!(outcome(&view), force_plan);
     }
 }
@@ -91,7 +91,7 @@ fn unused_new_pvc_counts_as_lost_unless_restored_from_a_source() {
     );
     claim(&mut view.servers[2]).has_source = true;
     assert_eq!(outcome(&view), Err(Needs::Time));
-    view.now = ago(-600);
+    view.now = seconds_later(600);
     assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
@@ -164,7 +164,7 @@ fn identifies_voters_from_disk_when_acls_deny_access() {
     assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
     let mut view = without_token(two_disks_lost());
     // Without a token, the version of Consul is unknown.
-    let (snapshot, force) = (snapshot_log(), force_leader_with_snapshot());
+    let (snapshot, force) = (snapshot_from_log_copy(), force_leader_with_snapshot());
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, force]));
     // An address used by two servers identifies neither.
     disk(&mut view, 0)
