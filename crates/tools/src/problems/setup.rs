@@ -291,13 +291,12 @@ pub fn token_missing(view: &ClusterState) -> Option<Finding> {
     if !lacks_token(view) || view.servers.len() < 2 {
         return None;
     }
-    let mut details =
-        "without operator:write, a terminating leader cannot transfer leadership, so \
-                       it waits for the other terminating servers to leave first, and convene \
+    let mut details = "without operator:write, a terminating leader cannot transfer leadership, \
+                       so it waits for the other terminating servers to leave first, and convene \
                        cannot remove a lost server from the Raft configuration\n\
                        without operator:read, convene cannot check whether a server is a voter\n\
                        without agent:write, convene cannot make a server rejoin its peers"
-            .to_owned();
+        .to_owned();
     let mut fix = mount_token_commands(view);
     if LaunchMode::of(&view.objects).exits_before_agent() {
         details += "\n\
