@@ -87,7 +87,8 @@ impl Metrics {
         registry.register("restart_step_seconds", help, self.restart_step.clone());
         registry.register(
             "joins",
-            "The number of times that convene made a running agent without a leader join a server",
+            "The number of successful joins that convene triggered because the running agent had \
+             no leader",
             self.joins.clone(),
         );
         let help = "1 if convene could not read the agent's config, and so manages neither its \

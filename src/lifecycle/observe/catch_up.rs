@@ -84,7 +84,7 @@ pub fn was_ready_before(local: &LocalAgent, data: &DataDir) -> bool {
 }
 
 /// Discards the progress, so that a server that lost its vote has to pass the check again.
-pub(super) fn forget(data: &DataDir) {
+pub(super) fn reset_progress(data: &DataDir) {
     let _ = data.delete_file(LOG_APPLIED);
 }
 

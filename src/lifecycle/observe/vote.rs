@@ -38,10 +38,11 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
         .unwrap_or_default();
     let (agent_self, configuration) = tokio::join!(agent.agent_self(), agent.raft_configuration());
     let agent_self = match agent_self {
-        // Tokens are replicated through the log. After a restart, a server has only those in its
-        // last snapshot, while heartbeats already give it a leader. So if only the leader knows the
-        // token, this server has not caught up. The exception is a leader without ACLs, which
-        // accepts any token but has none in its log.
+        // ACL tokens are replicated through the Raft log. A restarted server learns of the leader
+        // from heartbeats, but until it has applied the log, it knows only the tokens in its last
+        // snapshot. So if the leader accepts a token that this server rejects, this server has not
+        // caught up. That does not follow if the leader has ACLs disabled, because it then accepts
+        // any token.
         Err(error)
             if error.is_unknown_token()
                 && is_token_known(&configuration)
@@ -58,7 +59,8 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
     };
     if let Some(agent_self) = &agent_self {
         check_name(agent_self, Some(&state)).map_err(VoterCheckError::Failed)?;
-        // Without a state file, convene assumes a server, so this may turn out to be a client.
+        // This check also runs on a client that has no state file, because convene then assumes
+        // that the agent is a server.
         if !agent_self.config.server {
             check_members(agent)
                 .await
@@ -82,7 +84,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
             let local = LocalAgent::new(config, state.advertise);
             catch_up::check(&local, agent_self.as_ref(), leader, data).await?;
         }
-        (Err(VoterCheckError::Failed(_)), Some(data)) => catch_up::forget(data),
+        (Err(VoterCheckError::Failed(_)), Some(data)) => catch_up::reset_progress(data),
         _ => {}
     }
     summary
