@@ -231,7 +231,7 @@ fn measure(servers: &TestNamespace, manifest: &str, row: ClusterScenario) -> (f6
     ) {
         let started = Instant::now();
         servers.apply_manifest(manifest);
-        servers.formed(SERVERS);
+        servers.wait_for_cluster(SERVERS);
         return (started.elapsed().as_secs_f64(), None);
     }
     let ((writes, _), locks) = locks::hold_during(servers, || {

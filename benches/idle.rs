@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     for setup in setups::chosen(&["convene", "plain-services"]) {
         let servers = setup.create_namespace();
         servers.apply_manifest(&setup.manifest(&servers, &[]));
-        servers.formed(SERVERS);
+        servers.wait_for_cluster(SERVERS);
         sleep(SETTLE);
         let mut processes = vec!["consul"];
         processes.extend(setup.has_convene_run().then_some("convene"));

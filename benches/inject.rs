@@ -75,7 +75,7 @@ fn take_over(file: &Path) -> String {
         let begun = Instant::now();
         servers.apply_manifest(manifest);
         find_token(&servers, &set["spec"]["template"]["spec"]);
-        servers.formed(count);
+        servers.wait_for_cluster(count);
         format!("{:.0} s", begun.elapsed().as_secs_f64())
     };
     let measure = |disturb: &dyn Fn()| {

@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     for setup in setups::chosen(&["convene", "plain-services"]) {
         let servers = setup.create_namespace();
         servers.apply_manifest(&setup.manifest(&servers, &[]));
-        servers.formed(3);
+        servers.wait_for_cluster(3);
         write_long_log(&servers);
         let mut reads = Reads::default();
         let (writes, _) = repeat_during(

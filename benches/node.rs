@@ -73,7 +73,7 @@ fn main() -> ExitCode {
         let own_disks = servers.use_loop_disks();
         servers.provide_volumes(REPLICAS);
         servers.apply_manifest(&setup.manifest(&servers, &[own_disks]));
-        servers.formed(REPLICAS);
+        servers.wait_for_cluster(REPLICAS);
         (setup.name, servers)
     });
     let mut runs = Vec::new();
@@ -127,7 +127,7 @@ fn measure(
     in_parallel(
         clusters.iter().zip(seen),
         |((setup, servers), (mut writes, fewest_ready))| {
-            servers.formed(REPLICAS);
+            servers.wait_for_cluster(REPLICAS);
             let repaired = healed.elapsed().as_secs_f64();
             writes.record_lost_keys(&servers.agents());
             eprintln!("  {setup}: {:.1} s", writes.seconds_until_last_failure());
@@ -152,7 +152,7 @@ fn observe(servers: &TestNamespace, time: Duration) -> (Writes, usize) {
         let pods = servers.pods(SERVERS);
         fewest = fewest.min(pods.iter().filter(|pod| is_ready(pod)).count());
     };
-    repeat_during(servers.poll, count_ready, || {
+    repeat_during(servers.poll_interval, count_ready, || {
         writer.during(|| vec![service.clone()], || sleep(time));
     });
     let writes = writer.writes().clone();

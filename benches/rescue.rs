@@ -64,14 +64,14 @@ fn by_hand(servers: &TestNamespace) {
 fn measure(repair: RecoveryMethod) -> [f64; 2] {
     let mut servers = TestNamespace::new(&[]);
     servers.name = "consul".to_owned();
-    servers.poll = Duration::from_millis(100);
+    servers.poll_interval = Duration::from_millis(100);
     let survivor = lose_two_disks(&servers);
     let begun = Instant::now();
     let seconds = || begun.elapsed().as_secs_f64();
     let times = std::thread::scope(|scope| {
         scope.spawn(|| repair(&servers));
         let wrote = servers.until("a write", || survivor.put("after", "x").then(seconds));
-        let voted = within(VOTE_TIMEOUT, servers.poll, || {
+        let voted = within(VOTE_TIMEOUT, servers.poll_interval, || {
             (survivor.voters()?.len() == 3).then(seconds)
         });
         [wrote, voted.unwrap_or(f64::INFINITY)]
@@ -85,7 +85,7 @@ fn measure(repair: RecoveryMethod) -> [f64; 2] {
 /// Starts a cluster, writes KV entries, and deletes two PVCs. Returns the surviving server.
 fn lose_two_disks(servers: &TestNamespace) -> AgentApi {
     servers.apply_manifest(include_str!("../tests/e2e/plain.yaml"));
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     let first = servers.agents().swap_remove(0);
     for key in 0..KEYS {
         servers.wait_for("a write", || first.put(&format!("before/{key}"), "x"));

@@ -40,7 +40,7 @@ fn writes_continue_while_pods_stay_down_past_the_lock_timeout() {
         for _ in 0..3 {
             ungate_after_delay(&servers, &next_gated(&servers));
         }
-        servers.formed(3);
+        servers.wait_for_cluster(3);
         for evicted in [0, 1] {
             servers.wait_for("an eviction", || servers.evict(evicted).is_ok());
             assert_eq!(next_gated(&servers), servers.pod(evicted));

@@ -14,7 +14,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     let state = servers.store_whole_state(Acls::Off);
     servers.run_block("backups.md", "Back up", "job/backup", &[]);
     run("runbook.md", "All volumes are lost");
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.request_any(Method::PUT, "/v1/kv/b", "2");
     for job in ["job/preview", "job/restore"] {
         servers.run_block("backups.md", "Restore a backup", job, &[]);
@@ -23,7 +23,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     assert_eq!(keys(), json!(["a", "whole/"]));
     // The snapshot restores the previous servers' catalog entries, which have the same names but
     // different IDs. Wait until the new servers have replaced them.
-    let after = servers.formed(3);
+    let after = servers.wait_for_cluster(3);
     servers.wait_for("the new nodes in the catalog", || {
         let nodes = servers.request_any(Method::GET, "/v1/catalog/nodes", "");
         let has = |id: &str| {
@@ -43,7 +43,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     );
     assert_eq!(servers.get("pvc").len(), 4);
     servers.apply("server", json!([]));
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     assert_eq!(keys(), json!(["a", "whole/"]));
     servers.assert_whole_state(&state);
     // The next backup is newer than the restored one, and an older Consul could reject it.

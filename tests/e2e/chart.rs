@@ -112,7 +112,7 @@ fn convene_can_be_added_to_and_removed_from_a_secure_release() {
     servers.kubectl(&format!(
         "create secret generic consul-bootstrap-acl-token --from-literal=token={TOKEN}"
     ));
-    let before = ids(&servers.formed(3));
+    let before = ids(&servers.wait_for_cluster(3));
     let state = servers.store_whole_state(Acls::On);
 
     // Changing the image is enough. The RBAC permissions and Services can follow later.

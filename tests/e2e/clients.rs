@@ -28,7 +28,7 @@ fn clients_rejoin_after_all_server_addresses_change() {
     // The clients start before the servers.
     apply_clients(&servers);
     servers.apply("server", json!([]));
-    let before = servers.formed(3);
+    let before = servers.wait_for_cluster(3);
     let all_report_leader_among = |voters: &[support::agent::ListedVoter]| {
         let clients = servers.pods(CLIENTS);
         let reports_leader = |client: &Value| {
@@ -45,7 +45,7 @@ fn clients_rejoin_after_all_server_addresses_change() {
 
     servers.kubectl("delete statefulset consul-server --cascade=foreground");
     servers.apply("server", json!([]));
-    let after = servers.formed(3);
+    let after = servers.wait_for_cluster(3);
     assert!(
         after
             .iter()
@@ -103,7 +103,7 @@ fn an_application_starts_once_its_agent_has_joined() {
     });
     assert!(!applications().iter().any(is_running));
     servers.apply("server", json!([]));
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.wait_for("applications that run", || {
         applications()
             .iter()

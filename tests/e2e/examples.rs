@@ -35,7 +35,7 @@ fn assert_first_write_kept(servers: &TestNamespace) {
 /// Asserts that the servers form a cluster that passes `convene doctor`, find each other after all
 /// addresses have changed, even without the first disk, and keep a leader while two of them leave.
 fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
-    let before = ids(&servers.formed(3));
+    let before = ids(&servers.wait_for_cluster(3));
     assert_eq!(
         servers.request_any(Method::PUT, "/v1/kv/kept", "x"),
         json!(true)
@@ -43,14 +43,14 @@ fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
     servers.assert_no_findings("");
 
     servers.kubectl("delete pod --all");
-    assert_eq!(ids(&servers.formed(3)), before);
+    assert_eq!(ids(&servers.wait_for_cluster(3)), before);
     assert_first_write_kept(servers);
 
     // All servers remain voters through a full shutdown, so any single disk may be lost.
     servers.kubectl(&format!("delete -f {file} --cascade=foreground"));
     servers.kubectl("delete persistentvolumeclaim data-consul-0");
     servers.kubectl(&format!("apply -f {file}"));
-    let after = ids(&servers.formed(3));
+    let after = ids(&servers.wait_for_cluster(3));
     assert_eq!(after[1..], before[1..]);
 
     let writes = servers.under_writes(|| scale_to_one_and_back(servers, &after));
@@ -59,7 +59,7 @@ fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
 
 /// Applies the output of `convene inject` to the running servers. Returns the voters afterwards.
 fn inject(servers: &TestNamespace) -> Vec<ListedVoter> {
-    let before = ids(&servers.formed(3));
+    let before = ids(&servers.wait_for_cluster(3));
     let (writes, voters) = servers.disturb(3, || {
         servers.sh("convene inject consul.yaml | kubectl apply --warnings-as-errors -f -");
     });
@@ -84,7 +84,7 @@ fn survives_with_full_protection(servers: &TestNamespace, voters: &[ListedVoter]
     let writes = servers.under_writes(|| {
         servers.kubectl("delete persistentvolumeclaim data-consul-1 --wait=false");
         servers.kubectl("delete pod consul-1");
-        let (before, after) = (ids(voters), ids(&servers.formed(3)));
+        let (before, after) = (ids(voters), ids(&servers.wait_for_cluster(3)));
         assert_ne!(after[1], before[1]);
         assert_eq!([&after[0], &after[2]], [&before[0], &before[2]]);
         scale_to_one_and_back(servers, &after);
@@ -96,9 +96,9 @@ fn scale_to_one_and_back(servers: &TestNamespace, node_ids: &[String]) {
     // The last server is the leader, as it often is after a rollout.
     servers.make_leader(2);
     servers.scale(1);
-    assert_eq!(ids(&servers.formed(1)), node_ids[..1]);
+    assert_eq!(ids(&servers.wait_for_cluster(1)), node_ids[..1]);
     servers.scale(3);
-    servers.formed(3);
+    servers.wait_for_cluster(3);
 }
 
 #[test]

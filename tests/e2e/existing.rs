@@ -43,7 +43,7 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     let image = variable("CONSUL_IMAGE");
     servers.write("consul.yaml", &MANIFEST.replace("CONSUL_IMAGE", &image));
     servers.apply_manifest(MANIFEST);
-    let before = servers.formed(3);
+    let before = servers.wait_for_cluster(3);
 
     let state = servers.store_whole_state(Acls::Off);
     let (writes, after) = servers.disturb(3, || {
@@ -63,7 +63,7 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     let writes = servers.under_writes(|| {
         servers.kubectl("rollout restart statefulset/consul");
         servers.rolled_out("statefulset/consul");
-        assert_eq!(servers.formed(3), after);
+        assert_eq!(servers.wait_for_cluster(3), after);
     });
     // The length of write pauses is not checked. With Consul's default timing, a request can block
     // for 7 s during a leader change.
@@ -83,14 +83,14 @@ fn convene_can_be_removed_from_a_custom_statefulset() {
         .replace("  replicas: 3", with_min_ready);
     servers.write("consul.yaml", &manifest);
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     let state = servers.store_whole_state(Acls::Off);
     servers.take_raft_snapshots();
     let writes = servers.under_writes(|| {
         servers
             .run_commands("migrate.md", "Remove convene")
             .unwrap();
-        servers.formed(3);
+        servers.wait_for_cluster(3);
     });
     writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);

@@ -47,7 +47,7 @@ fn servers_switch_to_load_balancer_addresses() {
     servers.components = &["external"];
     servers.apply("server", json!([]));
     // The load balancers have no addresses yet, so the servers keep their old addresses.
-    assert_eq!(servers.formed(3), inside);
+    assert_eq!(servers.wait_for_cluster(3), inside);
     report_addresses(&servers, inside[0].ip);
     let (writes, outside) = servers.disturb(3, || servers.restart());
     writes.assert_steady();

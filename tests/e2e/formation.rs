@@ -108,7 +108,7 @@ fn rollouts_upgrade_consul() {
     };
     let (oldest, newer) = images.split_once(' ').unwrap();
     apply(oldest);
-    let before = servers.formed(3);
+    let before = servers.wait_for_cluster(3);
     let versions = || -> BTreeSet<String> {
         let versions = servers.agent_self_values("/Config/Version");
         versions.iter().map(Value::to_string).collect()
@@ -152,7 +152,7 @@ fn hold_lock(servers: &TestNamespace) {
 fn secure_cluster_rejects_anonymous_requests_and_leaks_no_secrets() {
     let servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
-    let before = servers.formed(3);
+    let before = servers.wait_for_cluster(3);
     servers.rolled_out("deployment/consul-secure");
 
     // The clients may be in a different namespace.

@@ -68,7 +68,7 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     let expected = servers.secret("consul-management-acl", "token").unwrap();
     assert_eq!(token.lines().last(), Some(&*expected));
     assert!(ui.ends_with("port-forward service/consul 8501"), "{ui}");
-    let voters = servers.formed(3);
+    let voters = servers.wait_for_cluster(3);
     helm(&servers, &["test", "first"]).unwrap();
     for token in ["", &expected] {
         servers.assert_no_findings(token);
@@ -92,7 +92,7 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     servers.kubectl(command);
     apply(&servers, "install", "second", "").unwrap();
     assert_eq!(backup_pvc_uid(), old);
-    assert_eq!(ids(&servers.formed(3)), ids(&voters));
+    assert_eq!(ids(&servers.wait_for_cluster(3)), ids(&voters));
 }
 
 /// Installs the servers as Argo CD does.
@@ -114,12 +114,12 @@ fn a_template_that_is_applied_twice_changes_nothing() {
                 .collect::<Vec<_>>()
         };
         servers.sh(&apply);
-        servers.formed(3);
+        servers.wait_for_cluster(3);
         // Otherwise a scheduled backup could create a new Job at the top of the hour.
         servers.kubectl(r#"patch cronjob consul-backup -p {"spec":{"suspend":true}}"#);
         let before = (generations(), servers.containers());
         servers.sh(&apply);
-        servers.formed(3);
+        servers.wait_for_cluster(3);
         assert_eq!((generations(), servers.containers()), before);
     }
 }

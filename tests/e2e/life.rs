@@ -46,7 +46,7 @@ impl Lifecycle {
     /// cluster's images as its defaults.
     fn new(values: Value) -> Self {
         let mut servers = TestNamespace::new(&[]);
-        servers.write_every = WRITE_EVERY;
+        servers.write_interval = WRITE_EVERY;
         servers.sh(concat!("cp -R '", env!("CARGO_MANIFEST_DIR"), "/deploy' ."));
         let file = servers.directory.path().join("deploy/values.yaml");
         let mut defaults: Value =
@@ -82,7 +82,7 @@ impl Lifecycle {
         let count = self.values["replicaCount"].as_u64().unwrap_or(3);
         let step = || {
             action(self);
-            self.servers.formed(count.try_into().unwrap());
+            self.servers.wait_for_cluster(count.try_into().unwrap());
         };
         if allowed == Disruption::DataLoss {
             return step();

@@ -9,7 +9,7 @@ use support::whole_state::Acls;
 fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
     let servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.rolled_out("deployment/consul-secure");
     let state = servers.store_whole_state(Acls::On);
     let situations = [
@@ -53,7 +53,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         } else {
             run().unwrap();
         }
-        servers.formed(3);
+        servers.wait_for_cluster(3);
         servers.request_any(Method::GET, &key, "");
         servers.assert_whole_state(&state);
     }

@@ -89,7 +89,7 @@ fn lose_two_disks_and_recover_by_hand(
         println!("{result:?}");
         result.map_or_else(|error| error.contains("exit code 137"), |()| true)
     });
-    let after = servers.formed(3);
+    let after = servers.wait_for_cluster(3);
     assert_eq!(after[0], before[0]);
     assert!(
         ids(&after)[1..].iter().all(|id| !ids(before).contains(id)),
@@ -106,7 +106,7 @@ fn surviving_server_becomes_leader_after_the_others_lose_their_data() {
     servers.assert_whole_state(&state);
     servers.kubectl("delete pvc data-consul-server-1 data-consul-server-2 --wait=false");
     servers.kill(&[1, 2]);
-    let after = servers.formed(3);
+    let after = servers.wait_for_cluster(3);
     assert_eq!(after[0], before[0]);
     servers.assert_whole_state(&state);
     let events = servers.get("events --field-selector=reason=DataLost");
@@ -124,7 +124,7 @@ fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
     // The recovery is refused because it lists no lost servers. The servers must still come back.
     let refused = servers.run_commands("recovery.md", "The server's own container does not run");
     assert!(refused.unwrap_err().contains("kubectl logs"));
-    assert_eq!(servers.formed(3), before);
+    assert_eq!(servers.wait_for_cluster(3), before);
     scale(&servers, 0);
     assert_eq!(
         recover(&servers, &["--yes"]),
@@ -133,12 +133,12 @@ fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
     let stopped = format!("--stopped={},{}", before[1].name, before[2].name);
     assert_eq!(recover(&servers, &[&stopped, "--yes"]), (0, vec![]));
     scale(&servers, 1);
-    servers.formed(1);
+    servers.wait_for_cluster(1);
     servers.request_any(Method::PUT, "/v1/kv/after", "x");
     // The two returning servers were a majority of the previous cluster, so with their stale data
     // they could elect their own leader.
     scale(&servers, 3);
-    let after = servers.formed(3);
+    let after = servers.wait_for_cluster(3);
     assert_eq!(after[0], before[0]);
     assert!(
         after[1..]
@@ -154,6 +154,6 @@ fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
     let write = format!("echo '{single_peer}' >/consul/data/raft/peers.json");
     servers.exec("consul-server-2", &write).unwrap();
     servers.kubectl("delete pod consul-server-2");
-    assert_eq!(servers.formed(3), after);
+    assert_eq!(servers.wait_for_cluster(3), after);
     servers.kubectl("exec consul-server-2 -c consul -- ls /consul/data/raft/peers.json.void");
 }

@@ -33,7 +33,7 @@ fn start(acls: Acls) -> (TestNamespace, WholeState) {
         servers.run_script(SECURE, &[("TOKEN", TOKEN)]).unwrap();
     }
     servers.apply_manifest(MANIFEST);
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     let state = servers.store_whole_state(acls);
     servers.assert_whole_state(&state);
     (servers, state)
@@ -68,7 +68,7 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
     // The restore must remove the key `new`.
     servers.kubectl("delete pvc --all --wait=false");
     servers.kubectl("delete pod --all --force --grace-period=0");
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.request_any(Method::PUT, "/v1/kv/new", "x");
     assert_eq!(
         servers.request_any(Method::GET, "/v1/kv/?keys", ""),

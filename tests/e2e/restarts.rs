@@ -59,7 +59,7 @@ fn changing_replicas_scales_the_cluster() {
     let writes = servers.under_writes(|| {
         for count in [5, 3, 1, 3] {
             servers.scale(count);
-            let voters = servers.formed(count);
+            let voters = servers.wait_for_cluster(count);
             let same = count.min(3);
             assert_eq!(voters[..same], three[..same]);
             let pods = servers.pods(SERVERS);

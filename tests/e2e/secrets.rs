@@ -7,7 +7,7 @@ use support::namespace::TestNamespace;
 fn replaced_secrets_stay_replaced() {
     let mut servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
-    let ip = servers.formed(3)[0].ip;
+    let ip = servers.wait_for_cluster(3)[0].ip;
     servers.rolled_out("deployment/consul-secure");
     // The namespace's Pod Security level forbids hostPorts.
     let patch =
@@ -52,7 +52,7 @@ fn replaced_secrets_stay_replaced() {
         members.contains("server") && members.contains("client"),
         "{members}"
     );
-    servers.formed(3);
+    servers.wait_for_cluster(3);
 }
 
 /// The last commit in which the `secure` component ran a shell script.
@@ -68,7 +68,7 @@ fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
         sed -E 's|"[./]+/[^"]*/deploy/|"deploy/|g' deploy/server/kustomization.yaml >earlier/kustomization.yaml
         kubectl apply -k earlier"#
     ));
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.rolled_out("deployment/consul-secure");
     let contents = || {
         let managed =

@@ -39,7 +39,7 @@ fn forms_a_cluster_and_uses_the_token(form: &str) {
 "#
     );
     servers.apply_manifest(&[service, config_map, stateful_set].join("---\n"));
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.run_commands(PAGE, "Check the result").unwrap();
 
     let address = std::net::SocketAddr::new(servers.addresses()[0], 8500).to_string();
@@ -51,7 +51,7 @@ fn forms_a_cluster_and_uses_the_token(form: &str) {
         .run_commands_with(PAGE, "The ACL token", &management)
         .unwrap();
     servers.delete(&[2]);
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     // Reading the Raft configuration needs the token, which only the new Pod has.
     let list_peers = "consul operator raft list-peers";
     assert!(servers.exec("consul-0", list_peers).is_err());

@@ -12,13 +12,13 @@ fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
     let run = |heading: &str| servers.run_commands("tutorial.md", heading).unwrap();
     run("Install three servers");
     run("Write a key");
-    let voters = servers.formed(3);
+    let voters = servers.wait_for_cluster(3);
 
     run("Restart the servers");
-    assert_eq!(servers.formed(3), voters);
+    assert_eq!(servers.wait_for_cluster(3), voters);
 
     run("Delete one disk");
-    assert_ne!(servers.formed(3)[2].id, voters[2].id);
+    assert_ne!(servers.wait_for_cluster(3)[2].id, voters[2].id);
 
     run("Delete two disks");
     servers.wait_for("the Event DataLost", || {

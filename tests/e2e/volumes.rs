@@ -13,7 +13,7 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
     let state = servers.store_whole_state(Acls::Off);
     delete();
     servers.apply("server", json!([]));
-    assert_eq!(servers.formed(3), first);
+    assert_eq!(servers.wait_for_cluster(3), first);
     servers.assert_whole_state(&state);
 
     delete();
@@ -30,7 +30,7 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
         log.contains("ClusterMarkerExists")
     });
     servers.kubectl("scale statefulset consul-server --replicas=3");
-    let second = servers.formed(3);
+    let second = servers.wait_for_cluster(3);
     assert_ne!(second[0].id, first[0].id);
     assert_eq!(second[1..], first[1..]);
     servers.assert_whole_state(&state);
@@ -38,7 +38,7 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
     delete();
     servers.kubectl("delete pvc --all");
     servers.apply("server", json!([]));
-    let third = servers.formed(3);
+    let third = servers.wait_for_cluster(3);
     assert!(
         third.iter().zip(&second).all(|(new, old)| new.id != old.id),
         "{third:?}"
@@ -63,7 +63,7 @@ fn wiped_disks_on_existing_pvcs_do_not_bootstrap_automatically() {
     servers
         .run_commands("runbook.md", "No volume has data")
         .unwrap();
-    let after = servers.formed(3);
+    let after = servers.wait_for_cluster(3);
     assert!(
         after.iter().zip(&before).all(|(new, old)| new.id != old.id),
         "{after:?}"

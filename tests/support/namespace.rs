@@ -45,9 +45,9 @@ pub struct TestNamespace {
     /// The label selector for the server Pods.
     pub selector: String,
     /// The interval between the writes of [`Self::under_writes`].
-    pub write_every: Duration,
+    pub write_interval: Duration,
     /// The polling interval, which is also the resolution of all measured times.
-    pub poll: Duration,
+    pub poll_interval: Duration,
     /// The timeout for every wait.
     pub deadline: Duration,
     /// Set if the servers use disks that can be frozen or filled.
@@ -71,8 +71,8 @@ impl TestNamespace {
             components,
             name: "consul-server".to_owned(),
             selector: SERVERS.to_owned(),
-            write_every: WRITE_INTERVAL,
-            poll: Duration::from_millis(500),
+            write_interval: WRITE_INTERVAL,
+            poll_interval: Duration::from_millis(500),
             deadline: DEADLINE,
             volumes: None,
             token: Mutex::default(),
@@ -88,7 +88,7 @@ impl TestNamespace {
     pub fn formed_with(components: &'static [&'static str]) -> (Self, Vec<ListedVoter>) {
         let servers = Self::new(components);
         servers.apply("server", json!([]));
-        let voters = servers.formed(3);
+        let voters = servers.wait_for_cluster(3);
         (servers, voters)
     }
 
@@ -230,7 +230,7 @@ impl TestNamespace {
     #[track_caller]
     pub fn delete_manifest(&self, manifest: &str) {
         self.kubectl_with_manifest("delete", manifest);
-        self.formed(0);
+        self.wait_for_cluster(0);
     }
 
     #[track_caller]
@@ -250,7 +250,7 @@ impl TestNamespace {
     /// Waits until the rollout is complete and all `count` servers agree that all of them are
     /// voters. Returns the voters, sorted by name.
     #[track_caller]
-    pub fn formed(&self, count: usize) -> Vec<ListedVoter> {
+    pub fn wait_for_cluster(&self, count: usize) -> Vec<ListedVoter> {
         self.wait_for("servers that are ready", || {
             self.all_ready_and_updated(count)
         });
@@ -291,7 +291,7 @@ impl TestNamespace {
     /// Polls until `find` returns a value.
     #[track_caller]
     pub fn until<T>(&self, what: &str, find: impl FnMut() -> Option<T>) -> T {
-        match within(self.deadline, self.poll, find) {
+        match within(self.deadline, self.poll_interval, find) {
             Some(value) => value,
             None => panic!("timed out after {:?} waiting for: {what}", self.deadline),
         }

@@ -129,10 +129,10 @@ fn main() {
     let kinds = kinds(&all, random.fork());
     let setup = setups::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
     let mut servers = setup.create_namespace();
-    servers.write_every = WRITE_EVERY;
+    servers.write_interval = WRITE_EVERY;
     servers.deadline = TIMEOUT;
     // Poll slowly: only write pauses are measured, and listing Pods costs CPU.
-    servers.poll = Duration::from_secs(1);
+    servers.poll_interval = Duration::from_secs(1);
     let changes = [vec![servers.use_loop_disks()], changes(setup)].concat();
     reserve_node(&servers, "cordon", "on");
     let result = catch_unwind(AssertUnwindSafe(|| {
@@ -210,7 +210,7 @@ fn disturb(
     kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
 ) {
-    servers.formed(SERVERS);
+    servers.wait_for_cluster(SERVERS);
     let first_cluster = cluster_id(servers, &servers.agents()[0]);
     let state = servers.store_whole_state(Acls::Off);
     let mut all_writes = Writes::default();
@@ -414,13 +414,13 @@ impl Disturbance {
             Self::Pause(target, seconds) => pause(servers, *target, *seconds),
             Self::StopAllLoseDisk(target) => {
                 servers.scale(0);
-                servers.formed(0);
+                servers.wait_for_cluster(0);
                 servers.kubectl(&format!("delete pvc data-{}", servers.pod(*target)));
                 servers.scale(replicas);
             }
             Self::UpAndDown => {
                 servers.scale(MAX_SERVERS);
-                servers.formed(MAX_SERVERS);
+                servers.wait_for_cluster(MAX_SERVERS);
                 servers.scale(replicas);
             }
             Self::Scale(count) => servers.scale(*count),

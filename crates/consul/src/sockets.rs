@@ -43,8 +43,8 @@ fn listeners(port: u16) -> BTreeMap<String, IpAddr> {
 }
 
 impl Listeners {
-    /// Finds the addresses that listen on `port`, and identifies the one of the agent that uses
-    /// `data_dir`.
+    /// Finds the addresses that listen on `port`, and determines which of them belongs to the
+    /// agent that uses `data_dir`.
     pub fn find(port: u16, data_dir: &Path) -> Self {
         let mut by_link = listeners(port);
         let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());

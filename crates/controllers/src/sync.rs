@@ -52,8 +52,8 @@ pub struct SyncController<A> {
     rejections: Rejections,
     /// The ACL token used for the requests recorded in `sent` and `rejections`.
     token: Option<Secret>,
-    /// When a Pod last changed or a reconciliation last left no Pod waiting. The backoff grows with
-    /// the time since then.
+    /// The time of the latest Pod change or fully successful reconciliation. The backoff grows
+    /// with the time since then.
     last_progress: Instant,
     /// The messages already published as Events, by Pod UID.
     published: BTreeMap<String, BTreeSet<String>>,

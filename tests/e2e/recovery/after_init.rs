@@ -29,7 +29,7 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
     );
     assert_eq!(recovered, (0, vec![]));
     scale(&servers, 3);
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.assert_whole_state(&state);
     let warnings = || servers.get("events --field-selector=reason=RecoveryDropsEntries");
     assert_eq!(warnings().len(), 0);
@@ -41,7 +41,7 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
         (0, vec![])
     );
     scale(&servers, 3);
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     assert_eq!(warnings().len(), 1);
     servers.sh("kubectl exec consul-server-0 -c consul -- \
          sh -c 'tar cz -C /consul/data/convene/archive/* raft' >old.tar.gz");
@@ -112,10 +112,10 @@ fn split_brain_is_resolved_with_the_data_of_either_cluster() {
     assert!(snapshot.unwrap().len() > 0);
     let variables = [("LOST", "consul-server-2"), ("CONSUL_HTTP_TOKEN", &token)];
     servers.run_block("recovery.md", "Two clusters", "delete pvc", &variables);
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.request_any(Method::GET, "/v1/kv/first", "");
     servers.run_block("recovery.md", "Two clusters", "--restore", &variables);
-    servers.formed(3);
+    servers.wait_for_cluster(3);
     servers.assert_whole_state(&state);
 }
 

@@ -27,7 +27,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
         scale(&servers, 3);
     };
     move_volumes(&[0, 1, 2]);
-    assert_eq!(servers.formed(3), before);
+    assert_eq!(servers.wait_for_cluster(3), before);
     servers.assert_whole_state(&state);
 
     move_volumes(&[1, 2]);
@@ -36,7 +36,7 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     }
     // Once one of them has a leader, the other would replicate from that leader.
     servers.kubectl("exec consul-server-1 -- /convene/convene recover --moved --yes");
-    assert_eq!(servers.formed(3)[..2], before[..2]);
+    assert_eq!(servers.wait_for_cluster(3)[..2], before[..2]);
     servers.assert_whole_state(&state);
 
     let copy = TestNamespace::new(&["secure"]);
@@ -48,9 +48,9 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     assert_eq!(recover(&copy, &["--adopt", "--yes"]), (0, vec![]));
     copy.run_commands("recovery.md", "Adopt a copied volume")
         .unwrap();
-    copy.formed(3);
+    copy.wait_for_cluster(3);
     copy.assert_whole_state(&state);
-    assert_eq!(servers.formed(3)[..2], before[..2]);
+    assert_eq!(servers.wait_for_cluster(3)[..2], before[..2]);
 }
 
 fn all_pvc_uids_are_recorded(servers: &TestNamespace) -> bool {

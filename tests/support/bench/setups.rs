@@ -84,7 +84,7 @@ impl BenchSetup {
     pub fn create_namespace(&self) -> TestNamespace {
         let mut servers = TestNamespace::new(&[]);
         servers.allow_root();
-        servers.poll = Duration::from_millis(200);
+        servers.poll_interval = Duration::from_millis(200);
         if self.resource.starts_with("deploy/examples/") {
             servers.name = "consul".to_owned();
         }

@@ -186,8 +186,8 @@ impl TestNamespace {
             let current_agents = self.agents();
             *agents.lock().unwrap() = current_agents;
         };
-        let writer = Writer::new(self.write_every);
-        repeat_during(self.poll, refresh_agents, || {
+        let writer = Writer::new(self.write_interval);
+        repeat_during(self.poll_interval, refresh_agents, || {
             writer.during(|| agents.lock().unwrap().clone(), disturb);
         });
         let mut writes = writer.writes().clone();
@@ -195,14 +195,14 @@ impl TestNamespace {
         writes
     }
 
-    /// Runs `disturb` and keeps writing until `count` servers have formed a cluster again. Also
-    /// returns the voters.
+    /// Like [`Self::under_writes`], but keeps writing until `count` servers have formed a cluster
+    /// again. Returns the writes, and the voters of that cluster.
     #[track_caller]
     pub fn disturb(&self, count: usize, disturb: impl FnOnce()) -> (Writes, Vec<ListedVoter>) {
         let mut voters = Vec::new();
         let writes = self.under_writes(|| {
             disturb();
-            voters = self.formed(count);
+            voters = self.wait_for_cluster(count);
         });
         (writes, voters)
     }

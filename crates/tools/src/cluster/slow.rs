@@ -28,7 +28,7 @@ const CREATED_BY_SECURE: [&str; 4] = [
 
 impl ClusterState {
     /// Whether Kubernetes is still starting a server's Pod: the Pod is new, and nothing in it has
-    /// failed or needs the operator.
+    /// failed or needs manual intervention.
     pub fn is_slow(&self, server: &Server) -> bool {
         let is_new = server
             .created

@@ -99,7 +99,7 @@ pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
     )
 }
 
-fn set_by_env_from(view: &mut ClusterState, name: &str) {
+fn set_variable_via_env_from(view: &mut ClusterState, name: &str) {
     let source = json!({"secretRef": {"name": "settings"}});
     view.objects.container.env_from = Some(vec![typed(source)]);
     disk(view, 0).variables = vec![name.to_owned()];
@@ -215,7 +215,7 @@ fn harmful_edits_to_the_examples_are_reported() {
 }
 
 #[test]
-fn no_fix_sends_applications_to_servers_that_are_not_ready() {
+fn fix_never_publishes_not_ready_addresses_on_the_application_service() {
     let patches_service = |manifest: &str, changes: ManifestEdits<'_>| {
         let fix = findings(&example(manifest, changes)).remove(0).1.fix;
         fix.contains("patch service/consul ")
@@ -225,7 +225,7 @@ fn no_fix_sends_applications_to_servers_that_are_not_ready() {
 }
 
 #[test]
-fn application_service_is_not_a_stable_address_without_convene() {
+fn per_pod_service_is_not_a_stable_address_without_convene() {
     let mut view = example(
         INIT,
         &[
@@ -283,7 +283,7 @@ fn ignored_variables_are_named_without_their_values() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[]);
         set_variable(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"encrypt": "s3cret"}"#);
-        set_by_env_from(&mut view, "CONSUL_BIND_INTERFACE");
+        set_variable_via_env_from(&mut view, "CONSUL_BIND_INTERFACE");
         assert_eq!(reasons(&view), ["VariableIgnored"]);
         let text = format!("{:?}", findings(&view));
         assert!(text.contains("CONSUL_LOCAL_CONFIG, CONSUL_BIND_INTERFACE"));
@@ -306,8 +306,14 @@ fn missing_token_is_reported_with_and_without_a_user_token() {
             },
             true,
         ),
-        (|view| set_by_env_from(view, "CONSUL_CACERT"), true),
-        (|view| set_by_env_from(view, "CONSUL_HTTP_TOKEN"), false),
+        (
+            |view| set_variable_via_env_from(view, "CONSUL_CACERT"),
+            true,
+        ),
+        (
+            |view| set_variable_via_env_from(view, "CONSUL_HTTP_TOKEN"),
+            false,
+        ),
         (|view| view.servers.truncate(1), false),
         (
             |view| {
@@ -342,7 +348,7 @@ fn without_a_token_a_rollout_needs_min_ready_seconds() {
 }
 
 #[test]
-fn token_fix_patches_each_container_and_suggests_run_for_init_and_exec() {
+fn token_fix_patches_each_container_and_suggests_run_in_init_and_exec_modes() {
     let exec = [EXEC, USE_EXEC_PROBE, ADD_LEAVE_HOOK];
     for (manifest, changes, containers, offers_run) in [
         (RUN, &[][..], 1, false),

@@ -127,7 +127,7 @@ fn unavailable_api_is_only_a_warning_in_a_healthy_cluster() {
 }
 
 #[test]
-fn mistakes_in_the_init_form_are_found_in_the_manifest() {
+fn init_mode_mistakes_are_found_in_the_manifest() {
     for (change, reason, message) in [
         (
             (", -config-file=/consul/data/convene/agent.json", ""),

@@ -181,7 +181,7 @@ fn agents_restart_when_their_full_disks_have_space_again() {
 }
 
 #[test]
-fn starts_stopped_server_unsaved_only_if_its_volume_is_unmountable() {
+fn starts_server_without_saving_its_data_only_if_its_volume_is_unmountable() {
     let view = changed(leaderless(3), |view| scale(view, 1));
     for (kind, failure_count, expected) in [
         (ActionErrorKind::NotMounted, 1, Ok(vec![Action::Scale(3)])),
