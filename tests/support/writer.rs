@@ -1,7 +1,8 @@
 //! A load generator that writes KV entries while a test disrupts the cluster.
 //!
 //! It starts writes at a fixed rate, round-robin across the agents, without waiting for earlier
-//! ones. A pause therefore means that the cluster accepted no writes, not that one connection hung.
+//! ones. A gap between acknowledged writes (a "pause") therefore means that the cluster accepted no
+//! writes, not that one connection hung.
 
 use crate::agent::AgentApi;
 use crate::new_number;
@@ -182,7 +183,7 @@ impl Writes {
     pub fn assert_steady(&self) {
         self.assert_none_lost();
         assert_eq!(self.fewest_voters(), 3);
-        // The limit allows for a busy machine. On an idle one, the pause is about a tenth of it.
+        // The limit allows for a busy machine. When idle, the longest pause is about 0.3 s.
         assert!(self.longest_pause() < Duration::from_secs(3));
     }
 }

@@ -40,10 +40,9 @@ pub struct AgentCommand {
     /// Whether the command starts an agent that persists data. convene runs any other command
     /// unchanged.
     pub persists_data: bool,
-    /// Whether the command contains a program before the one that receives `agent`. That program
-    /// may run Consul as another user. True for `su-exec consul consul agent` and
-    /// `docker-entrypoint.sh consul agent`. False for `consul agent` and `docker-entrypoint.sh
-    /// agent`.
+    /// Whether another program precedes `consul agent` or `docker-entrypoint.sh agent` in the
+    /// command, as in `su-exec consul consul agent` and `docker-entrypoint.sh consul agent`. That
+    /// program may run Consul as another user.
     pub is_started_indirectly: bool,
     /// The agent's working directory, against which it resolves relative paths, if known.
     pub directory: Option<PathBuf>,

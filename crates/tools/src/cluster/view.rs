@@ -29,7 +29,7 @@ pub struct ClusterState {
     pub has_marker: Option<bool>,
     pub rollout: Rollout,
     /// The record of a rescue that is in progress or did not finish.
-    pub rescue: Option<RescueRecord>,
+    pub rescue_record: Option<RescueRecord>,
     pub objects: Objects,
 }
 
@@ -94,7 +94,7 @@ impl ClusterState {
 
     /// Returns the update strategy that a rescue replaced with `OnDelete` and has not restored.
     pub fn paused_strategy(&self) -> Option<&Value> {
-        let strategy = &self.rescue.as_ref()?.strategy;
+        let strategy = &self.rescue_record.as_ref()?.strategy;
         (self.rollout.is_manual && strategy.get("type")? != "OnDelete").then_some(strategy)
     }
 }

@@ -51,7 +51,7 @@ pub fn view_of(object: StatefulSet) -> ClusterState {
             has_partition: strategy.rolling_update.and_then(|update| update.partition) > Some(0),
             ..Rollout::default()
         },
-        rescue: objects
+        rescue_record: objects
             .label(RescueRecord::ANNOTATION)
             .and_then(|record| serde_json::from_str(record).ok()),
         name,
@@ -124,7 +124,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
     view.extra = extra_servers(&view, &pods.unwrap_or_default());
     let servers = view.servers.iter_mut().chain(&mut view.extra);
     try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
-    if let Some(rescue) = &view.rescue {
+    if let Some(rescue) = &view.rescue_record {
         for server in &mut view.servers {
             pod::attribute_exit_to_rescue(server, &view.objects.container.name, rescue.at);
         }

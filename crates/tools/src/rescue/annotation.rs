@@ -42,7 +42,7 @@ async fn try_write(
         name: name.to_owned(),
     };
     let view = view_of(kube.get(name).await?.ok_or(missing_error)?);
-    let mut record = view.rescue.clone().unwrap_or_default();
+    let mut record = view.rescue_record.clone().unwrap_or_default();
     if record.by != current_operator() && view.is_within(ABANDONED_AFTER, record.at) {
         return Ok(Some(record.by));
     }
@@ -71,7 +71,7 @@ pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> 
         return Ok(());
     };
     if view
-        .rescue
+        .rescue_record
         .as_ref()
         .is_none_or(|record| record.by != current_operator())
     {

@@ -27,7 +27,7 @@ pub enum RescueDecision {
 pub fn begin(view: &ClusterState, request: &RescueRequest) -> RescueHistory {
     let mut history = RescueHistory {
         milestones: view
-            .rescue
+            .rescue_record
             .iter()
             .flat_map(|record| record.done.clone())
             .collect(),

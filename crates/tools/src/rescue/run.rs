@@ -66,7 +66,7 @@ pub async fn rescue(
         print,
     };
     let is_healthy = next(&rescue.view, request, &rescue.history) == RescueDecision::Healthy;
-    if is_healthy && !(request.is_confirmed && rescue.view.rescue.is_some()) {
+    if is_healthy && !(request.is_confirmed && rescue.view.rescue_record.is_some()) {
         print("Consul works: there is nothing to rescue.");
         if let Some(servers) = text::unscheduled_servers(&rescue.view) {
             print(&format!(
@@ -78,7 +78,7 @@ pub async fn rescue(
     if !request.is_confirmed {
         return Ok(rescue.show_plan());
     }
-    let earlier_record = rescue.view.rescue.clone();
+    let earlier_record = rescue.view.rescue_record.clone();
     let result = rescue.execute_plan().await;
     // The rescue annotation locks out other operators. If this rescue failed without changing
     // anything, restore the annotation's previous state.
@@ -125,7 +125,7 @@ fn check_lost_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), 
     match lost
         .difference(&valid_names)
         .next()
-        .filter(|_| view.rescue.is_none())
+        .filter(|_| view.rescue_record.is_none())
     {
         Some(name) => Err(Failure::new(
             Reason::InvalidConfiguration,
@@ -333,7 +333,7 @@ impl Rescue<'_> {
     }
 
     async fn finish(&self, replicas_before: usize) -> Result<Code, Failure> {
-        if self.view.rescue.is_some() {
+        if self.view.rescue_record.is_some() {
             annotation::remove(self.collector.kube(), &self.view).await?;
         }
         let (status, seconds) = (show::status(&self.view), self.started.elapsed().as_secs());

@@ -157,8 +157,8 @@ pub fn full_disk(situation: &Situation) -> RuleResult {
             "Free up space as described above. Then run the rescue again: it restarts the agents \
              that need it.",
         );
-        // If all disks have room again, the finding comes from a logged error, which is reported
-        // for a minute. Wait slightly longer than that, so that it can expire.
+        // If all disks have room again, `DiskFull` was detected from an error in the log. Such an
+        // error counts for a minute, so wait slightly longer for the problem to clear.
         let mut disks = situation
             .view
             .servers
@@ -235,7 +235,7 @@ pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
 /// the operator provided none. It uses the ACL reset file on the leader's disk.
 ///
 /// The token is needed to find stale catalog entries of replaced servers, which Consul's DNS would
-/// keep returning. A leader that runs convene removes those itself, so it is skipped.
+/// keep returning. If the leader runs convene, it removes those entries, so no token is created.
 pub fn reset_token(situation: &Situation) -> RuleResult {
     let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene()

@@ -211,7 +211,7 @@ mod tests {
             Err(Needs::Operator)
         );
         // The last change is the rescue's own.
-        view.rescue = Some(RescueRecord {
+        view.rescue_record = Some(RescueRecord {
             done: ["Expect".to_owned()].into(),
             ..RescueRecord::default()
         });
