@@ -99,20 +99,20 @@ fn log_config_warnings(config: &Config) {
 
 /// Loads the config and persisted state of an agent that another process started.
 fn load_started_agent(args: &DataDirArg) -> Result<(Config, Option<PersistedState>), Failure> {
-    let (data_dir, running) = find_agent(args);
+    let (data_dir, running_command) = find_agent(args);
     let data = DataDir::open(&data_dir).map_err(|error| match args.data_dir {
         Some(_) => error.into(),
-        None => data_dir_not_found(running.as_ref(), error),
+        None => data_dir_not_found(running_command.as_ref(), error),
     })?;
     let state = data.state()?;
-    let config = Config::for_started_agent(running, state.as_ref(), &data_dir);
+    let config = Config::for_started_agent(running_command, state.as_ref(), &data_dir);
     Ok((config, state))
 }
 
 /// Explains why no data directory was found. `error` is from opening the agent's `data_dir` or, if
 /// that is unknown, the default of Consul's image.
-fn data_dir_not_found(running: Option<&AgentCommand>, error: volume::Error) -> Failure {
-    let prefix = match running {
+fn data_dir_not_found(running_command: Option<&AgentCommand>, error: volume::Error) -> Failure {
+    let prefix = match running_command {
         Some(agent) if agent.config.text("data_dir").is_some() => return error.into(),
         Some(agent) => format!(
             "an agent is running here, but its data directory is unknown: {}. Run this command as \
@@ -128,7 +128,7 @@ fn data_dir_not_found(running: Option<&AgentCommand>, error: volume::Error) -> F
 /// Returns the agent's data directory, and its command if it is running. Without `--data-dir`,
 /// looks for the agent in this container.
 fn find_agent(args: &DataDirArg) -> (PathBuf, Option<AgentCommand>) {
-    let (agent_data_dir, running) = running_agent(args.data_dir.as_deref()).unzip();
+    let (agent_data_dir, running_command) = running_agent(args.data_dir.as_deref()).unzip();
     let data_dir = args.data_dir.clone().or(agent_data_dir);
-    (data_dir.unwrap_or(DEFAULT_DATA_DIR.into()), running)
+    (data_dir.unwrap_or(DEFAULT_DATA_DIR.into()), running_command)
 }

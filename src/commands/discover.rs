@@ -15,11 +15,11 @@ use serde_json::json;
 use std::process::ExitCode;
 
 pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
-    let (data_dir, running) = find_agent(&args.data_dir);
+    let (data_dir, running_command) = find_agent(&args.data_dir);
     let state = DataDir::open(&data_dir).and_then(|data| data.state());
     let state = state.ok().flatten();
-    let has_agent = running.is_some();
-    let config = Config::for_discovery(&args.discovery, running, state.as_ref(), &data_dir);
+    let has_agent = running_command.is_some();
+    let config = Config::for_discovery(&args.discovery, running_command, state.as_ref(), &data_dir);
     log_config_warnings(&config);
     let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await.ok());
     let service = peers::service_addresses(&config, &kube, &config.pod_name)

@@ -25,7 +25,7 @@ use convene_kubernetes::restart_lock::RestartLock;
 /// Returns the restart lock, which lets only one server restart at a time. `None` without access to
 /// the Kubernetes API.
 pub fn restart_lock(context: &Context) -> Option<RestartLock> {
-    let (kube, stateful_set) = context.stateful_set_api().ok()?;
+    let (kube, stateful_set_name) = context.kube_and_stateful_set_name().ok()?;
     let server = &context.config.pod_name;
-    Some(RestartLock::new(kube.clone(), stateful_set, server))
+    Some(RestartLock::new(kube.clone(), stateful_set_name, server))
 }

@@ -153,7 +153,7 @@ impl Context {
     /// Looks up the PVC that is mounted at the data directory. Warns if the StatefulSet has a
     /// volume claim template but mounts it elsewhere.
     async fn find_claim(&self) -> Result<Option<OwnerReference>, Error> {
-        if self.stateful_set_api().is_err() {
+        if self.kube_and_stateful_set_name().is_err() {
             return Ok(None);
         }
         let stateful_set = self.stateful_set().await?;
@@ -209,7 +209,7 @@ impl Context {
 
     /// Returns the Kubernetes client and the StatefulSet's name, which prefixes the names of the
     /// cluster marker and the restart lock.
-    pub fn stateful_set_api(&self) -> Result<(&Kube, &str), Error> {
+    pub fn kube_and_stateful_set_name(&self) -> Result<(&Kube, &str), Error> {
         let Some(ordinal) = &self.config.ordinal else {
             return Err(Error::NoAccess(
                 "this Pod does not belong to a StatefulSet".to_owned(),
@@ -220,7 +220,7 @@ impl Context {
 
     /// Reads this server's StatefulSet. Fails as forbidden if the Pod does not belong to one.
     pub async fn stateful_set(&self) -> Result<Option<StatefulSet>, Error> {
-        let (kube, name) = self.stateful_set_api()?;
+        let (kube, name) = self.kube_and_stateful_set_name()?;
         kube.get(name).await
     }
 

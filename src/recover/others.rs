@@ -300,12 +300,13 @@ enum ClaimStatus {
 /// Looks up a server's PVC. A Pod that is waiting for its volume does not prove that the PVC was
 /// deleted.
 async fn claim_status(context: &Context, server: &str) -> ClaimStatus {
-    let (Ok((kube, stateful_set)), Some(prefix)) =
-        (context.stateful_set_api(), claim_prefix(context).await)
-    else {
+    let (Ok((kube, stateful_set_name)), Some(prefix)) = (
+        context.kube_and_stateful_set_name(),
+        claim_prefix(context).await,
+    ) else {
         return ClaimStatus::Unknown;
     };
-    if !server.starts_with(stateful_set) {
+    if !server.starts_with(stateful_set_name) {
         return ClaimStatus::Unknown;
     }
     let name = format!("{prefix}{server}");
@@ -330,12 +331,13 @@ async fn claim_prefix(context: &Context) -> Option<&str> {
 /// unreachable from here. With no RBAC permissions at all, this returns false and `--stopped` is
 /// trusted.
 async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::Error> {
-    let Ok((kube, stateful_set)) = context.stateful_set_api() else {
+    let Ok((kube, stateful_set_name)) = context.kube_and_stateful_set_name() else {
         return Ok(false);
     };
     match kube.get::<Pod>(server).await {
         Err(error) if error.is_forbidden() => {
-            let readable_stateful_set = if_allowed(kube.get::<StatefulSet>(stateful_set).await)?;
+            let readable_stateful_set =
+                if_allowed(kube.get::<StatefulSet>(stateful_set_name).await)?;
             readable_stateful_set.map_or(Ok(false), |_| Err(error))
         }
         pod => Ok(pod?.is_some_and(|pod| pod::is_ready(&pod))),

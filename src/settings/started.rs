@@ -21,37 +21,37 @@ impl Config {
     /// Returns the config of an agent that another process started.
     ///
     /// Prefers the settings persisted at the last start, because the config files may have changed
-    /// since. Uses the `running` agent's command if none were persisted, or if `convene init`
+    /// since. Uses the running agent's command if none were persisted, or if `convene init`
     /// persisted them and the files are unchanged.
     pub fn for_started_agent(
-        running: Option<AgentCommand>,
+        running_command: Option<AgentCommand>,
         state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
-        Self::from_running_or_saved(&DiscoveryArgs::default(), running, state, data_dir)
+        Self::from_running_or_saved(&DiscoveryArgs::default(), running_command, state, data_dir)
     }
 
     fn from_running_or_saved(
         args: &DiscoveryArgs,
-        running: Option<AgentCommand>,
+        running_command: Option<AgentCommand>,
         state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
         // `convene init` cannot inspect the agent's container, so the settings that it saved may be
         // incomplete. Ignore them if the running agent's config is fully readable and unchanged.
-        let is_running_config_reliable = running
+        let is_running_config_reliable = running_command
             .as_ref()
-            .is_some_and(|running| running.is_config_current && running.read_errors.is_empty());
+            .is_some_and(|command| command.is_config_current && command.read_errors.is_empty());
         let is_prepared_by_init = state.is_some_and(|state| state.is_prepared_by_init);
-        let init_mismatch = running
+        let init_mismatch = running_command
             .as_ref()
-            .and_then(|running| running.check_loads_rendered_config(data_dir, is_prepared_by_init));
+            .and_then(|command| command.check_loads_rendered_config(data_dir, is_prepared_by_init));
         let saved =
             state.filter(|state| !(state.is_prepared_by_init && is_running_config_reliable));
         // A state file without a node name was not written at startup, and can only belong to a
         // server.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
-        let (agent, has_unread_files) = match known_settings(saved, running, is_server) {
+        let (agent, has_unread_files) = match known_settings(saved, running_command, is_server) {
             KnownSettings::Complete(agent) => (agent, false),
             KnownSettings::Partial(agent) => (agent, true),
         };
@@ -107,13 +107,13 @@ impl Config {
     /// a state file.
     pub fn for_discovery(
         args: &DiscoveryArgs,
-        running: Option<AgentCommand>,
+        running_command: Option<AgentCommand>,
         state: Option<&PersistedState>,
         data_dir: &Path,
     ) -> Self {
         let has_api_settings =
-            running.is_some() || state.is_some_and(|state| state.agent_client.is_some());
-        let mut config = Self::from_running_or_saved(args, running, state, data_dir);
+            running_command.is_some() || state.is_some_and(|state| state.agent_client.is_some());
+        let mut config = Self::from_running_or_saved(args, running_command, state, data_dir);
         // Without an agent or a state file, connect to the servers with the Consul CLI's TLS
         // settings, such as `CONSUL_CACERT`.
         if !has_api_settings && config.agent_client.tls != Tls::default() {
@@ -126,15 +126,15 @@ impl Config {
 /// Prefers the settings persisted at startup, because the config files may have changed since.
 fn known_settings(
     saved: Option<&PersistedState>,
-    running: Option<AgentCommand>,
+    running_command: Option<AgentCommand>,
     is_server: bool,
 ) -> KnownSettings {
     if let Some(agent) = saved.and_then(|state| state.agent.clone()) {
         return KnownSettings::Complete(agent.into());
     }
-    match running {
-        Some(running) if running.read_errors.is_empty() => KnownSettings::Complete(running.config),
-        Some(running) => KnownSettings::Partial(running.config),
+    match running_command {
+        Some(command) if command.read_errors.is_empty() => KnownSettings::Complete(command.config),
+        Some(command) => KnownSettings::Partial(command.config),
         None => {
             let mut role_only = AgentConfig::default();
             role_only.put("server", is_server.into());

@@ -125,11 +125,11 @@ fn chart_token_is_needed_unless_acls_are_known_to_be_disabled() {
 fn state_file_without_agent_settings_overrides_nothing() {
     let file = r#"{"node_name": "", "server": false, "server_port": 0, "raft_peers": []}"#;
     let state = PersistedState::parse(file.as_bytes()).unwrap();
-    let running = || {
+    let running_command = || {
         let words = ["consul", "agent", "-server", "-node=a", "-server-port=8310"];
         AgentCommand::read(words.map(OsString::from).to_vec()).ok()
     };
-    let config = Config::for_started_agent(running(), Some(&state), Path::new("/tmp"));
+    let config = Config::for_started_agent(running_command(), Some(&state), Path::new("/tmp"));
     assert_eq!((config.node_name.as_str(), config.server_port), ("a", 8310));
     let config = Config::for_started_agent(None, Some(&state), Path::new("/tmp"));
     assert_eq!((config.role, config.server_port), (Role::Server, 8300));
@@ -144,7 +144,7 @@ fn state_file_without_agent_settings_overrides_nothing() {
 #[test]
 fn settings_changed_after_startup_are_ignored() {
     let words = ["consul", "agent", "-bind=127.0.0.3", "-data-dir=/tmp"];
-    let running = || AgentCommand::read(words.map(OsString::from).to_vec()).ok();
+    let running_command = || AgentCommand::read(words.map(OsString::from).to_vec()).ok();
     let state_at_startup = PersistedState {
         agent: Some(agent("-bind=127.0.0.2").without_secrets()),
         ..PersistedState::default()
@@ -153,7 +153,7 @@ fn settings_changed_after_startup_are_ignored() {
         (state_at_startup, "127.0.0.2"),
         (PersistedState::default(), "127.0.0.3"),
     ] {
-        let config = Config::for_started_agent(running(), Some(&state), Path::new("/tmp"));
+        let config = Config::for_started_agent(running_command(), Some(&state), Path::new("/tmp"));
         assert_eq!(config.agent.text("bind_addr"), Some(expected));
     }
 }

@@ -48,7 +48,7 @@ pub fn start_facts<'a>(
         volume,
         peer_on_old_claim: None,
         marker: MarkerStatus::Unused,
-        overridden_volume_id: None,
+        overridden_node_id: None,
         deleted_claims: [].into(),
         discovery,
         waited: Duration::ZERO,

@@ -326,9 +326,9 @@ impl SecretsController {
         }
         if !tokens.has_initial_management {
             let text = format!(
-                "Consul rejects the token in the Secret {}, and the user-provided Secret {} has no \
-                 initial management token. Set acl.tokens.initial_management to that token in its \
-                 token.hcl, and restart the servers",
+                "Consul rejects the token in the Secret {0}, and the user-provided Secret {1} has \
+                 no initial management token. In the token.hcl of {1}, set \
+                 acl.tokens.initial_management to the token from {0}, and restart the servers",
                 tokens::MANAGEMENT_ACL_SECRET,
                 tokens::SERVER_ACL_SECRET
             );

@@ -40,19 +40,19 @@ pub async fn peer_on_old_claim(
     let Some(claim) = if_allowed(context.try_pvc().await)?.flatten() else {
         return Ok(None);
     };
-    let (kube, stateful_set) = context.stateful_set_api()?;
+    let (kube, stateful_set_name) = context.kube_and_stateful_set_name()?;
     if state.claim_uid.as_ref().is_none_or(|uid| *uid == claim.uid) {
         return Ok(None);
     }
-    let stateful_set_object = if_allowed(context.stateful_set().await)?.flatten();
-    let stateful_set_spec = stateful_set_object
+    let stateful_set = if_allowed(context.stateful_set().await)?.flatten();
+    let stateful_set_spec = stateful_set
         .and_then(|object| object.spec)
         .unwrap_or_default();
     for (pvc_name, uid) in &state.claims {
         // A PVC is named `TEMPLATE-STATEFULSET-ORDINAL`, so its Pod's name starts at the
         // StatefulSet's name.
         let pod = pvc_name
-            .rfind(stateful_set)
+            .rfind(stateful_set_name)
             .and_then(|at| pvc_name.get(at..));
         let Some(pod) = pod.filter(|pod| *pod != context.config.pod_name) else {
             continue;

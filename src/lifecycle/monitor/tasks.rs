@@ -178,7 +178,7 @@ impl Monitor {
     /// Refreshes the StatefulSet's Pods, provided that convene is allowed to mark them as not
     /// ready.
     async fn read_pods(&self) -> Result<(), Error> {
-        let (kube, _) = self.context.stateful_set_api()?;
+        let (kube, _) = self.context.kube_and_stateful_set_name()?;
         let is_enabled = self.state().failover.is_enabled();
         if is_enabled
             || kube

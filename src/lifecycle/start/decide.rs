@@ -87,7 +87,7 @@ pub struct StartFacts<'a> {
     pub forces_bootstrap: bool,
     pub volume: VolumeRecord,
     /// The node ID stored with the data, if the user has configured a different one.
-    pub overridden_volume_id: Option<String>,
+    pub overridden_node_id: Option<String>,
     /// The parse error, if the state file is damaged.
     pub state_file_error: Option<String>,
     /// A peer that is still on its original PVC while this volume is on a new one, which means that

@@ -18,7 +18,7 @@ pub(super) fn explain(blocker: Failure, config: &Config, facts: &StartFacts<'_>)
 
 /// Warns if the configured node ID differs from the one stored with the data.
 pub(super) fn warn_if_node_id_changed(facts: &StartFacts<'_>) {
-    if let Some(old_id) = &facts.overridden_volume_id {
+    if let Some(old_id) = &facts.overridden_node_id {
         warn!(
             reason = %Reason::NodeIdChanged, old_id,
             "-node-id or node_id makes this a new server. If all servers change their IDs at \
@@ -30,7 +30,7 @@ pub(super) fn warn_if_node_id_changed(facts: &StartFacts<'_>) {
 /// Detects a server that would start if it used the node ID stored on its volume.
 fn diagnose_changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
     let mut facts_with_stored_id = facts.clone();
-    facts_with_stored_id.volume.node_id = Some(facts.overridden_volume_id.clone()?);
+    facts_with_stored_id.volume.node_id = Some(facts.overridden_node_id.clone()?);
     let message = "waiting for a leader, because -node-id or node_id does not match the data on \
                    this volume. That data is untouched. Remove the setting and delete this Pod to \
                    start the server with its data";

@@ -65,7 +65,7 @@ pub(super) async fn observe<'a>(
         user_expect: config.expect,
         adopt_volume: config.adopt_volume,
         forces_bootstrap: config.forces_bootstrap(),
-        overridden_volume_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
+        overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         volume,
         state_file_error,
         peer_on_old_claim,

@@ -33,8 +33,10 @@ impl Marker {
         if let Ok(None) = context.try_pvc().await {
             return Ok(None);
         }
-        let (kube, stateful_set) = context.stateful_set_api()?;
-        let config_map = kube.get::<ConfigMap>(&marker_name(stateful_set)).await?;
+        let (kube, stateful_set_name) = context.kube_and_stateful_set_name()?;
+        let config_map = kube
+            .get::<ConfigMap>(&marker_name(stateful_set_name))
+            .await?;
         Ok(Some(config_map.map(Self::from).unwrap_or_default()))
     }
 
@@ -43,7 +45,7 @@ impl Marker {
         &self,
         context: &Context,
     ) -> Result<bool, Error> {
-        let (kube, stateful_set) = context.stateful_set_api()?;
+        let (kube, stateful_set_name) = context.kube_and_stateful_set_name()?;
         let mut object = (*self.object).clone();
         let data = object.data.get_or_insert_default();
         formats::write_marker(data);
@@ -57,7 +59,7 @@ impl Marker {
         ] {
             data.insert(key.to_owned(), value);
         }
-        object.metadata.name = Some(marker_name(stateful_set));
+        object.metadata.name = Some(marker_name(stateful_set_name));
         object.metadata.namespace = Some(kube.namespace.clone());
         object.metadata.owner_references = Some(self.owners.clone());
         kube.write(&object).await

@@ -162,7 +162,7 @@ impl StartScenario {
             adopt_volume: self.adopt_volume,
             forces_bootstrap: self.forces_bootstrap,
             state_file_error: self.state_file_error.map(str::to_owned),
-            overridden_volume_id: None,
+            overridden_node_id: None,
             deleted_claims: self.deleted_claims,
             volume: VolumeRecord {
                 has_data: self.has_data,
