@@ -64,10 +64,18 @@ fn gone(number: u8) -> Peer {
     peer(number, PeerStatus::NotRunning("has no Pod".to_owned()))
 }
 
-/// A readable cluster marker. `formed` is whether it records that a cluster has formed.
-fn marker(formed: bool) -> MarkerStatus {
+/// A cluster marker that records that a cluster has formed.
+fn formed_marker() -> MarkerStatus {
     MarkerStatus::Present(Marker {
-        formed,
+        formed: true,
+        ..Marker::default()
+    })
+}
+
+/// A cluster marker from before any cluster has formed.
+fn unformed_marker() -> MarkerStatus {
+    MarkerStatus::Present(Marker {
+        formed: false,
         ..Marker::default()
     })
 }
@@ -114,7 +122,7 @@ impl Default for StartScenario {
             forces_bootstrap: false,
             state_file_error: None,
             deleted_claims: BTreeSet::new(),
-            marker: marker(false),
+            marker: unformed_marker(),
             expect: Expect::Servers(3),
             user_expect: None,
             peers: vec![gone(0), gone(1)],
@@ -251,7 +259,7 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
         vec![in_cluster(0, None, &[0, 1, 2])],
     ] {
         let scenario = StartScenario {
-            marker: marker(true),
+            marker: formed_marker(),
             peers,
             ..StartScenario::default()
         };
@@ -260,7 +268,7 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
     let with_stale_data = |peers| StartScenario {
         has_data: true,
         peer_on_old_claim: Some("consul-server-0"),
-        marker: marker(true),
+        marker: formed_marker(),
         peers,
         ..StartScenario::default()
     };
@@ -327,8 +335,8 @@ fn another_servers_volume_is_refused_or_archived() {
 }
 
 #[test]
-fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
-    let adopted = |has_peers_json| StartScenario {
+fn an_adopted_copy_starts_only_with_peers_json() {
+    let adopted_with_peers_json = |has_peers_json| StartScenario {
         state: Some(PersistedState {
             adopted: true,
             ..state()
@@ -337,8 +345,8 @@ fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
         has_peers_json,
         ..StartScenario::default()
     };
-    adopted(true).starts(Rule::OtherVolume, None);
-    adopted(false).refuses(Reason::VolumeOfAnotherServer);
+    adopted_with_peers_json(true).starts(Rule::OtherVolume, None);
+    adopted_with_peers_json(false).refuses(Reason::VolumeOfAnotherServer);
 }
 
 #[test]
@@ -474,7 +482,7 @@ fn a_server_with_data_starts_whatever_else_fails() {
     }
     StartScenario {
         state: None,
-        marker: marker(true),
+        marker: formed_marker(),
         ..with_data()
     }
     .starts(Rule::Data, None);
@@ -496,13 +504,13 @@ fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
     // Consul ran without convene, so there is no state file.
     restarting_with(None).starts(Rule::Data, Some(3));
     StartScenario {
-        marker: marker(true),
+        marker: formed_marker(),
         ..restarting_with(Some(never_formed()))
     }
     .starts(Rule::Data, None);
     StartScenario {
         expect: Expect::Servers(5),
-        marker: marker(false),
+        marker: unformed_marker(),
         ..restarting_with(Some(never_formed()))
     }
     .starts(Rule::Data, Some(5));
@@ -512,7 +520,7 @@ fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
 fn empty_server_joins_once_no_majority_can_request_its_vote() {
     let join = |peers: Vec<Peer>| StartScenario {
         peers,
-        marker: marker(true),
+        marker: formed_marker(),
         ..StartScenario::default()
     };
     join(two_peers_listing(&[0, 1])).starts(Rule::Join, None);
@@ -565,7 +573,7 @@ fn removal_by_a_majority_of_the_voters_allows_the_join() {
             }
         }
         StartScenario {
-            marker: marker(true),
+            marker: formed_marker(),
             peers: [peers, others].concat(),
             ..StartScenario::default()
         }
@@ -583,7 +591,7 @@ fn removal_by_a_majority_of_the_voters_allows_the_join() {
 #[test]
 fn peer_unaware_of_a_recovery_blocks_the_join() {
     let with_peers = |peers: &[u8]| StartScenario {
-        marker: marker(true),
+        marker: formed_marker(),
         peers: vec![in_cluster(0, Some(0), &[0]), in_cluster(1, None, peers)],
         ..StartScenario::default()
     };
@@ -611,7 +619,7 @@ fn leader_must_respond_at_its_own_address() {
 #[test]
 fn an_empty_server_waits_while_a_cluster_may_exist() {
     StartScenario {
-        marker: marker(true),
+        marker: formed_marker(),
         ..StartScenario::default()
     }
     .waits(Reason::ClusterMarkerExists);
@@ -886,7 +894,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
     }
     // Not even the operator can force the start.
     let waiting_scenario = StartScenario {
-        marker: marker(true),
+        marker: formed_marker(),
         ..with_bootstrap_flag()
     };
     assert_eq!(
@@ -1036,7 +1044,7 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
                 in_cluster: true,
                 ..PersistedState::default()
             }),
-            marker: marker(true),
+            marker: formed_marker(),
             peers: Vec::new(),
             ..StartScenario::default()
         };

@@ -22,7 +22,7 @@ fn with_view(mut peer: Peer, change: impl FnOnce(&mut PeerView)) -> Peer {
 }
 
 /// A server that reports the names of its Raft peers.
-fn with_names(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
+fn peer_with_names(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     with_view(in_cluster(number, leader, listed), |view| {
         for (server, number) in view.servers.iter_mut().flatten().zip(listed) {
             server.node = format!("consul-server-{}", number % ADDRESS_OFFSET);
@@ -31,13 +31,13 @@ fn with_names(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
 }
 
 /// A server with ACLs, which reports only addresses.
-fn with_acls(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
+fn peer_with_acls(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     with_view(in_cluster(number, leader, listed), |view| {
         view.servers = None;
     })
 }
 
-/// An empty server whose greeting at this address includes its name.
+/// The empty server `consul-server-{number}`, which reports that name from 10.0.0.`address`.
 fn empty(number: u8, address: u8) -> Peer {
     Peer {
         node_name: Some(format!("consul-server-{number}")),
@@ -48,14 +48,14 @@ fn empty(number: u8, address: u8) -> Peer {
 #[test]
 fn waiting_long_enough_never_lets_an_empty_server_vote() {
     for listed in [&[0, 1, 2], &[0, 1, 2 + ADDRESS_OFFSET]] {
-        with_peers(vec![with_names(0, None, listed), gone(1)]).waits(Reason::NoLeader);
-        let with_leader = [0, 1].map(|number| with_names(number, Some(0), listed));
+        with_peers(vec![peer_with_names(0, None, listed), gone(1)]).waits(Reason::NoLeader);
+        let with_leader = [0, 1].map(|number| peer_with_names(number, Some(0), listed));
         with_peers(with_leader.to_vec()).waits(Reason::PredecessorListed);
     }
 }
 
 #[test]
-fn a_node_id_that_stays_on_the_volume_must_be_removed_first() {
+fn join_waits_while_the_stored_node_id_is_still_a_raft_peer() {
     let with_stored_id = |node_id| StartScenario {
         node_id: Some(node_id),
         ..with_peers(two_peers_listing(&[0, 1, 2 + ADDRESS_OFFSET]))
@@ -66,14 +66,14 @@ fn a_node_id_that_stays_on_the_volume_must_be_removed_first() {
 
 #[test]
 fn with_acls_a_server_at_a_new_address_joins_despite_a_dead_peer() {
-    let with_leader = |listed| [0, 1].map(|number| with_acls(number, Some(0), listed));
+    let with_leader = |listed| [0, 1].map(|number| peer_with_acls(number, Some(0), listed));
     with_peers(with_leader(&[0, 1, 2 + ADDRESS_OFFSET]).to_vec()).starts(Rule::Join, None);
     with_peers(with_leader(&[0, 1, 2]).to_vec()).waits(Reason::PredecessorListed);
 }
 
 #[test]
 fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
-    let with_server_1 = |status| with_peers(vec![with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
+    let with_server_1 = |status| with_peers(vec![peer_with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
     with_server_1(PeerStatus::Empty).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Uninitialized).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Starting).waits(Reason::NoLeader);
@@ -81,7 +81,7 @@ fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
     // Two of three servers have data, so they elect a leader without this server.
     with_server_1(in_cluster(1, None, &[0, 1, 2]).status).waits(Reason::NoLeader);
     StartScenario {
-        marker: marker(true),
+        marker: formed_marker(),
         ..with_server_1(PeerStatus::Empty)
     }
     .waits(Reason::NoLeader);
@@ -90,9 +90,9 @@ fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
 #[test]
 fn at_new_addresses_the_voters_are_found_by_their_names() {
     let listed = [0, 1 + ADDRESS_OFFSET, 2 + ADDRESS_OFFSET];
-    let survivor = || with_names(0, None, &listed);
+    let survivor = || peer_with_names(0, None, &listed);
     with_peers(vec![survivor(), empty(1, 1)]).starts(Rule::Vote, None);
-    with_peers(vec![with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
+    with_peers(vec![peer_with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
     // Older versions of convene send no name in the greeting.
     with_peers(vec![survivor(), peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
     // A new server has reused the address of an absent voter.
@@ -102,7 +102,7 @@ fn at_new_addresses_the_voters_are_found_by_their_names() {
 #[test]
 fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
     let with_old_names = |listed| {
-        with_view(with_names(0, None, listed), |view| {
+        with_view(peer_with_names(0, None, listed), |view| {
             for server in view.servers.iter_mut().flatten() {
                 server.node += "-old";
             }
@@ -120,8 +120,8 @@ fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
         empty(1, 1),
     ])
     .waits(Reason::NoLeader);
-    // The named server is at another address, so the one at its old address is a different server.
-    let moved = vec![with_names(0, None, &[0, 1, 2]), empty(3, 1), gone(4)];
+    // Server 1 has moved to 10.0.0.4, so the empty server at its old address is not that voter.
+    let moved = vec![peer_with_names(0, None, &[0, 1, 2]), empty(3, 1), gone(4)];
     let mut moved = outside_stateful_set(moved);
     moved.peers[2].node_name = Some("consul-server-1".to_owned());
     moved.waits(Reason::NoLeader);
@@ -130,7 +130,7 @@ fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
 #[test]
 fn only_a_server_that_votes_inherits_a_node_id() {
     let discovery = Discovery {
-        peers: vec![with_names(0, None, &[0, 1, 2])],
+        peers: vec![peer_with_names(0, None, &[0, 1, 2])],
         ..Discovery::default()
     };
     for (rule, expected) in [(Rule::Vote, Some("id-2")), (Rule::Join, None)] {
@@ -144,8 +144,8 @@ fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
     let listed = [0, 1, 2, 3, 4];
     let with_server_1_view = |change: fn(&mut PeerView)| {
         with_peers(vec![
-            with_names(0, None, &listed),
-            with_view(with_names(1, None, &listed), change),
+            peer_with_names(0, None, &listed),
+            with_view(peer_with_names(1, None, &listed), change),
             empty(3, 3),
             empty(4, 4),
         ])
@@ -159,15 +159,15 @@ fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
 #[test]
 fn removed_server_is_ignored_if_aware_of_its_removal() {
     let with_former_voter_listing = |listed| {
-        let former_voter = with_view(with_names(1, None, listed), |view| {
+        let former_voter = with_view(peer_with_names(1, None, listed), |view| {
             view.last_log = Some((1, 5))
         });
-        with_peers(vec![with_names(0, None, &[0, 2]), former_voter])
+        with_peers(vec![peer_with_names(0, None, &[0, 2]), former_voter])
     };
     with_former_voter_listing(&[0, 2]).starts(Rule::Vote, None);
     with_former_voter_listing(&[0, 1, 2]).waits(Reason::NoLeader);
     // This server was the only voter.
-    with_peers(vec![with_names(0, None, &[2]), with_names(1, None, &[2])]).waits(Reason::NoLeader);
+    with_peers(vec![peer_with_names(0, None, &[2]), peer_with_names(1, None, &[2])]).waits(Reason::NoLeader);
 }
 
 #[test]
