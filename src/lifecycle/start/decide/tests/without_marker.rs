@@ -73,7 +73,8 @@ fn with_acls_a_server_at_a_new_address_joins_despite_a_dead_peer() {
 
 #[test]
 fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
-    let with_server_1 = |status| with_peers(vec![peer_with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
+    let with_server_1 =
+        |status| with_peers(vec![peer_with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
     with_server_1(PeerStatus::Empty).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Uninitialized).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Starting).waits(Reason::NoLeader);
@@ -167,7 +168,11 @@ fn removed_server_is_ignored_if_aware_of_its_removal() {
     with_former_voter_listing(&[0, 2]).starts(Rule::Vote, None);
     with_former_voter_listing(&[0, 1, 2]).waits(Reason::NoLeader);
     // This server was the only voter.
-    with_peers(vec![peer_with_names(0, None, &[2]), peer_with_names(1, None, &[2])]).waits(Reason::NoLeader);
+    with_peers(vec![
+        peer_with_names(0, None, &[2]),
+        peer_with_names(1, None, &[2]),
+    ])
+    .waits(Reason::NoLeader);
 }
 
 #[test]
