@@ -57,7 +57,7 @@ fn add_services_and_role(servers: &TestNamespace) {
 /// Asserts that no write is lost and that there are always at least two voters.
 fn update_by_partition(servers: &TestNamespace, image: &str, update: &str) -> Vec<ListedVoter> {
     let mut voters = Vec::new();
-    let writes = servers.under_writes(|| {
+    let writes = servers.under_write_load(|| {
         for number in (0..3).rev() {
             apply_release(servers, image, update, number);
             servers.wait_for("the updated server", || {

@@ -53,7 +53,7 @@ fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
     let after = ids(&servers.wait_for_cluster(3));
     assert_eq!(after[1..], before[1..]);
 
-    let writes = servers.under_writes(|| scale_to_one_and_back(servers, &after));
+    let writes = servers.under_write_load(|| scale_to_one_and_back(servers, &after));
     writes.assert_none_lost();
 }
 
@@ -81,7 +81,7 @@ fn survives_with_full_protection(servers: &TestNamespace, voters: &[ListedVoter]
     assert_eq!(writes.fewest_voters(), 3);
     assert_eq!(after, voters);
 
-    let writes = servers.under_writes(|| {
+    let writes = servers.under_write_load(|| {
         servers.kubectl("delete persistentvolumeclaim data-consul-1 --wait=false");
         servers.kubectl("delete pod consul-1");
         let (before, after) = (ids(voters), ids(&servers.wait_for_cluster(3)));

@@ -60,7 +60,7 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
             (&new.name, &new.id, address(service))
         );
     }
-    let writes = servers.under_writes(|| {
+    let writes = servers.under_write_load(|| {
         servers.kubectl("rollout restart statefulset/consul");
         servers.rolled_out("statefulset/consul");
         assert_eq!(servers.wait_for_cluster(3), after);
@@ -86,7 +86,7 @@ fn convene_can_be_removed_from_a_custom_statefulset() {
     servers.wait_for_cluster(3);
     let state = servers.store_whole_state(Acls::Off);
     servers.take_raft_snapshots();
-    let writes = servers.under_writes(|| {
+    let writes = servers.under_write_load(|| {
         servers
             .run_commands("migrate.md", "Remove convene")
             .unwrap();

@@ -87,7 +87,7 @@ impl Lifecycle {
         if allowed == Disruption::DataLoss {
             return step();
         }
-        let writes = self.servers.under_writes(step);
+        let writes = self.servers.under_write_load(step);
         writes.assert_none_lost();
         assert!(allowed == Disruption::LongPause || writes.longest_pause() < MAX_PAUSE);
     }

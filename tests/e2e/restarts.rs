@@ -56,7 +56,7 @@ fn cluster_survives_every_kind_of_shutdown() {
 fn changing_replicas_scales_the_cluster() {
     // Five servers run on three nodes here, so they need the component `one-node`.
     let (servers, three) = TestNamespace::formed_with(&["one-node"]);
-    let writes = servers.under_writes(|| {
+    let writes = servers.under_write_load(|| {
         for count in [5, 3, 1, 3] {
             servers.scale(count);
             let voters = servers.wait_for_cluster(count);

@@ -81,7 +81,7 @@ fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
         )
     };
     let before = contents();
-    let writes = servers.under_writes(|| {
+    let writes = servers.under_write_load(|| {
         servers.sh(&format!(
             "rm -r earlier/deploy/components/secure
             cp -R '{root}/deploy/components/secure' earlier/deploy/components

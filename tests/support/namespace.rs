@@ -44,7 +44,7 @@ pub struct TestNamespace {
     pub name: String,
     /// The label selector for the server Pods.
     pub selector: String,
-    /// The interval between the writes of [`Self::under_writes`].
+    /// The interval between the writes of [`Self::under_write_load`].
     pub write_interval: Duration,
     /// The polling interval, which is also the resolution of all measured times.
     pub poll_interval: Duration,

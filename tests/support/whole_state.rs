@@ -39,7 +39,8 @@ impl WholeState {
     }
 
     /// Also stores the largest KV value that Consul accepts, which becomes a chunked log entry.
-    /// After that, `peers.json` can recover only a server that has applied the entry.
+    /// Consul crashes if a `peers.json` recovery replays such an entry, so a server can then be
+    /// recovered only if it has applied the entry and can take a snapshot that covers it.
     pub fn with_large_value(self, agent: &AgentApi) -> Self {
         // The JSON quotes add two bytes.
         let value = json!("x".repeat((512 << 10) - 2));

@@ -149,9 +149,10 @@ impl AgentCommand {
         ignored
     }
 
-    /// Whether the user's programs may inherit the command's environment: a wrapper, a watch, a
-    /// script check, or `consul exec`. The entrypoint of Consul's image does not count as a
-    /// wrapper. Assumed to be true if part of the config could not be read.
+    /// Whether the command may run programs other than Consul, which would inherit its environment:
+    /// a wrapper, a watch handler, a script check, or a `consul exec` command. The entrypoint of
+    /// Consul's image does not count as a wrapper. Assumed to be true if part of the config could
+    /// not be read.
     pub fn runs_other_programs(&self) -> bool {
         let is_on = |key| self.config.boolean(key) == Some(true);
         !self.read_errors.is_empty()

@@ -25,7 +25,7 @@ fn migration_from_bitnami_keeps_all_data() {
     life.state = life.servers.store_whole_state(Acls::Off);
 
     eprintln!("step: new servers join");
-    let writes = life.servers.under_writes(|| {
+    let writes = life.servers.under_write_load(|| {
         life.servers.sh(&commands("gossip-key"));
         let with_key = "helm install --set extraConfig.encrypt_verify_outgoing=true";
         life.servers

@@ -178,7 +178,7 @@ impl TestNamespace {
 
     /// Runs `disturb` under write load, then checks every server for the acknowledged writes.
     #[track_caller]
-    pub fn under_writes(&self, disturb: impl FnOnce()) -> Writes {
+    pub fn under_write_load(&self, disturb: impl FnOnce()) -> Writes {
         // List the Pods on another thread, so that a slow API server does not look like a slow
         // Consul.
         let agents = Mutex::new(self.agents());
@@ -195,12 +195,12 @@ impl TestNamespace {
         writes
     }
 
-    /// Like [`Self::under_writes`], but keeps writing until `count` servers have formed a cluster
-    /// again. Returns the writes, and the voters of that cluster.
+    /// Like [`Self::under_write_load`], but keeps writing until `count` servers have formed a
+    /// cluster again. Returns the writes, and the voters of that cluster.
     #[track_caller]
     pub fn disturb(&self, count: usize, disturb: impl FnOnce()) -> (Writes, Vec<ListedVoter>) {
         let mut voters = Vec::new();
-        let writes = self.under_writes(|| {
+        let writes = self.under_write_load(|| {
             disturb();
             voters = self.wait_for_cluster(count);
         });

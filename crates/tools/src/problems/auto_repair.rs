@@ -54,7 +54,7 @@ pub(super) mod tests {
 
     fn annotate(view: &mut ClusterState, number: usize, value: &str) {
         let annotations = json!({"convene.dev/auto-repair": value});
-        pod(
+        patch_pod(
             view,
             number,
             json!({"metadata": {"annotations": annotations}}),

@@ -109,7 +109,7 @@ pub fn healthy_cluster(
                 "podIPs": [{"ip": address(number).ip()}],
             },
         });
-        pod(&mut view, number, change);
+        patch_pod(&mut view, number, change);
     }
     let objects = &mut view.objects;
     objects.headless = service(objects.stateful_set.service_name.as_ref().unwrap());
@@ -174,7 +174,7 @@ pub fn runtime_config(view: &mut ClusterState, number: usize) -> &mut RuntimeCon
 }
 
 /// Applies a merge patch to a server's Pod.
-pub fn pod(view: &mut ClusterState, number: usize, change: Value) {
+pub fn patch_pod(view: &mut ClusterState, number: usize, change: Value) {
     change_pod(&mut view.servers[number], &change);
 }
 
@@ -183,7 +183,7 @@ pub fn change_pod(server: &mut Server, change: &Value) {
     collect::pod::read(server, "consul", None, NOW.parse().unwrap());
 }
 
-pub fn service(service: &mut Known<Option<Service>>, change: Value) {
+pub fn patch_service(service: &mut Known<Option<Service>>, change: Value) {
     merge(known(service).as_mut().unwrap(), &change);
 }
 
@@ -226,7 +226,7 @@ pub fn set_variable(view: &mut ClusterState, name: &str, value: &str) {
 pub fn add_claim(view: &mut ClusterState, mut metadata: Value) {
     let name = format!("data-{}", view.servers[0].name);
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
-    pod(view, 0, json!({"spec": {"volumes": [volume]}}));
+    patch_pod(view, 0, json!({"spec": {"volumes": [volume]}}));
     metadata["name"] = json!(name);
     let claim = json!({"metadata": metadata, "spec": {"volumeName": "pv-0"}});
     known(&mut view.objects.claims).push(typed(claim));
@@ -252,7 +252,7 @@ pub fn crash(view: &mut ClusterState, message: &str) {
 /// Makes server 1 unschedulable.
 pub fn make_unschedulable(view: &mut ClusterState, message: &str) {
     let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
-    pod(view, 1, json!({"status": {"conditions": [condition]}}));
+    patch_pod(view, 1, json!({"status": {"conditions": [condition]}}));
 }
 
 /// Adds deploy/components/secure, which creates the Secrets and tokens.
@@ -267,7 +267,7 @@ pub fn add_secure_component(view: &mut ClusterState) {
 /// Sets the CPU limit of server 1.
 pub fn set_cpu_limit(view: &mut ClusterState, limit: &str) {
     let container = json!({"name": "consul", "resources": {"limits": {"cpu": limit}}});
-    pod(view, 1, json!({"spec": {"containers": [container]}}));
+    patch_pod(view, 1, json!({"spec": {"containers": [container]}}));
 }
 
 /// Makes server 1 log a line repeatedly, for over a minute and until now.
@@ -293,7 +293,7 @@ pub fn enable_autopilot_cleanup(view: &mut ClusterState, convene_can_remove_peer
 /// Sets the current and last state of server 1's container.
 pub fn set_container_state(view: &mut ClusterState, state: Value, last_state: Value) {
     let status = json!({"name": "consul", "state": state, "lastState": last_state});
-    pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
+    patch_pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
 }
 
 pub fn set_liveness_command(view: &mut ClusterState, command: &[&str]) {
@@ -357,7 +357,7 @@ pub fn replace_pod(
         "metadata": {"creationTimestamp": created},
         "status": {"phase": "Pending", "conditions": [ready], "containerStatuses": [container]},
     });
-    pod(view, number, change);
+    patch_pod(view, number, change);
     let mut event = warning(message);
     event.reason = Some("Failed".to_owned());
     let server = &mut view.servers[number];

@@ -134,7 +134,7 @@ pub(super) mod tests {
         add_secure_component(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
         for (ordinal, keys) in keyrings.into_iter().enumerate() {
-            pod(&mut view, ordinal, volumes.clone());
+            patch_pod(&mut view, ordinal, volumes.clone());
             view.servers[ordinal].settings.gossip_key = Some(KeyId::of("new"));
             disk(&mut view, ordinal).keyring = keys.iter().map(|key| KeyId::of(key)).collect();
         }
@@ -150,7 +150,7 @@ pub(super) mod tests {
         }
         assert_eq!(reasons(&view), ["SecretUnusable"]);
         // The rollout that adds the Secret has not reached this server.
-        pod(&mut view, 0, json!({"spec": {"volumes": []}}));
+        patch_pod(&mut view, 0, json!({"spec": {"volumes": []}}));
         assert_eq!(reasons(&view), [""; 0]);
     }
 

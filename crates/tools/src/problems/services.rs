@@ -297,7 +297,7 @@ pub(super) mod tests {
         (
             "ServerService",
             |view| {
-                service(
+                patch_service(
                     &mut view.servers[1].service,
                     json!({"spec": {"selector": {"app": "other"}}}),
                 )
@@ -305,7 +305,7 @@ pub(super) mod tests {
             // The server is stopping, and has removed itself from its Service.
             |view| {
                 let labels = json!({"convene.dev/reachable": "false"});
-                pod(
+                patch_pod(
                     view,
                     1,
                     json!({"metadata": {"deletionTimestamp": JUST_NOW, "labels": labels}}),
@@ -316,7 +316,7 @@ pub(super) mod tests {
             "ServerService",
             |view| {
                 let selector = json!({"statefulset.kubernetes.io/pod-name": "server-1"});
-                service(
+                patch_service(
                     &mut view.servers[1].service,
                     json!({ "spec": { "selector": selector } }),
                 );
@@ -326,7 +326,7 @@ pub(super) mod tests {
         (
             "HeadlessService",
             |view| {
-                service(
+                patch_service(
                     &mut view.objects.headless,
                     json!({"spec": {"publishNotReadyAddresses": false}}),
                 )
@@ -366,7 +366,7 @@ pub(super) mod tests {
     /// Gives the Service of server 1 this address.
     fn set_service_ip(view: &mut ClusterState, address: &str) {
         let spec = json!({"clusterIP": address, "clusterIPs": [address]});
-        service(&mut view.servers[1].service, json!({ "spec": spec }));
+        patch_service(&mut view.servers[1].service, json!({ "spec": spec }));
     }
 
     fn pre_stop(view: &mut ClusterState, command: &str) {

@@ -131,11 +131,11 @@ fn secondary_symptoms_are_not_reported() {
 
     // On three nodes, two of four servers always share a node.
     let mut view = deploy_server(4);
-    pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
+    patch_pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
     assert_eq!(reasons(&view), ["EvenServers"]);
     let fix = |view: &ClusterState| findings(view).pop().unwrap().1.fix;
     assert!(fix(&view).ends_with("--replicas=5"));
-    pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
+    patch_pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
     assert!(fix(&view).ends_with("--replicas=3"));
     // The fix must make Kubernetes retain the PVC of the server that it removes.
     set_pvc_retention(&mut view, "Delete");

@@ -12,8 +12,9 @@ use std::net::IpAddr;
 pub enum Consent {
     /// Allows losing writes that only some of the servers have stored.
     LoseWrites,
-    /// Allows discarding one side of a split cluster if it has less data than the side that is
-    /// kept: fewer KV entries, services, tokens or other objects, and no more of any kind.
+    /// Allows discarding one side of a split cluster if it is smaller. It must have fewer objects
+    /// of at least one kind (such as KV entries, services or tokens) than the side that is kept,
+    /// and must not exceed that side in any other kind.
     LoseSmallerCluster,
     /// Allows creating a new management token by resetting the ACL bootstrap.
     ResetAcl,
@@ -338,8 +339,8 @@ impl Loss {
                 Self::Writes(servers.clone()).text()
             ),
             Self::DroppedAtStart => "nothing that this server currently serves. But if Consul \
-                                     dropped intentions at the server's last start, they then \
-                                     remain only in the copy that the rescue saves first: \
+                                     dropped intentions at the server's last start, only the \
+                                     copy that the rescue saves first will still contain them: \
                                      docs/runbook.md#intentions-are-missing-after-a-recovery"
                 .to_owned(),
             Self::MinorityEntries(writes) => format!("{writes}. The data is saved first"),

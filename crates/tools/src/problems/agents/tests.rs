@@ -160,7 +160,7 @@ fn never_bootstrapped(view: &mut ClusterState, expect: u32) {
 
 /// Makes a server's Pod pending.
 fn make_pending(view: &mut ClusterState, number: usize) {
-    pod(view, number, json!({"status": {"phase": "Pending"}}));
+    patch_pod(view, number, json!({"status": {"phase": "Pending"}}));
     view.servers[number].agent = Known::default();
 }
 

@@ -53,7 +53,7 @@ pub const CASES: &[CheckCase] = &[
         |view| {
             make_unschedulable(view, "pod has unbound immediate PersistentVolumeClaims");
             let created = json!({"creationTimestamp": JUST_NOW});
-            pod(view, 1, json!({ "metadata": created }));
+            patch_pod(view, 1, json!({ "metadata": created }));
         },
     ),
     (
@@ -86,11 +86,11 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "SameNode",
-        |view| pod(view, 1, json!({"spec": {"nodeName": "node0"}})),
+        |view| patch_pod(view, 1, json!({"spec": {"nodeName": "node0"}})),
         |view| {
             *view = deploy_server(5);
-            pod(view, 3, json!({"spec": {"nodeName": "node3"}}));
-            pod(view, 4, json!({"spec": {"nodeName": "node3"}}));
+            patch_pod(view, 3, json!({"spec": {"nodeName": "node3"}}));
+            patch_pod(view, 4, json!({"spec": {"nodeName": "node3"}}));
         },
     ),
     ("PodNotRunning", |view| volume_on(view, "node1"), |_| ()),
@@ -101,14 +101,14 @@ pub const FIXES: &[FixCase] = &[
         |view| {
             allow_shared_nodes(view);
             // The leader is consul-server-0.
-            pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
+            patch_pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
         },
         "delete pod consul-server-1",
     ),
     (
         |view| {
             view.objects.pod_spec.affinity = None;
-            pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
+            patch_pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
         },
         // The manifest has a rule for zones, but none for nodes.
         "preferredDuringSchedulingIgnoredDuringExecution",
@@ -198,11 +198,11 @@ fn container_waits(view: &mut ClusterState, reason: &str) {
 }
 
 fn terminate(view: &mut ClusterState, time: &str) {
-    pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
+    patch_pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
 }
 
 fn set_container_name(view: &mut ClusterState, name: &str) {
-    pod(view, 0, json!({"spec": {"containers": [{"name": name}]}}));
+    patch_pod(view, 0, json!({"spec": {"containers": [{"name": name}]}}));
 }
 
 /// Records a `ConfigurationUnclear` Event for server 1.
@@ -305,7 +305,7 @@ fn pod_marked_by_fast_failover_is_still_running() {
             {"type": "Ready", "status": "False", "reason": reason},
             {"type": "ContainersReady", "status": "True"},
         ]);
-        pod(&mut view, 1, json!({"status": {"conditions": conditions}}));
+        patch_pod(&mut view, 1, json!({"status": {"conditions": conditions}}));
         let is_running = view.servers[1].state == PodState::Running;
         assert_eq!(is_running, expect_running);
     }
@@ -318,7 +318,7 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
         allow_shared_nodes_by_spread_constraint(&mut view);
         let message = "3 node(s) didn't match pod anti-affinity rules";
         let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
-        pod(
+        patch_pod(
             &mut view,
             unscheduled_ordinal,
             json!({"spec": {"nodeName": null}, "status": {"conditions": [condition]}}),
@@ -342,7 +342,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
         init("convene", json!("b")),
         init("later", Value::Null),
     ];
-    pod(
+    patch_pod(
         &mut view,
         1,
         json!({"status": {"conditions": conditions, "initContainerStatuses": inits}}),
@@ -413,7 +413,7 @@ fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
         replace_pod(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", "");
         let init = json!({"name": "a", "restartCount": restarts, "state": {"running": {}}});
         let change = json!({"status": {"initContainerStatuses": [init]}});
-        pod(&mut view, 1, change);
+        patch_pod(&mut view, 1, change);
         view.servers[1].init = Some(InitContainer {
             runs_convene,
             ..Default::default()

@@ -26,7 +26,7 @@ fn new_cluster(mut view: ClusterState, created: &str) -> ClusterState {
     let not_ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     for number in 0..view.servers.len() {
         let change = json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [not_ready]}});
-        pod(&mut view, number, change);
+        patch_pod(&mut view, number, change);
         *agent(&mut view, number) = AgentState {
             commits: Some(false),
             ..AgentState::default()
