@@ -197,8 +197,8 @@ reasons! {
     /// does not change an agent's key. If only one of the two agents has a key, see [a gossip key
     /// on some servers](../runbook.md#a-gossip-key-on-some-servers).
     GossipKeyDiffers => TryAgain,
-    /// The agent accepts connections, but does not respond. To do: Nothing: the liveness probe
-    /// restarts it.
+    /// The agent accepts connections, but does not respond. To do: If the container has a liveness
+    /// probe, as in the Helm chart, Kubernetes restarts it. Otherwise delete the Pod.
     AgentHangs => Negative,
     /// The agent is unreachable. To do: Read the agent's log. If Consul's API uses another port or
     /// TLS, set `CONSUL_HTTP_ADDR`. If it requires a client certificate, set `CONSUL_CLIENT_CERT`
