@@ -9,7 +9,7 @@ use crate::lifecycle::monitor::auto_repair::AutoRepair;
 use crate::lifecycle::monitor::observer::AgentObserver;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::run::probes::{ProbePort, Probes};
-use crate::lifecycle::run::process::{Launch, SignalReceiver, exec, find};
+use crate::lifecycle::run::process::{Launch, SignalReceiver, check_executable, exec};
 use crate::lifecycle::run::{
     Preparation, prepare_start, run as run_agent, run_unprepared, stand_in,
 };
@@ -36,7 +36,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     let mut signals = SignalReceiver::install()?;
     let command = AgentCommand::read(args.command)?;
-    find(&command.words)?;
+    check_executable(&command.words)?;
     variables::warn_for_own_environment(&command);
     if !command.persists_data || !command.read_errors.is_empty() {
         return run_unchanged(signals, &command, args.exec, args.probe_port).await;

@@ -181,8 +181,8 @@ async fn wait_for_start<'a>(
     }
 }
 
-/// Whether the decision is to remove this server's previous Raft peer, or to join the cluster as an
-/// empty server.
+/// Whether the decision replaces this server's previous Raft peer, either by removing that peer or
+/// by joining the cluster as an empty server.
 fn replaces_predecessor(decision: &Decision) -> bool {
     match decision {
         Decision::RemovePredecessor { .. } => true,
@@ -255,7 +255,8 @@ async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<Mar
     .ok()
 }
 
-/// Cancels a `convene recover` on this volume if this server would lead a second cluster.
+/// Cancels a pending `convene recover` on this volume if applying its `peers.json` would make this
+/// server lead a second cluster.
 fn cancel_obsolete_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
     if facts.volume.has_peers_json
         && let Some(why) = pending_recovery::cancellation_reason(

@@ -111,6 +111,7 @@ struct Shutdown<'a> {
     cause: Cause,
     local: LocalAgent,
     state: PersistedState,
+    /// When the shutdown started. The times in `progress` are relative to this instant.
     started: Instant,
     progress: ShutdownProgress,
     /// The Raft peer with the StatefulSet's lowest ordinal. Looked up only if the StatefulSet is
@@ -318,6 +319,7 @@ impl Shutdown<'_> {
     /// Finishes a shutdown in which the server keeps its vote and is expected to return.
     async fn restart(&mut self) -> Result<Reason, Failure> {
         let lock_finished_at = self.started + self.progress.lock.finished_at().unwrap_or_default();
+        // Report the wait for the other voters only if it took noticeable time.
         if lock_finished_at.elapsed() >= POLL_INTERVAL * 2 {
             self.record_step("voters", &self.voter_summary(), lock_finished_at);
         }
@@ -377,8 +379,8 @@ impl Shutdown<'_> {
             self.steps.push(failure.message);
             failure.reason
         });
-        // With its Pod not being deleted, this may be just an operator running `convene leave`. So
-        // publish no Event if no step ran.
+        // If the Pod is not being deleted, an operator may have run `convene leave` by hand, and
+        // the agent keeps running. In that case, publish no Event unless a step ran.
         let may_keep_running =
             trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
         if may_keep_running && self.steps.is_empty() {

@@ -13,11 +13,11 @@ use tokio::time::{sleep, timeout};
 /// The delay after a failed `accept`, for example for lack of file descriptors.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves one request per connection, and closes the connection after `limit`. `respond` receives
-/// the request path.
+/// Serves one request per connection, and closes the connection after `connection_timeout`.
+/// `respond` receives the request path.
 pub async fn serve<F>(
     listener: TcpListener,
-    limit: Duration,
+    connection_timeout: Duration,
     respond: impl Fn(String) -> F + Clone + Send + 'static,
 ) -> Infallible
 where
@@ -34,6 +34,6 @@ where
         let connection = http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service);
-        tokio::spawn(timeout(limit, connection));
+        tokio::spawn(timeout(connection_timeout, connection));
     }
 }

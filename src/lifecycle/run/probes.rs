@@ -3,7 +3,7 @@
 //! `/ready`, `/live` and `/joined` return what `convene check` prints, without spawning a process
 //! per probe. While startup is blocked, `/ready` and `/joined` return the reason instead.
 //! `/serving` is like `/ready`, but tolerates an election. `/metrics` is for Prometheus, and
-//! `/disk` is for the other servers.
+//! `/disk` reports this server's disk status to the other servers.
 //!
 //! Every probe responds within a second, using the results that are available by then.
 

@@ -33,8 +33,8 @@ const SIGNALS: [Signal; 9] = {
 /// variable stops that second convene from preparing the agent again.
 pub const PREPARED: &str = "PREPARED_BY_CONVENE";
 
-/// The environment variable that marks an agent as using the [stand-in API](super::stand_in), and
-/// therefore as safe from dropping entries at startup.
+/// The environment variable that marks an agent as using the [stand-in API](super::stand_in), which
+/// keeps it from dropping Raft log entries at startup.
 pub const HAS_STAND_IN: &str = "STAND_IN_BY_CONVENE";
 
 /// The `argv[0]` with which convene re-executes itself to become the agent.
@@ -228,12 +228,15 @@ fn spawn_watchdog(agent_pid: u32) -> Option<ChildStdin> {
 
 /// Replaces this process with the command. Returns only on failure.
 pub fn exec(argv: &[OsString], launch: Launch) -> Failure {
-    let variable = (launch == Launch::Prepared).then_some((PREPARED, "true"));
+    let prepared_env = (launch == Launch::Prepared).then_some((PREPARED, "true"));
     convene_report::log::flush();
     match split_program(argv) {
         Ok((program, arguments)) => start_failure(
             program,
-            &Command::new(program).args(arguments).envs(variable).exec(),
+            &Command::new(program)
+                .args(arguments)
+                .envs(prepared_env)
+                .exec(),
         ),
         Err(failure) => failure,
     }
@@ -249,7 +252,7 @@ pub fn become_agent(argv: &[OsString]) -> Failure {
 
 /// Fails if the command cannot be executed. Called before convene writes any files, so that a
 /// mistyped command leaves no files behind.
-pub fn find(argv: &[OsString]) -> Result<(), Failure> {
+pub fn check_executable(argv: &[OsString]) -> Result<(), Failure> {
     let (program, _) = split_program(argv)?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let candidates: Vec<PathBuf> = if program.as_encoded_bytes().contains(&b'/') {

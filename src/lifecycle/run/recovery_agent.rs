@@ -40,10 +40,11 @@ pub async fn complete_recovery(
 ) -> Result<RecoveryOutcome, Failure> {
     let Context { config, data, .. } = context;
     let argv = command.words_with_final_argument(last_flag);
-    let (wrapper, agent) = argv.split_at(command.wrapper_word_count());
-    let recovery = apply_peers_json(wrapper, agent, data, config).await?;
-    // Retry without `env` only if a wrapper may have rejected it. That is not the case for exit
-    // codes from 128 up, which mean death by a signal.
+    let (wrapper, agent_argv) = argv.split_at(command.wrapper_word_count());
+    let recovery = apply_peers_json(wrapper, agent_argv, data, config).await?;
+    // `apply_peers_json` inserts an `env` command after the wrapper. Retry without `env` only if
+    // the wrapper may have rejected it, and so not for exit codes from 128 up, which mean death by
+    // a signal.
     if wrapper.is_empty() || !matches!(recovery, RecoveryOutcome::Failed(..128)) {
         return Ok(recovery);
     }

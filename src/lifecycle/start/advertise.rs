@@ -40,8 +40,8 @@ pub struct Advertised {
 }
 
 /// Determines the address to advertise, and waits until the server can connect to itself there. A
-/// leader needs that, because autopilot connects to every server's advertised address, including
-/// the leader's own.
+/// leader must be able to reach itself, because autopilot connects to every server's advertised
+/// address, including the leader's own.
 pub async fn find(
     config: &Config,
     kube: &KubeApi,

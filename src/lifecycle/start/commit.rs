@@ -16,7 +16,7 @@ use convene_report::{Failure, Reason};
 use tracing::warn;
 
 /// Records a start in the marker and on the volume. Returns a different decision if the start
-/// requires a marker update and a concurrent change to the marker has invalidated it.
+/// requires a marker update and a concurrent change to the marker has invalidated the start.
 pub(super) async fn record_start(
     context: &Context,
     start: StartPlan,
@@ -46,7 +46,7 @@ pub(super) async fn record_start(
             handle_unwritable_volume(context, error)?
         }
         Err(record::Error::Kubernetes(failure))
-            if !(needs_marker(start, facts) && was_marker_read) =>
+            if !(requires_marker_write(start, facts) && was_marker_read) =>
         {
             warn!(
                 reason = %Reason::ClusterMarkerUnreadable,
@@ -67,7 +67,7 @@ async fn try_record_start(
     facts: &StartFacts<'_>,
 ) -> Result<Decision, record::Error> {
     let mut facts = facts.clone();
-    if !needs_marker(start, &facts) {
+    if !requires_marker_write(start, &facts) {
         record_on(context, facts.marker, |ledger| ledger.start(agent_start)).await?;
         return Ok(Decision::Start(start));
     }
@@ -86,9 +86,9 @@ async fn try_record_start(
     }
 }
 
-/// Whether the start is blocked until the marker is written. It is not if the server keeps its
+/// Whether the marker must be written before the agent may start. False if the server keeps its
 /// data, or if the operator forced the start.
-fn needs_marker(start: StartPlan, facts: &StartFacts<'_>) -> bool {
+fn requires_marker_write(start: StartPlan, facts: &StartFacts<'_>) -> bool {
     (start.archive || !facts.volume.has_data) && start.rule != Rule::StartNow
 }
 

@@ -4,8 +4,8 @@
 //! lost its data. The *marker* is the [cluster marker](crate::lifecycle::cluster::marker).
 //!
 //! Raft is safe for any server that still has its log and its votes. Only a server that has lost
-//! them is held back, and only while another server still has its own. [`decide`] evaluates the
-//! rules below in order, and the first match wins. The [`Rule`] is logged.
+//! them is held back, and only while another server still has data. [`decide`] evaluates the rules
+//! below in order, and the first match wins. The [`Rule`] is logged.
 //!
 //! | rule | the server's volume | decision |
 //! |---|---|---|
@@ -265,7 +265,7 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
 
 /// Waits for an unreadable marker, unless it is certain that no cluster exists.
 fn with_unreadable_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
-    if !facts.volume.has_data && all_are_empty(facts) {
+    if !facts.volume.has_data && are_all_servers_empty(facts) {
         return Decision::Start(StartPlan {
             bootstrap_expect: facts
                 .user_expect
@@ -352,9 +352,9 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
 }
 
 /// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
-/// ID. With a new ID, the next leader removes the predecessor from Raft, and may lose quorum as a
-/// result. But if the predecessor's data can still come back, a new ID is required, because nothing
-/// else marks that data as stale.
+/// ID, and with it the predecessor's vote. With a new ID, the next leader removes the predecessor
+/// from Raft, and may lose quorum as a result. But if the predecessor's data can still come back, a
+/// new ID is required, because nothing else marks that data as stale.
 pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
     let discovery = &facts.discovery;
     let can_reuse_node_id = match &facts.marker {
@@ -379,7 +379,7 @@ pub fn inherited_node_id(
 /// Whether at least as many servers as the user's `bootstrap_expect` respond and all are empty, so
 /// that no cluster exists. False until a timeout has passed, because `bootstrap_expect` may predate
 /// a scale-up and volumes may be mounted late.
-fn all_are_empty(facts: &StartFacts<'_>) -> bool {
+fn are_all_servers_empty(facts: &StartFacts<'_>) -> bool {
     facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
         && found_expected_servers(facts)
         && facts
@@ -391,8 +391,8 @@ fn all_are_empty(facts: &StartFacts<'_>) -> bool {
 
 /// Whether discovery found at least as many servers as the user's `bootstrap_expect`.
 fn found_expected_servers(facts: &StartFacts<'_>) -> bool {
-    let count = u32::try_from(1 + facts.discovery.peers.len()).ok();
-    facts.user_expect.is_some() && facts.user_expect <= count
+    let server_count = u32::try_from(1 + facts.discovery.peers.len()).ok();
+    facts.user_expect.is_some() && facts.user_expect <= server_count
 }
 
 /// Whether a state file belongs to another server, that is, to a different namespace, StatefulSet
@@ -411,8 +411,8 @@ pub fn is_another_server(state: &PersistedState, identity: Identity<'_>) -> bool
 /// `OtherVolume`: the volume belongs to another server, or is a copy chosen with `convene recover
 /// --adopt`. Such a copy starts only with that recovery's `peers.json`, without which the agent
 /// would contact the original cluster.
-fn other_volume(facts: &StartFacts<'_>, previous: &PersistedState) -> Decision {
-    if previous.adopted && facts.volume.has_peers_json {
+fn other_volume(facts: &StartFacts<'_>, state: &PersistedState) -> Decision {
+    if state.adopted && facts.volume.has_peers_json {
         return Decision::Start(Rule::OtherVolume.start());
     }
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
@@ -430,9 +430,9 @@ fn other_volume(facts: &StartFacts<'_>, previous: &PersistedState) -> Decision {
             "this volume belongs to server {}, or is a copy of it, but this server is {}. Mount \
              the right volume. After a restore, run `convene recover --adopt --yes` on the volume \
              whose data you want to keep, and set --adopt-volume=fresh on the other servers",
-            match &previous.node_name {
-                Some(name) => qualified_name(name, previous.namespace.as_deref()),
-                None => previous.stateful_set.clone().unwrap_or_default(),
+            match &state.node_name {
+                Some(name) => qualified_name(name, state.namespace.as_deref()),
+                None => state.stateful_set.clone().unwrap_or_default(),
             },
             qualified_name(facts.pod_name, facts.identity.namespace)
         ),

@@ -185,20 +185,21 @@ async fn find_other_losses(
         .keys()
         .filter(|name| **name != context.config.pod_name)
     {
-        let pod = discovery.peers.iter().find(|peer| peer.name == *server);
-        let may_be_lost = match pod {
+        let discovered_peer = discovery.peers.iter().find(|peer| peer.name == *server);
+        let may_be_lost = match discovered_peer {
             Some(peer) => peer.status == PeerStatus::Empty,
+            // A missing Pod is conclusive only if the Kubernetes API responded.
             None => discovery.replicas.is_some(),
         };
         if !may_be_lost {
             continue;
         }
-        let has_pod = pod.is_some();
+        let has_pod = discovered_peer.is_some();
         let deleted_uid = deleted_claim(context, marker, server).await.ok().flatten();
         if deleted_uid.is_none() && !marker.has_lost(server) {
             continue;
         }
-        if has_pod || mark_as_empty(context, server, discovery).await {
+        if has_pod || mark_podless_server_empty(context, server, discovery).await {
             deleted_pvc_uids.extend(deleted_uid);
         }
     }
@@ -207,7 +208,11 @@ async fn find_other_losses(
 
 /// Marks a server without a Pod as empty, locating its Raft peer through its per-Pod Service.
 /// Returns false if there is no such peer, or if something responds at that address.
-async fn mark_as_empty(context: &Context, server: &str, discovery: &mut Discovery) -> bool {
+async fn mark_podless_server_empty(
+    context: &Context,
+    server: &str,
+    discovery: &mut Discovery,
+) -> bool {
     let service = service_by_api(&context.config, &context.kube, server).await;
     let addresses = service.map(|service| service.addresses).unwrap_or_default();
     let peer = discovery

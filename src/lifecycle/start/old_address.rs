@@ -33,7 +33,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 /// The longest that an announcement may delay the agent's start. Most of it is spent waiting for
-/// the peers to suspect the old agent. That takes a server up to 7 s after losing two peers,
+/// the peers to suspect the old agent. A server that has lost two peers needs up to 7 s for that,
 /// because each failed probe slows down the next.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between polls of the peers, equal to Consul's gossip interval.
@@ -57,7 +57,8 @@ enum GossipStep {
     Done,
     /// A member is still listed as alive, but the peers may soon suspect it.
     Wait(GossipBlocker),
-    /// Announce that the members at these addresses have left, unless one accepts connections.
+    /// Announce that the members at these addresses have left, unless one of the addresses still
+    /// accepts connections.
     Announce(BTreeSet<SocketAddr>),
     GiveUp(GossipBlocker),
 }
@@ -331,7 +332,11 @@ impl<'a> Announcement<'a> {
             let updates: Vec<GossipMember> = members
                 .iter()
                 .filter(|member| self.moved_server.must_leave(member))
-                .filter(|member| member.address().is_some_and(|at| addresses.contains(&at)))
+                .filter(|member| {
+                    member
+                        .address()
+                        .is_some_and(|address| addresses.contains(&address))
+                })
                 .flat_map(GossipMember::leave_updates)
                 .collect();
             (*peer, exchange(*peer, encryption, &updates).await)

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tracing::field::display;
 use tracing::warn;
 
-/// The delay between retries.
+/// The delay before a blocked start is evaluated again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a wait must last before an Event is published.
 const EVENT_DELAY: Duration = Duration::from_secs(5);
@@ -105,14 +105,14 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    async fn wait_with(&mut self, mut failure: Failure, start_now_help: &str) {
+    async fn wait_with(&mut self, mut blocker: Failure, start_now_help: &str) {
         if let Some(cause) = &self.cause {
-            failure.message = format!("{cause}. Still {failure}");
+            blocker.message = format!("{cause}. Still {blocker}");
         }
         self.context
             .start_blocker
-            .send_replace(Some(failure.clone()));
-        let Failure { reason, message } = failure;
+            .send_replace(Some(blocker.clone()));
+        let Failure { reason, message } = blocker;
         let message = message + self.service_mesh_hint(reason) + start_now_help;
         let now = Instant::now();
         if self.reason != Some(reason) {

@@ -1,7 +1,7 @@
 //! Replaces a damaged state file.
 //!
 //! The state file records which server owns the volume and whether its data is stale. A server
-//! therefore starts without it only if there is other evidence that it owns the volume.
+//! therefore starts without that file only if other evidence shows that the volume is its own.
 
 use super::decide::StartFacts;
 use crate::lifecycle::cluster::marker::MarkerStatus;

@@ -162,7 +162,7 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
         let cause = match cause {
             Ok(cause) => cause,
             // A 401 alone does not prove an uninstall, because a replaced ServiceAccount or a
-            // rotated signing key also causes one. So the Service must be gone too.
+            // rotated signing key also causes one. So require that the per-Pod Service is gone too.
             Err(_)
                 if is_unauthorized && is_service_gone(&context.config, &context.state()).await =>
             {

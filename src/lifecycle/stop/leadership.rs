@@ -23,8 +23,8 @@ const APPLY_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long connections to the Service of a restarted server can hang. In iptables mode, kube-proxy
-/// updates two tables in sequence. A connection opened in between is black-holed until Consul's 10
-/// s timeout. If that server is the leader, all requests wait for it.
+/// updates two tables in sequence. A connection opened in between is black-holed until Consul's
+/// timeout of 10 s. If the restarted server became the leader, all requests would hang that long.
 const SERVICE_SETTLE_TIME: Duration = Duration::from_secs(12);
 /// The timeout for reading a Pod's start time from the Kubernetes API.
 const POD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -56,8 +56,12 @@ pub fn next_leaders<'a>(
     let lower_count = next_leaders.partition_point(|server| Some(rank(server)) < leader_rank);
     match choice {
         NextLeader::FurthestFromRestart => {
-            let higher = next_leaders.split_off(lower_count);
-            next_leaders = higher.into_iter().rev().chain(next_leaders).collect();
+            let higher_ranked = next_leaders.split_off(lower_count);
+            next_leaders = higher_ranked
+                .into_iter()
+                .rev()
+                .chain(next_leaders)
+                .collect();
         }
         NextLeader::FirstOrdinal => {}
         NextLeader::LowerOrdinal => next_leaders.truncate(lower_count),
@@ -128,9 +132,9 @@ async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> ServerAd
 /// Transfers leadership if this server is the leader, and returns the new leader's name. On a
 /// follower it does nothing, because Consul would forward the request to the leader.
 ///
-/// Servers in `avoid` are never chosen. With `kube`, servers that have just restarted are tried
-/// later. Fails with Consul's last error, for example if the token lacks `operator:write` or no
-/// server could take over.
+/// Servers in `avoid` are never chosen. If `kube` is given, it is used to find the servers that
+/// have just restarted, which are tried after the others. Fails with Consul's last error, for
+/// example if the token lacks `operator:write` or no server could take over.
 pub async fn transfer(
     kube: Option<&Kube>,
     local: &LocalAgent,
@@ -217,7 +221,8 @@ mod tests {
         }
     }
 
-    /// Ranks six servers, of which 1 is not a voter and 4 reports no leader.
+    /// Returns the ordinals of the leadership candidates, best first. There are six servers: server
+    /// 1 is not a voter, and server 4 reports no leader.
     fn order(leader: u8, behind: &[u8], just_restarted: &[u8], choice: NextLeader) -> Vec<u8> {
         let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
         let followers = FollowerHealth {

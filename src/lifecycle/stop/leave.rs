@@ -118,8 +118,9 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Makes the agent leave with SIGINT, which needs no ACL token. convene enables that for every
-    /// server in Kubernetes, but a flag can override it after `convene init`.
+    /// Makes the agent leave with SIGINT, which needs no ACL token. convene sets
+    /// `skip_leave_on_interrupt` to false for every server in Kubernetes, but an agent flag can
+    /// override that setting after `convene init`.
     fn leave_by_signal(&self, api_error: &Error) -> Result<(), Failure> {
         let signal_error = match RunningAgent::find(&self.context.data.path) {
             None => "the agent's process is not in this container".to_owned(),
@@ -179,8 +180,8 @@ impl Shutdown<'_> {
                 Ok(peers) if is_removed && excludes_self(peers) => {
                     *status = LeaveStatus::Left;
                     // Wait for gossip to spread the leave too, or the catalog would keep a failed
-                    // node. If no peer responds, rely on the removal: unless convene requested it,
-                    // it proves that the leave has reached the leader.
+                    // node. If no peer responds, rely on the Raft removal, which proves that the
+                    // leave has reached the leader unless convene requested the removal itself.
                     if self
                         .has_left_gossip(&others)
                         .await

@@ -11,7 +11,8 @@ pub struct Observation {
     pub pending_leave: PendingLeave,
     /// Whether the servers are being uninstalled, so that waiting for the others cannot succeed.
     pub is_uninstalled: bool,
-    /// The voters that accept no connections. Probed only when it could confirm a stall.
+    /// The voters that accept no connections. Probed only when the result could confirm a
+    /// [stall](super::stall), in which the cluster cannot commit writes.
     pub down: ServerAddrs,
     /// The recent snapshots in this server's data directory.
     pub snapshots: Vec<SnapshotFile>,

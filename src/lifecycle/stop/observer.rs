@@ -134,7 +134,7 @@ impl Shutdown<'_> {
         // Node names may add a prefix or suffix to the Pod name.
         let (prefix, suffix) = config.node_name.split_once(&config.pod_name)?;
         let node_name = format!("{prefix}{holder}{suffix}");
-        is_absent(&node_name, peers, &names).then_some(holder)
+        is_absent_from_raft(&node_name, peers, &names).then_some(holder)
     }
 
     /// Determines whether the other servers of this StatefulSet are shutting down too.
@@ -151,8 +151,9 @@ impl Shutdown<'_> {
             return Siblings::MayKeepRunning;
         }
         if !self.first_ordinal.initialized() {
-            // Skip listing the Pods once the lock is in use. They matter only before that, and a
-            // slow API server must not use up the time for the leave.
+            // Skip listing the Pods once the restart lock has been requested, unless there is no
+            // lock. The Pods matter only before that request, and a slow API server must not use up
+            // the time for the leave.
             if !matches!(
                 self.progress.lock.result(),
                 None | Some(LockResult::Skipped)
@@ -177,8 +178,8 @@ impl Shutdown<'_> {
             .await
         {
             None => Siblings::MayKeepRunning,
-            Some(first) if cluster.own_addresses.contains(&first) => Siblings::ThisIsFirst,
-            Some(first) if port::is_agent_running(&self.local.agent, first).await => {
+            Some(address) if cluster.own_addresses.contains(&address) => Siblings::ThisIsFirst,
+            Some(address) if port::is_agent_running(&self.local.agent, address).await => {
                 Siblings::FirstRunning
             }
             Some(_) => Siblings::FirstDown,
@@ -269,17 +270,21 @@ fn first_ordinal(
         "{}-{}",
         own_ordinal.stateful_set, own_ordinal.number
     ))?;
-    let numbered = peers.iter().map(|peer| {
+    let peers_with_ordinals = peers.iter().map(|peer| {
         let name = names.get(&peer.ip())?;
         let pod = Ordinal::of_pod(name.strip_prefix(prefix)?.strip_suffix(suffix)?)?;
         (pod.stateful_set == own_ordinal.stateful_set).then_some((pod.number, *peer))
     });
-    let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
-    numbered.into_iter().min().map(|(_, peer)| peer)
+    let peers_with_ordinals: Vec<_> = peers_with_ordinals.collect::<Option<_>>()?;
+    peers_with_ordinals.into_iter().min().map(|(_, peer)| peer)
 }
 
 /// Whether no Raft peer has this node name. False if the name of any peer is unknown.
-fn is_absent(node_name: &str, peers: &ServerAddrs, names: &BTreeMap<IpAddr, String>) -> bool {
+fn is_absent_from_raft(
+    node_name: &str,
+    peers: &ServerAddrs,
+    names: &BTreeMap<IpAddr, String>,
+) -> bool {
     peers
         .iter()
         .all(|peer| names.get(&peer.ip()).is_some_and(|name| name != node_name))

@@ -60,19 +60,19 @@ pub struct ShutdownProgress {
     /// When the observations started, or when this server last tried to transfer leadership.
     pub waiting_since: Duration,
     /// When this server last had a leader. An inconclusive observation counts as having one.
-    last_leader: Duration,
+    had_leader_at: Duration,
     /// When the agent last reported its Raft peers.
     pub peers_known_at: Duration,
     /// When it was last known whether another server is leaving.
     pub pending_leave_known_at: Duration,
     /// When the cluster last had no voter to spare, or had a server that was not a voter yet.
     pub last_degraded: Option<Duration>,
-    /// When the other voters were last short of a majority. Stays `None` until that happens while a
-    /// voter is lagging.
+    /// When the other voters were last short of a majority. Tracking starts only once a voter lags
+    /// during such a shortfall. Until then, this is `None`.
     pub last_lag: Option<Duration>,
     stall: StallDetector,
     /// Whether any observation found the first ordinal down. It may have come back since.
-    pub first_was_down: bool,
+    pub first_ordinal_was_down: bool,
     /// Whether another server has been the leader at any time during this shutdown.
     pub has_seen_other_leader: bool,
     /// Whether this server has tried to transfer leadership since it last became the leader.
@@ -127,7 +127,7 @@ impl ShutdownProgress {
             params,
             now,
             waiting_since: now,
-            last_leader: now,
+            had_leader_at: now,
             peers_known_at: now,
             pending_leave_known_at: now,
             ..Self::default()
@@ -138,7 +138,7 @@ impl ShutdownProgress {
     pub fn record(&mut self, observed: Observation, now: Duration) {
         let cluster = &observed.cluster;
         self.now = now;
-        self.first_was_down |= observed.siblings == Siblings::FirstDown;
+        self.first_ordinal_was_down |= observed.siblings == Siblings::FirstDown;
         self.has_seen_other_leader |=
             cluster.leader_status.leader().is_some() && !cluster.is_leader();
         self.has_tried_transfer &= cluster.is_leader();
@@ -146,7 +146,7 @@ impl ShutdownProgress {
             cluster.leader_status,
             LeaderStatus::NoLeader | LeaderStatus::Refused
         ) {
-            self.last_leader = now;
+            self.had_leader_at = now;
         }
         if cluster.peers.is_some() {
             self.peers_known_at = now;
@@ -240,7 +240,7 @@ impl ShutdownProgress {
     /// cannot commit.
     pub fn is_quorum_gone(&self) -> bool {
         self.observed.is_uninstalled
-            || self.since(self.last_leader) >= LEADERLESS_TIMEOUT
+            || self.since(self.had_leader_at) >= LEADERLESS_TIMEOUT
             || self.is_waiting_futile()
     }
 

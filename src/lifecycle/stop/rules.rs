@@ -10,12 +10,12 @@
 //! | The cluster [cannot commit](super::stall) even with this server. | Skip all the waits below. |
 //! | This server is the leader, and its per-Pod Service has a new address. | Transfer leadership first. |
 //! | Several per-Pod Services have new addresses, including this one, so no majority is reachable. | Stop after 2 s. No server can become ready until the others have restarted too. |
-//! | A scaled-down server needs this server's vote to leave. | Wait for up to half of the grace period, or for 5 s if that is unknown. |
+//! | A scaled-down server needs this server's vote to leave. | Wait for up to half of the grace period, or for 5 s if convene cannot determine whether such a server exists. |
 //! | Another server holds the restart lock. | Wait, and take the lock over after half of the grace period. Continue without it after 10 s without a leader, or when the Kubernetes API keeps failing. |
 //! | There are at least three voters, and the others are not a caught-up majority. | Wait. A blocked leader still counts as a leader, but not toward that majority. |
 //! | A lagging voter broke that majority, and recovered less than 3 s ago. | Keep waiting. |
-//! | That wait times out: with the grace period, after 10 s without a leader, or after 10 s in which the local agent is frozen or cannot be queried. Outside Kubernetes it times out after 2 s, unless a server is joining. | Stop as in the last row, with a warning. |
-//! | That wait succeeded, but took half of the grace period. | Request the lock again. |
+//! | The wait for that majority times out: near the end of the grace period, after 10 s without a leader, or after 10 s in which the local agent is frozen or cannot be queried. Outside Kubernetes it times out after 2 s, unless a server is joining. | Stop as in the last row, with a warning. |
+//! | The wait for that majority succeeded, but took half of the grace period. | Request the lock again. |
 //! | Otherwise. | Transfer leadership, remove the Pod from its per-Pod Service, and stop. |
 //!
 //! # Leave: the server is removed from the Raft configuration
@@ -163,7 +163,7 @@ impl ShutdownProgress {
 
     /// Whether a concurrent shutdown of another server may not be visible yet, and there is still
     /// time for a leave.
-    fn is_within_skew(&self) -> bool {
+    fn is_within_termination_skew(&self) -> bool {
         self.now < ENDPOINT_REMOVAL_DELAY + TERMINATION_SKEW
             && !self.remains_at_most(MIN_LEAVE_TIME)
     }
@@ -366,8 +366,8 @@ fn check_first_ordinal(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     }
     match observed.siblings {
         Siblings::ThisIsFirst => Some(step_as_first_ordinal(progress)),
-        _ if progress.first_was_down && progress.is_draining() => Some(ShutdownStep::Wait),
-        _ if progress.first_was_down => Some(ShutdownStep::Finish(Verdict::Stay(
+        _ if progress.first_ordinal_was_down && progress.is_draining() => Some(ShutdownStep::Wait),
+        _ if progress.first_ordinal_was_down => Some(ShutdownStep::Finish(Verdict::Stay(
             StayReason::FirstOrdinalDown,
         ))),
         Siblings::FirstRunning
@@ -385,7 +385,7 @@ fn may_first_ordinal_be_terminating(progress: &ShutdownProgress) -> bool {
     let was_just_degraded = progress
         .last_degraded
         .is_some_and(|time| progress.since(time) < TERMINATION_SKEW);
-    progress.is_within_skew() || was_just_degraded && progress.may_wait()
+    progress.is_within_termination_skew() || was_just_degraded && progress.may_wait()
 }
 
 /// The next step of the server with the first ordinal if it lacks permission to read its
@@ -434,13 +434,15 @@ fn check_external_voters(
     if externals_have_quorum && progress.since(watch_started) >= watch_time {
         return None;
     }
-    let has_any_external_left = !external_voters.is_subset(&cluster.voters());
+    let was_external_voter_removed = !external_voters.is_subset(&cluster.voters());
     let is_out_of_time = if externals_have_quorum {
         progress.remains_at_most(MIN_LEAVE_TIME)
     } else {
         progress.must_leave_now()
     };
-    if has_any_external_left || is_out_of_time || progress.since(watch_started) >= EXTERNAL_TIMEOUT
+    if was_external_voter_removed
+        || is_out_of_time
+        || progress.since(watch_started) >= EXTERNAL_TIMEOUT
     {
         let reason = StayReason::ExternalVotersTerminating;
         return Some(ShutdownStep::Finish(Verdict::Stay(reason)));
@@ -458,7 +460,7 @@ fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     // promotion. So that wait may also use the time reserved for the leave.
     let needs_promotion = cluster.has_non_voters() && !keeps_quorum;
     if is_unsettled && progress.may_wait()
-        || !keeps_quorum && progress.is_within_skew() && progress.can_others_recover()
+        || !keeps_quorum && progress.is_within_termination_skew() && progress.can_others_recover()
         || needs_promotion
             && progress.can_others_recover()
             && !progress.remains_at_most(STOP_RESERVE)

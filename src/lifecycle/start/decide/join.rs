@@ -69,7 +69,7 @@ fn has_majority_removed_this_server(facts: &StartFacts<'_>, leader_view: &PeerVi
     let voters = leader_view.possible_voters();
     // A server that was running during `convene recover` keeps its previous Raft configuration
     // until the leader adds it. Under that configuration, it could win an election with this empty
-    // server's vote.
+    // server's vote. So wait while any non-voter still lists this server.
     let is_listed_by_non_voter = facts.discovery.in_cluster().any(|(peer, view)| {
         lists_this_server(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
     });
@@ -92,14 +92,14 @@ fn wait_for_removal(
     let voters = leader_view.possible_voters();
     if let Some((listing_peer, _)) = views().find(|(_, view)| lists_this_server(facts, view)) {
         let listed_id = facts.discovery.listed_id(facts.node_name);
-        let id = listed_id.map_or("ID, with the ID from list-peers", String::as_str);
+        let id_or_placeholder = listed_id.map_or("ID, with the ID from list-peers", String::as_str);
         let blocker = Failure::new(
             Reason::PredecessorListed,
             format!(
                 "waiting for the leader to remove this server's old Raft peer, since the server \
                  starts without its earlier data. {} still lists that peer. If this takes longer \
                  than a minute, as with autopilot's min_quorum, remove the peer yourself: consul \
-                 operator raft remove-peer -id={id}",
+                 operator raft remove-peer -id={id_or_placeholder}",
                 listing_peer.name
             ),
         );

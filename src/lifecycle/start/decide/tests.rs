@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 const THIS_SERVER: &str = "consul-server-2";
 
-/// Modifies the volume state and the marker.
+/// A change to the state file, and a change to the cluster marker.
 type RecordChanges = (fn(&mut PersistedState), fn(&mut Marker));
 
 fn ip(number: u8) -> IpAddr {
@@ -35,7 +35,7 @@ fn peer(number: u8, status: PeerStatus) -> Peer {
 }
 
 /// A voter whose name Consul does not know.
-fn nameless(number: u8) -> RaftServer {
+fn nameless_voter(number: u8) -> RaftServer {
     RaftServer {
         id: format!("id-{number}"),
         node: "(unknown)".to_owned(),
@@ -53,7 +53,12 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
         number,
         PeerStatus::InCluster(PeerView {
             leader: leader.map(address),
-            servers: Some(listed.iter().map(|number| nameless(*number)).collect()),
+            servers: Some(
+                listed
+                    .iter()
+                    .map(|number| nameless_voter(*number))
+                    .collect(),
+            ),
             raft_peers,
             last_log: Some((1, 9)),
         }),
@@ -107,6 +112,7 @@ struct StartScenario {
     peers: Vec<Peer>,
     failures: Vec<String>,
     namespace: Option<&'static str>,
+    /// The time since discovery started, in seconds.
     waited: u64,
 }
 
@@ -237,9 +243,9 @@ fn two_peers_listing(listed: &[u8]) -> Vec<Peer> {
 
 /// Returns the rule that applies if the operator forces the start.
 fn forced_start_rule(scenario: StartScenario) -> Option<Rule> {
-    let forced = scenario.with_facts(|facts| start_now(facts, &decide(facts).blocker()));
-    assert!(forced.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
-    forced.map(|start| start.rule)
+    let forced_start = scenario.with_facts(|facts| start_now(facts, &decide(facts).blocker()));
+    assert!(forced_start.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
+    forced_start.map(|start| start.rule)
 }
 
 #[test]
@@ -407,8 +413,8 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
             |marker| _ = marker.outdated_ids.insert("id".to_owned()),
         ),
     ];
-    for (state, marker) in stale_cases {
-        let scenario = || scenario_with(state, changed_marker(marker));
+    for (change_state, change_marker) in stale_cases {
+        let scenario = || scenario_with(change_state, changed_marker(change_marker));
         scenario().waits(Reason::VolumeOutdated);
         StartScenario {
             peers: two_peers_listing(&[0, 1, 2]),
@@ -449,8 +455,8 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         // The earlier cluster was deleted, and no new cluster has formed yet.
         (of_an_earlier_cluster, |marker| marker.formed = false),
     ];
-    for (state, marker) in current_cases {
-        scenario_with(state, changed_marker(marker)).starts(Rule::Data, None);
+    for (change_state, change_marker) in current_cases {
+        scenario_with(change_state, changed_marker(change_marker)).starts(Rule::Data, None);
     }
 }
 
@@ -569,7 +575,8 @@ fn removal_by_a_majority_of_the_voters_allows_the_join() {
         let mut peers = two_peers_listing(&[0, 1, 3, 4, 5]);
         for peer in &mut peers {
             if let PeerStatus::InCluster(view) = &mut peer.status {
-                view.servers = voters.map(|voters| voters.iter().copied().map(nameless).collect());
+                view.servers =
+                    voters.map(|voters| voters.iter().copied().map(nameless_voter).collect());
             }
         }
         StartScenario {
@@ -590,13 +597,13 @@ fn removal_by_a_majority_of_the_voters_allows_the_join() {
 /// Server 1 was running while `convene recover` rebuilt the cluster from server 0.
 #[test]
 fn peer_unaware_of_a_recovery_blocks_the_join() {
-    let with_peers = |peers: &[u8]| StartScenario {
+    let with_server_1_listing = |listed: &[u8]| StartScenario {
         marker: formed_marker(),
-        peers: vec![in_cluster(0, Some(0), &[0]), in_cluster(1, None, peers)],
+        peers: vec![in_cluster(0, Some(0), &[0]), in_cluster(1, None, listed)],
         ..StartScenario::default()
     };
-    with_peers(&[0, 1, 2, 3]).waits(Reason::PredecessorListed);
-    with_peers(&[0, 1]).starts(Rule::Join, None);
+    with_server_1_listing(&[0, 1, 2, 3]).waits(Reason::PredecessorListed);
+    with_server_1_listing(&[0, 1]).starts(Rule::Join, None);
 }
 
 #[test]
@@ -639,20 +646,20 @@ fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
         waited,
         ..StartScenario::default()
     };
-    let empty = || {
+    let empty_peers = || {
         vec![
             peer(0, PeerStatus::Empty),
             peer(1, PeerStatus::Uninitialized),
         ]
     };
     // `bootstrap_expect` may be left over from when the cluster was smaller.
-    for (expect, peers) in [(1, Vec::new()), (3, empty())] {
+    for (expect, peers) in [(1, Vec::new()), (3, empty_peers())] {
         api_down(59, Some(expect), peers.clone()).waits(Reason::ClusterMarkerUnreadable);
         api_down(60, Some(expect), peers).starts(Rule::Bootstrap, Some(expect));
     }
     for (user_expect, peers) in [
-        (None, empty()),
-        (Some(5), empty()),
+        (None, empty_peers()),
+        (Some(5), empty_peers()),
         (Some(3), vec![peer(0, PeerStatus::Empty), gone(1)]),
     ] {
         api_down(60, user_expect, peers).waits(Reason::ClusterMarkerUnreadable);
@@ -770,7 +777,8 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     .starts(Rule::Vote, None);
     // Server 1 was interrupted before its agent started, and reports an empty volume again.
     after_server_1_voted(PeerStatus::Empty).waits(Reason::NoLeader);
-    // An unrecorded loss is proven only by the deletion of the PVC with its latest data.
+    // If the marker does not record a server's data as lost, the only proof of the loss is that the
+    // PVC with that server's latest data was deleted.
     let with_deleted_claim = |uid: &str| StartScenario {
         deleted_claims: [uid.to_owned()].into(),
         ..after_server_1_voted(PeerStatus::Empty)
@@ -847,7 +855,7 @@ fn expected_server_count_makes_two_clusters_impossible() {
     assert_eq!(expect(Some(3), Some(1), true, &[]), Expect::Servers(3));
     assert_eq!(expect(Some(1), Some(5), false, &[]), Expect::Servers(3));
     assert_eq!(expect(Some(3), None, false, &["api"]), Expect::Servers(3));
-    // `retry_join` leads to a server outside, and there is no `bootstrap_expect`.
+    // `retry_join` points to a server outside the StatefulSet, and there is no `bootstrap_expect`.
     assert_eq!(expect(None, Some(3), true, &[]), Expect::ToJoin);
     assert_eq!(expect(None, None, false, &["api"]), Expect::Unknown);
     // Without `bootstrap_expect`, this server only joins. It is enough if another server has the
@@ -870,7 +878,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         ..StartScenario::default()
     };
     let existing_cluster = || vec![in_cluster(0, Some(0), &[0])];
-    let joins = StartScenario {
+    let joins_existing_cluster = StartScenario {
         peers: existing_cluster(),
         ..with_bootstrap_flag()
     };
@@ -879,7 +887,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         ..with_bootstrap_flag()
     };
     let is_not_first_pod = with_bootstrap_flag();
-    let archives = StartScenario {
+    let archives_data = StartScenario {
         has_data: true,
         state: Some(PersistedState {
             adopted: true,
@@ -889,7 +897,12 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         peers: existing_cluster(),
         ..with_bootstrap_flag()
     };
-    for scenario in [joins, has_more_replicas, is_not_first_pod, archives] {
+    for scenario in [
+        joins_existing_cluster,
+        has_more_replicas,
+        is_not_first_pod,
+        archives_data,
+    ] {
         scenario.waits(Reason::BootstrapForced);
     }
     // Not even the operator can force the start.
@@ -1022,7 +1035,7 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
             false,
         ),
         (
-            "perhaps a copy",
+            "the volume may be a stale copy",
             |scenario| scenario.peer_on_old_claim = Some("another server"),
             false,
         ),

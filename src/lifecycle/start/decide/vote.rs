@@ -176,19 +176,19 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(own_index);
     let responding_peers = match_voters_to_peers(&voters, &facts.discovery)?;
-    let with_data: Vec<&PeerView> = responding_peers
+    let views_with_data: Vec<&PeerView> = responding_peers
         .into_iter()
         .filter_map(Peer::view)
         .collect();
-    match with_data[..] {
+    match views_with_data[..] {
         [] => Err("no voter has data".to_owned()),
-        _ if view.are_enough_to_elect(&with_data) && view.servers.is_none() => Err(
-            "enough Raft peers have data to elect one if all of them are voters, but convene \
+        _ if view.are_enough_to_elect(&views_with_data) && view.servers.is_none() => Err(
+            "enough Raft peers have data to elect a leader if all of them are voters, but convene \
              cannot read their voter status. With ACLs, that needs a token"
                 .to_owned(),
         ),
-        _ if view.are_enough_to_elect(&with_data) => {
-            Err("enough voters have data to elect one".to_owned())
+        _ if view.are_enough_to_elect(&views_with_data) => {
+            Err("enough voters have data to elect a leader".to_owned())
         }
         [first, ref others @ ..]
             if others

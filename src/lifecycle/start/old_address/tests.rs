@@ -20,14 +20,15 @@ enum Expected {
 }
 use Expected::{Done, GiveUp, Wait};
 
-fn gossip(host: u8) -> SocketAddr {
+fn gossip_address_of(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 8301))
 }
 
 fn announces(hosts: &[u8]) -> Expected {
-    Expected::Announce(hosts.iter().copied().map(gossip).collect())
+    Expected::Announce(hosts.iter().copied().map(gossip_address_of).collect())
 }
 
+/// A member with this server's name and the node ID `id`.
 fn entry(id: &str, host: u8, state: MemberState) -> GossipMember {
     let tags = rmp_serde::to_vec(&json!({"role": "consul", "id": id})).unwrap();
     GossipMember {
@@ -42,11 +43,11 @@ fn entry(id: &str, host: u8, state: MemberState) -> GossipMember {
 }
 
 /// This server's own entry in a member list.
-fn at(host: u8, state: MemberState) -> GossipMember {
+fn own_entry(host: u8, state: MemberState) -> GossipMember {
     entry("id", host, state)
 }
 
-fn another(host: u8, state: MemberState) -> GossipMember {
+fn other_server(host: u8, state: MemberState) -> GossipMember {
     GossipMember {
         name: "consul-1".to_owned(),
         ..entry("another", host, state)
@@ -57,8 +58,10 @@ fn step(node_id: Option<&str>, members: &[GossipMember]) -> Expected {
     let moved_server = MovedServer {
         name: "consul-0",
         node_id,
-        addresses: &[POD, SERVICE].map(|host| gossip(host).ip()).into(),
-        gossip_address: gossip(POD),
+        addresses: &[POD, SERVICE]
+            .map(|host| gossip_address_of(host).ip())
+            .into(),
+        gossip_address: gossip_address_of(POD),
     };
     match decide(&moved_server, &members.iter().collect::<Vec<_>>()) {
         GossipStep::Done => Done,
@@ -72,42 +75,46 @@ fn step(node_id: Option<&str>, members: &[GossipMember]) -> Expected {
 fn only_unreachable_old_addresses_of_this_node_are_announced() {
     let without_tags = GossipMember {
         meta: Vec::new().into(),
-        ..at(OLD, Dead)
+        ..own_entry(OLD, Dead)
     };
     for (case, entries, expected) in [
         ("forgotten", vec![], Done),
-        ("has left", vec![at(OLD, Left)], Done),
-        ("at this Pod", vec![at(POD, Dead)], Done),
-        ("at its Service", vec![at(SERVICE, Alive)], Done),
-        ("suspect", vec![at(OLD, Suspect)], announces(&[OLD])),
+        ("has left", vec![own_entry(OLD, Left)], Done),
+        ("at this Pod", vec![own_entry(POD, Dead)], Done),
+        ("at its Service", vec![own_entry(SERVICE, Alive)], Done),
+        ("suspect", vec![own_entry(OLD, Suspect)], announces(&[OLD])),
         (
             "dead",
-            vec![at(OLD, Dead), at(OLD, Left)],
+            vec![own_entry(OLD, Dead), own_entry(OLD, Left)],
             announces(&[OLD]),
         ),
         (
             "moved twice",
-            vec![at(OLD, Suspect), at(OLDER, Dead)],
+            vec![own_entry(OLD, Suspect), own_entry(OLDER, Dead)],
             announces(&[OLD, OLDER]),
         ),
         (
             "one peer has the new address",
-            vec![at(POD, Alive), at(OLD, Dead)],
+            vec![own_entry(POD, Alive), own_entry(OLD, Dead)],
             announces(&[OLD]),
         ),
-        ("alive", vec![at(OLD, Alive)], Wait),
+        ("alive", vec![own_entry(OLD, Alive)], Wait),
         (
             "alive for one peer",
-            vec![at(OLD, Dead), at(OLD, Alive)],
+            vec![own_entry(OLD, Dead), own_entry(OLD, Alive)],
             Wait,
         ),
-        ("another node", vec![entry("other", OLD, Dead)], GiveUp),
+        ("another node ID", vec![entry("other", OLD, Dead)], GiveUp),
         (
-            "two nodes",
-            vec![at(OLD, Dead), entry("other", OLDER, Alive)],
+            "two node IDs",
+            vec![own_entry(OLD, Dead), entry("other", OLDER, Alive)],
             GiveUp,
         ),
-        ("another has left", vec![entry("other", OLD, Left)], Done),
+        (
+            "another node ID has left",
+            vec![entry("other", OLD, Left)],
+            Done,
+        ),
         ("no node ID", vec![without_tags], GiveUp),
     ] {
         assert_eq!(step(Some("id"), &entries), expected, "{case}");
@@ -116,25 +123,30 @@ fn only_unreachable_old_addresses_of_this_node_are_announced() {
 
 #[test]
 fn empty_server_announces_an_unreachable_predecessor() {
-    assert_eq!(step(None, &[at(OLD, Suspect)]), announces(&[OLD]));
-    assert_eq!(step(None, &[at(OLD, Alive)]), Wait);
+    assert_eq!(step(None, &[own_entry(OLD, Suspect)]), announces(&[OLD]));
+    assert_eq!(step(None, &[own_entry(OLD, Alive)]), Wait);
 }
 
 #[test]
 fn occupant_of_the_new_address_is_evicted_first() {
     let on_another_port = GossipMember {
         port: 9301,
-        ..another(POD, Alive)
+        ..other_server(POD, Alive)
     };
     for (case, own_state, other_member, expected) in [
-        ("alive", Suspect, another(POD, Alive), Wait),
-        ("alive, after a leave", Left, another(POD, Alive), Wait),
-        ("suspect", Suspect, another(POD, Suspect), announces(&[POD])),
-        ("dead", Suspect, another(POD, Dead), announces(&[OLD])),
-        ("has left", Left, another(POD, Left), Done),
+        ("alive", Suspect, other_server(POD, Alive), Wait),
+        ("alive, after a leave", Left, other_server(POD, Alive), Wait),
+        (
+            "suspect",
+            Suspect,
+            other_server(POD, Suspect),
+            announces(&[POD]),
+        ),
+        ("dead", Suspect, other_server(POD, Dead), announces(&[OLD])),
+        ("has left", Left, other_server(POD, Left), Done),
         ("on another port", Left, on_another_port, Done),
     ] {
-        let actual = step(Some("id"), &[at(OLD, own_state), other_member]);
+        let actual = step(Some("id"), &[own_entry(OLD, own_state), other_member]);
         assert_eq!(actual, expected, "{case}");
     }
 }
@@ -142,8 +154,12 @@ fn occupant_of_the_new_address_is_evicted_first() {
 #[test]
 fn dead_member_is_not_revived_at_a_reused_address() {
     for state in [Alive, Suspect, Dead, Left] {
-        let with_other =
-            |own_state, host| step(Some("id"), &[at(OLD, own_state), another(host, state)]);
+        let with_other = |own_state, host| {
+            step(
+                Some("id"),
+                &[own_entry(OLD, own_state), other_server(host, state)],
+            )
+        };
         assert_eq!(with_other(Dead, OLD), GiveUp, "{state:?}");
         assert_eq!(with_other(Dead, OLDER), announces(&[OLD]), "{state:?}");
         assert_eq!(with_other(Suspect, OLD), announces(&[OLD]), "{state:?}");

@@ -30,6 +30,7 @@ fn held_by_other() -> LockResult {
     LockResult::HeldBy(STUCK_LOCK_HOLDER.to_owned())
 }
 
+/// A leave in a Pod with the default grace period, by a server that is expected to return.
 fn in_pod() -> ShutdownParams {
     ShutdownParams {
         grace_period: Duration::from_secs(30),
@@ -115,7 +116,7 @@ const ONE_LAGS: ObservationChange =
 const RECOVERS: ObservationChange = |it| it.cluster = healthy().cluster;
 const NON_VOTER_JOINS: ObservationChange = |it| it.cluster.non_voters = servers(&[9]);
 const NON_VOTER_PROMOTED: ObservationChange = |it| it.cluster.non_voters.clear();
-const IS_FIRST: ObservationChange = |it| it.siblings = ThisIsFirst;
+const IS_FIRST_ORDINAL: ObservationChange = |it| it.siblings = ThisIsFirst;
 const FIRST_RUNNING: ObservationChange = |it| it.siblings = FirstRunning;
 const FIRST_DOWN: ObservationChange = |it| it.siblings = FirstDown;
 const PENDING_LEAVE: ObservationChange = |it| it.pending_leave = PendingLeave::InProgress;
@@ -134,7 +135,7 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
     let all_stop: ObservationChange = |it| it.siblings = AllTerminating;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[], Leave, 2),
-        ("it leads, with the lock", &[(0, IS_LEADER)], Leave, 2),
+        ("the leader holds the lock", &[(0, IS_LEADER)], Leave, 2),
         ("one returns", &[(0, ONE_IS_DOWN), (7, recovers)], Leave, 7),
         ("one stays down", &[(0, ONE_IS_DOWN)], GiveUp, 15),
         ("one has lagged", &[(0, ONE_LAGS), (5, RECOVERS)], Leave, 7),
@@ -180,36 +181,36 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
 #[test]
 fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
     let (restarts, stays) = (Restart, Stay(StayReason::FirstOrdinalDown));
-    let (first, first_running) = ((0, IS_FIRST), (0, FIRST_RUNNING));
+    let (is_first, first_running) = ((0, IS_FIRST_ORDINAL), (0, FIRST_RUNNING));
     let cases: &[(_, &[_], _, _)] = &[
-        ("the first ordinal", &[first], restarts, 2),
+        ("the first ordinal", &[is_first], restarts, 2),
         (
             "the first ordinal leads",
-            &[first, (0, IS_LEADER)],
+            &[is_first, (0, IS_LEADER)],
             restarts,
             2,
         ),
         (
-            "leadership comes to the first ordinal",
-            &[first, (1, IS_LEADER)],
+            "the first ordinal becomes the leader",
+            &[is_first, (1, IS_LEADER)],
             Stay(StayReason::LeaderTerminating),
             2,
         ),
         (
-            "leadership comes to it, and three of five keep running",
-            &[first, (0, FIVE_VOTERS), (1, IS_LEADER)],
+            "the first ordinal becomes the leader, and three of five keep running",
+            &[is_first, (0, FIVE_VOTERS), (1, IS_LEADER)],
             restarts,
             2,
         ),
         (
             "the first ordinal of two",
-            &[first, (0, TWO_VOTERS)],
+            &[is_first, (0, TWO_VOTERS)],
             Leave,
             2,
         ),
         (
             "the first ordinal, while another leaves",
-            &[first, (0, PENDING_LEAVE), (6, NO_PENDING_LEAVE)],
+            &[is_first, (0, PENDING_LEAVE), (6, NO_PENDING_LEAVE)],
             restarts,
             6,
         ),
@@ -234,7 +235,7 @@ fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
             2,
         ),
         (
-            "all stop, when the third one votes",
+            "all stop just after a new server is promoted",
             &[
                 first_running,
                 (0, NON_VOTER_JOINS),
@@ -264,7 +265,7 @@ fn short_grace_period_still_fits_a_leave() {
     };
     let cases: &[(_, &[_], _, _)] = &[
         ("a scale-down", &[(0, FIRST_RUNNING)], Leave, 3),
-        ("the first ordinal", &[(0, IS_FIRST)], Restart, 0),
+        ("the first ordinal", &[(0, IS_FIRST_ORDINAL)], Restart, 0),
         (
             "all stop",
             &[(0, FIRST_RUNNING), (3, FIRST_DOWN)],
@@ -288,7 +289,7 @@ fn forced_leave_ignores_terminating_siblings() {
         ..in_pod()
     };
     let all_stop: ObservationChange = |it| it.siblings = AllTerminating;
-    for change in [IS_FIRST, FIRST_DOWN, all_stop] {
+    for change in [IS_FIRST_ORDINAL, FIRST_DOWN, all_stop] {
         let outcome = simulate(must_leave.clone(), held_by_other(), &[(0, change)]);
         assert_eq!(outcome, (Leave, 15));
     }
@@ -315,7 +316,12 @@ fn leader_without_the_lock_leaves_last() {
             stays,
             9,
         ),
-        ("they keep running", &[leads, (8, only_peer)], stays, 11),
+        (
+            "the removed servers keep running",
+            &[leads, (8, only_peer)],
+            stays,
+            11,
+        ),
     ];
     assert_verdicts(&in_pod(), LockResult::Skipped, cases);
 }
@@ -352,7 +358,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
     };
     let stays = Stay(StayReason::ExternalVotersTerminating);
     let cases: &[(_, &[_], _, _)] = &[
-        ("they stay healthy", &[], Leave, 4),
+        ("the external voters stay healthy", &[], Leave, 4),
         ("one has left", &[(3, TWO_VOTERS)], stays, 3),
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
@@ -362,7 +368,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
         ..replaced
     };
     let cases: &[VerdictCase] = &[
-        ("they stay healthy", &[], Leave, 2),
+        ("the external voters stay healthy", &[], Leave, 2),
         ("one is down", &[(1, ONE_IS_DOWN)], stays, 1),
     ];
     assert_verdicts(&short_grace, LockResult::Taken, cases);
@@ -560,7 +566,7 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
     let cases: &[VerdictCase] = &[
         ("leader", &[no_leave, stalled], no_quorum, 10),
         (
-            "only its log grows",
+            "only the leader's log grows",
             &[no_leave, stalled, (5, appends)],
             no_quorum,
             10,
@@ -640,7 +646,7 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         it.cluster.last_log = Some((1, 999));
         status_of(it, 0).last_log.as_mut().unwrap().1 += 1;
     };
-    let slow: Vec<_> = [no_leave, stalled]
+    let slow_replication: Vec<_> = [no_leave, stalled]
         .into_iter()
         .chain((0..15).map(|round| (round * 8, trickles)))
         .collect();
@@ -664,7 +670,7 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
             "this server completes the majority",
             &[no_leave, (0, ONE_LAGS)],
         ),
-        ("slow replication", &slow),
+        ("slow replication", &slow_replication),
         (
             "one follower may be fine",
             &[no_leave, stalled, (0, ONE_IS_DOWN)],
@@ -764,7 +770,7 @@ fn is_any_shutdown_late(surplus: u64) -> bool {
         LEADER_BLOCKED,
         RECOVERS,
         NON_VOTER_JOINS,
-        IS_FIRST,
+        IS_FIRST_ORDINAL,
         FIRST_RUNNING,
         FIRST_DOWN,
         PENDING_LEAVE,
@@ -794,6 +800,7 @@ fn is_any_shutdown_late(surplus: u64) -> bool {
                 held_by_other(),
             ])
             .unwrap();
+        // Five random changes, each at a random second no later than its entry in this list.
         let schedule = [0, 0, 3, grace, grace]
             .map(|latest| (random.u64(..=latest), random.choice(changes).unwrap()));
         let (_, second) = simulate(params, lock, &schedule);
@@ -806,6 +813,7 @@ fn is_any_shutdown_late(surplus: u64) -> bool {
 #[test]
 fn shutdown_finishes_within_any_grace_period() {
     assert!(!is_any_shutdown_late(0));
+    // Confirms that the simulation can detect a late shutdown.
     assert!(is_any_shutdown_late(2));
 }
 

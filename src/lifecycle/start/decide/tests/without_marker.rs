@@ -5,6 +5,7 @@ use super::*;
 /// The offset between a server's old and new address.
 const ADDRESS_OFFSET: u8 = 100;
 
+/// An empty server that has no marker, has these peers, and has waited past every timeout.
 fn with_peers(peers: Vec<Peer>) -> StartScenario {
     StartScenario {
         marker: MarkerStatus::Unused,
@@ -38,7 +39,7 @@ fn peer_with_acls(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
 }
 
 /// The empty server `consul-server-{number}`, which reports that name from 10.0.0.`address`.
-fn empty(number: u8, address: u8) -> Peer {
+fn empty_peer(number: u8, address: u8) -> Peer {
     Peer {
         node_name: Some(format!("consul-server-{number}")),
         ..peer(address, PeerStatus::Empty)
@@ -92,12 +93,12 @@ fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
 fn at_new_addresses_the_voters_are_found_by_their_names() {
     let listed = [0, 1 + ADDRESS_OFFSET, 2 + ADDRESS_OFFSET];
     let survivor = || peer_with_names(0, None, &listed);
-    with_peers(vec![survivor(), empty(1, 1)]).starts(Rule::Vote, None);
-    with_peers(vec![peer_with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
+    with_peers(vec![survivor(), empty_peer(1, 1)]).starts(Rule::Vote, None);
+    with_peers(vec![peer_with_acls(0, None, &listed), empty_peer(1, 1)]).waits(Reason::NoLeader);
     // Older versions of convene send no name in the greeting.
     with_peers(vec![survivor(), peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
     // A new server has reused the address of an absent voter.
-    with_peers(vec![survivor(), empty(3, 1 + ADDRESS_OFFSET)]).waits(Reason::NoLeader);
+    with_peers(vec![survivor(), empty_peer(3, 1 + ADDRESS_OFFSET)]).waits(Reason::NoLeader);
 }
 
 #[test]
@@ -113,19 +114,23 @@ fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
         namespace: None,
         ..with_peers(peers)
     };
-    let at_same_addresses = || vec![with_old_names(&[0, 1, 2]), empty(1, 1)];
+    let at_same_addresses = || vec![with_old_names(&[0, 1, 2]), empty_peer(1, 1)];
     outside_stateful_set(at_same_addresses()).starts(Rule::Vote, None);
     with_peers(at_same_addresses()).waits(Reason::NoLeader);
     outside_stateful_set(vec![
         with_old_names(&[0, 1 + ADDRESS_OFFSET, 2]),
-        empty(1, 1),
+        empty_peer(1, 1),
     ])
     .waits(Reason::NoLeader);
     // Server 1 has moved to 10.0.0.4, so the empty server at its old address is not that voter.
-    let moved = vec![peer_with_names(0, None, &[0, 1, 2]), empty(3, 1), gone(4)];
-    let mut moved = outside_stateful_set(moved);
-    moved.peers[2].node_name = Some("consul-server-1".to_owned());
-    moved.waits(Reason::NoLeader);
+    let peers = vec![
+        peer_with_names(0, None, &[0, 1, 2]),
+        empty_peer(3, 1),
+        gone(4),
+    ];
+    let mut scenario = outside_stateful_set(peers);
+    scenario.peers[2].node_name = Some("consul-server-1".to_owned());
+    scenario.waits(Reason::NoLeader);
 }
 
 #[test]
@@ -141,14 +146,14 @@ fn only_a_server_that_votes_inherits_a_node_id() {
 }
 
 #[test]
-fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
+fn three_empty_servers_vote_only_if_both_survivors_have_the_same_log() {
     let listed = [0, 1, 2, 3, 4];
     let with_server_1_view = |change: fn(&mut PeerView)| {
         with_peers(vec![
             peer_with_names(0, None, &listed),
             with_view(peer_with_names(1, None, &listed), change),
-            empty(3, 3),
-            empty(4, 4),
+            empty_peer(3, 3),
+            empty_peer(4, 4),
         ])
     };
     with_server_1_view(|_| ()).starts(Rule::Vote, None);
