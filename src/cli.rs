@@ -337,8 +337,8 @@ pub fn command() -> clap::Command {
     let command = Cli::command()
         .mut_args(configure_arg)
         .mut_subcommands(|command| command.mut_args(configure_arg));
-    // Without a subcommand, `main` prints the help. clap would not do so if an environment variable
-    // sets a flag.
+    // Without a subcommand, `main` prints the help. clap's own fallback is disabled, because it
+    // prints no help if an environment variable sets a flag.
     help::customize(command).arg_required_else_help(false)
 }
 

@@ -96,8 +96,9 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
     ))
 }
 
-/// Redacts everything after `=`, as in `provider=aws secret_access_key=…`. The part before it is
-/// kept only if it looks like a name, because a Base64 gossip key ends with `=`.
+/// Redacts everything after `=`, as in `provider=aws secret_access_key=…`. The part before `=` is
+/// kept only if it looks like a name: a Base64 gossip key ends with `=`, so there that part is the
+/// secret.
 fn redact_secret(word: &str) -> String {
     let Some((name, _)) = word.split_once('=') else {
         return word.to_owned();

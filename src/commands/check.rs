@@ -5,7 +5,7 @@
 //! the check passes, it releases the restart lock and records that the server is ready
 //! (`lifecycle::cluster::confirm`), after each start and then every five minutes. When a server
 //! reports no leader, the check joins that server to its peers (`lifecycle::rejoin`) and logs any
-//! misconfiguration that keeps them apart (`lifecycle::wiring`).
+//! misconfiguration that prevents the join (`lifecycle::wiring`).
 
 use super::load_started_agent;
 use crate::cli::CheckArgs;
@@ -138,7 +138,7 @@ async fn is_log_stalled(local: &LocalAgent, leader: SocketAddr, data: &DataDir) 
     has_no_recent_write()
 }
 
-/// Joins a server that has no leader to its running peers, and logs what may keep them apart.
+/// Joins a server that has no leader to its running peers, and logs what may prevent the join.
 async fn rejoin(config: Config) {
     let Ok(context) = Context::new(config).await else {
         return;
@@ -189,6 +189,7 @@ async fn record_readiness(
         // the Pod may be terminating.
         Err(error) if error.is_forbidden() => DEFAULT_TIME_BUDGET,
         // A terminating Pod stays ready while `convene leave` runs, and must keep the restart lock.
+        // So record nothing if the Pod is terminating or could not be read.
         _ => return Ok(()),
     };
     match timeout_at(start_time + budget, confirm_ready(&context)).await? {

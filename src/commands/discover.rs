@@ -18,7 +18,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let (data_dir, running_command) = find_agent(&args.data_dir);
     let state = DataDir::open(&data_dir).and_then(|data| data.state());
     let state = state.ok().flatten();
-    let has_agent = running_command.is_some();
+    let is_agent_running = running_command.is_some();
     let config = Config::for_discovery(&args.discovery, running_command, state.as_ref(), &data_dir);
     log_config_warnings(&config);
     let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await.ok());
@@ -35,7 +35,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     // Diagnose the agent only if discovery used the agent's own settings from the state file, which
     // `--discover` would override.
     if let Some(state) = state.filter(|state| state.discovery.is_some())
-        && has_agent
+        && is_agent_running
         && args.discovery.discover.is_empty()
     {
         problems.extend(diagnose_agent(&config, &kube, &discovery, &state).await);

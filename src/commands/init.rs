@@ -6,7 +6,7 @@ use crate::cli::InitArgs;
 use crate::lifecycle::cluster::pending_recovery::archive_log_if_at_risk;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::run::process::SignalReceiver;
-use crate::lifecycle::run::{stand_in, until_stopped};
+use crate::lifecycle::run::{stand_in, unless_terminated};
 use crate::lifecycle::start::overrides::add_bootstrap_flag_of_pod;
 use crate::lifecycle::start::prepare;
 use crate::settings::{Config, Container, Role};
@@ -79,7 +79,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         );
         archive_log_if_at_risk(&context).await
     };
-    match until_stopped(&mut signals, preparation).await {
+    match unless_terminated(&mut signals, preparation).await {
         Ok(result) => result.map(|()| ExitCode::SUCCESS),
         Err(code) => Ok(code),
     }
@@ -87,9 +87,9 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
 
 /// Fetches this Pod in order to inspect the agent's container. `None` on any failure.
 async fn read_this_pod(context: &Context) -> Option<Pod> {
-    let pod = context.kube.get(&context.config.pod_name);
+    let pod_request = context.kube.get(&context.config.pod_name);
     match context.config.role {
-        Role::Server => pod.await.ok()?,
-        Role::Client => timeout(CLIENT_POD_TIMEOUT, pod).await.ok()?.ok()?,
+        Role::Server => pod_request.await.ok()?,
+        Role::Client => timeout(CLIENT_POD_TIMEOUT, pod_request).await.ok()?.ok()?,
     }
 }

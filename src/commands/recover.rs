@@ -17,10 +17,10 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     let succeeded = if args.adopt {
         // Keep the ports and certificates of the volume's original server, but use this server's
         // name and namespace, and discard the original addresses.
-        let own_config = Config::for_started_agent(None, None, &config.data_dir);
+        let this_server_config = Config::for_started_agent(None, None, &config.data_dir);
         let state = state.map(|old| PersistedState {
-            node_name: Some(own_config.node_name),
-            namespace: own_config.namespace,
+            node_name: Some(this_server_config.node_name),
+            namespace: this_server_config.namespace,
             agent: None,
             ..old
         });

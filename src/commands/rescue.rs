@@ -23,11 +23,11 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
     ];
     let flags = [(args.yes, "--yes"), (!args.lost.is_empty(), "--lost")]
         .into_iter()
-        .chain(consents.map(|(is_given, consent)| (is_given, consent.flag())))
+        .chain(consents.map(|(is_set, consent)| (is_set, consent.flag())))
         .chain([(args.restore.is_some(), "--restore")]);
     // Print each of these flags that an environment variable sets, since the user may have
     // forgotten about the variable.
-    for (_, flag) in flags.filter(|(is_given, _)| *is_given) {
+    for (_, flag) in flags.filter(|(is_set, _)| *is_set) {
         let variable = format!(
             "CONVENE{}",
             flag.replace("--", "-").replace('-', "_").to_uppercase()
@@ -43,7 +43,7 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         restore: args.restore.clone(),
         allowed: consents
             .into_iter()
-            .filter_map(|(is_given, consent)| is_given.then_some(consent))
+            .filter_map(|(is_set, consent)| is_set.then_some(consent))
             .collect(),
         has_token: collector.has_token(),
     };

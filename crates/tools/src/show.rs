@@ -67,7 +67,7 @@ fn headline(view: &ClusterState) -> (Style, String) {
                 Some(count) => format!("tolerates {count} failures"),
                 None => "failure tolerance unknown".to_owned(),
             };
-            let (leader, replicas) = (leader(view), view.servers.len());
+            let (leader, replicas) = (leader_name_or_address(view), view.servers.len());
             let voters = match view.raft_peer_count() {
                 // The other Raft peers run outside this StatefulSet.
                 Some(peers) if peers > replicas => {
@@ -108,7 +108,7 @@ fn headline(view: &ClusterState) -> (Style, String) {
 }
 
 /// Returns the leader's name, or else its address. Empty if no leader is known.
-fn leader(view: &ClusterState) -> String {
+fn leader_name_or_address(view: &ClusterState) -> String {
     let address = view.most_current().and_then(|(_, agent)| agent.leader);
     view.leader()
         .map(|leader| leader.name.clone())
@@ -214,7 +214,7 @@ pub fn report_json(view: &ClusterState, report: &DoctorReport) -> Value {
     json!({
         "namespace": view.kubectl.namespace,
         "stateful_set": view.name,
-        "leader": leader(view),
+        "leader": leader_name_or_address(view),
         "look": status_json(view, report),
         "findings": findings.collect::<Vec<_>>(),
         "not_checked": report.not_checked,

@@ -133,14 +133,16 @@ impl Ledger<'_> {
         } else if let NodeIdSource::Configured(id) = &agent_start.node_id {
             self.volume.node_id = Some(id.clone());
         }
-        let old = self.volume.state.take().unwrap_or_default();
-        let state = old.with_settings_of(&agent_start.settings);
+        let previous_state = self.volume.state.take().unwrap_or_default();
+        let state = previous_state.with_settings_of(&agent_start.settings);
         let state = self.volume.state.insert(state);
-        // Without `peers.json`, this start does not complete the recovery, so discard the recovery.
+        // Without `peers.json`, this start cannot complete a pending `convene recover`, so discard
+        // that recovery.
         if !self.volume.has_peers_json {
             state.recovery = None;
         }
-        // The flag only persists if there is no marker in which to record the recovery below.
+        // Mark the recovery as unrecorded. If there is a marker, the next statement moves the
+        // recovery there, so the flag reaches the state file only without a marker.
         if let Some(recovery) = &mut state.recovery {
             recovery.unrecorded = true;
         }
@@ -219,7 +221,7 @@ impl Ledger<'_> {
         (state.in_cluster, state.restarting) = (true, false);
         let recovery = state.recovery.take();
         if let MarkerStatus::Present(marker) = &mut self.marker {
-            // Only record the recovery if this server is the leader. If another server is, the
+            // Only record the recovery if this server is the leader. If another server leads, the
             // cluster continued without the recovery.
             if let Some(recovery) =
                 recovery.filter(|recovery| recovery.unrecorded && ready.is_leader)
@@ -256,7 +258,7 @@ impl Ledger<'_> {
     }
 
     /// Records that this server has left the cluster, and that its own Raft log contains the
-    /// removal. Unless `will_return` is set, its PVC stops owning the marker.
+    /// removal. Unless `will_return` is set, its PVC is removed from the marker's owner references.
     ///
     /// Not called if the leave failed: the server may then hold the latest data, so its PVC must
     /// remain an owner.
@@ -287,7 +289,7 @@ impl Ledger<'_> {
             if marker
                 .node_ids
                 .get(&server)
-                .is_some_and(|latest| *latest != id)
+                .is_some_and(|latest_id| *latest_id != id)
             {
                 // The server has since restarted with an empty volume and a new node ID.
                 marker.leaving.remove(&server);

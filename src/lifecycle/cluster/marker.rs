@@ -38,7 +38,7 @@ pub enum LatestData {
     On(ClaimId),
     /// The server started on this PVC without data, in order to vote in the next election, and has
     /// not become ready since. Any data that it has was replicated from its peers.
-    Votes(ClaimId),
+    StartedToVote(ClaimId),
     /// The data is permanently lost.
     Lost,
 }
@@ -92,8 +92,8 @@ pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
 
 impl Marker {
     /// Records that the volume with `node_id`, on the PVC `claim`, holds a server's latest data.
-    /// This makes all of the server's other volumes stale. Preserves the [`LatestData::Votes`]
-    /// state.
+    /// This makes all of the server's other volumes stale. Preserves the
+    /// [`LatestData::StartedToVote`] state.
     pub(in crate::lifecycle) fn record_data(
         &mut self,
         server: &str,
@@ -105,7 +105,7 @@ impl Marker {
             None => self.node_ids.remove(server),
         };
         let location = if self.started_to_vote(server) {
-            LatestData::Votes
+            LatestData::StartedToVote
         } else {
             LatestData::On
         };
@@ -126,15 +126,18 @@ impl Marker {
     /// server that has data.
     pub fn record_vote(&mut self, server: &str, claim: Option<&OwnerReference>) {
         if let Some(claim) = claim {
-            let votes = LatestData::Votes(claim.into());
-            self.latest_data.insert(server.to_owned(), votes);
+            let location = LatestData::StartedToVote(claim.into());
+            self.latest_data.insert(server.to_owned(), location);
             self.add_owner(Some(claim));
         }
     }
 
     /// Whether a server started without data in order to vote, and has not become ready since.
     pub fn started_to_vote(&self, server: &str) -> bool {
-        matches!(self.latest_data.get(server), Some(LatestData::Votes(_)))
+        matches!(
+            self.latest_data.get(server),
+            Some(LatestData::StartedToVote(_))
+        )
     }
 
     /// Restores the other servers' PVCs from `claims`, the copy kept in this server's state file.
@@ -196,7 +199,7 @@ impl Marker {
     /// unknown.
     pub fn claim_of(&self, server: &str) -> Option<&ClaimId> {
         match self.latest_data.get(server)? {
-            LatestData::On(claim) | LatestData::Votes(claim) => Some(claim),
+            LatestData::On(claim) | LatestData::StartedToVote(claim) => Some(claim),
             LatestData::Lost => None,
         }
     }
@@ -279,6 +282,8 @@ impl Marker {
             return Some(pod);
         }
         let is_sibling = match self.node_ids.get(&peer.node) {
+            // No recorded node ID matched the peer, so it is this server only if the marker has
+            // replaced its ID with the placeholder.
             Some(id) => id == REMOVED,
             // The marker may lack a server's node ID, so fall back to the owning PVCs.
             None => self

@@ -1,5 +1,6 @@
 //! Decides what a rescue does next, by applying consent and timeouts to the plan. These are pure
-//! functions of the view and the history.
+//! functions of the view (the cluster state as last collected) and the history (what this run has
+//! done).
 
 use super::action::{Blocker, Consent, Needs, RescueStep};
 use super::history::{RescueHistory, RescueRequest};
@@ -22,8 +23,8 @@ pub enum RescueDecision {
     Stop(Blocker),
 }
 
-/// Creates the initial history. `--yes` accepts the losses in the current plan, and `--lost`
-/// implies `--lose-writes`.
+/// Creates the initial history. It records the losses in the current plan, which are the ones that
+/// `--yes` accepts. `--lost` implies `--lose-writes`.
 pub fn begin(view: &ClusterState, request: &RescueRequest) -> RescueHistory {
     let mut history = RescueHistory {
         milestones: view
@@ -121,7 +122,7 @@ pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) ->
     // `PodNotRunning` also covers Pods that Kubernetes is still starting. If there is no other
     // cause, wait for those Pods.
     if (causes.iter()).all(|(check, _)| check.problem == Problem::PodNotRunning)
-        && let Some(blocker) = Blocker::slow_pods(&view.slow())
+        && let Some(blocker) = Blocker::slow_pods(&view.slow_servers())
     {
         return Some(blocker);
     }

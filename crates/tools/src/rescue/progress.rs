@@ -1,4 +1,5 @@
-//! Reports the progress of a save: as a bar on a terminal, otherwise as periodic lines.
+//! Reports the progress of saving the servers' data to local archives: as a bar on a terminal,
+//! otherwise as periodic lines.
 
 use super::commands::Archive;
 use std::io::{self, IsTerminal, Write};
@@ -17,7 +18,7 @@ const CLEAR_LINE: &str = "\r\x1b[K";
 pub struct SaveProgress<'a> {
     archives: &'a [Archive],
     last_line_at: Instant,
-    has_bar: bool,
+    has_drawn_bar: bool,
 }
 
 impl<'a> SaveProgress<'a> {
@@ -25,7 +26,7 @@ impl<'a> SaveProgress<'a> {
         Self {
             archives,
             last_line_at: Instant::now(),
-            has_bar: false,
+            has_drawn_bar: false,
         }
     }
 
@@ -38,7 +39,7 @@ impl<'a> SaveProgress<'a> {
         let line = line(saved, total);
         if io::stderr().is_terminal() {
             let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
-            self.has_bar = true;
+            self.has_drawn_bar = true;
         } else if self.last_line_at.elapsed() >= LINE_INTERVAL {
             print(&line);
             self.last_line_at = Instant::now();
@@ -48,7 +49,7 @@ impl<'a> SaveProgress<'a> {
 
 impl Drop for SaveProgress<'_> {
     fn drop(&mut self) {
-        if self.has_bar {
+        if self.has_drawn_bar {
             let _ = write!(io::stderr(), "{CLEAR_LINE}");
         }
     }

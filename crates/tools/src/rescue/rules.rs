@@ -24,10 +24,10 @@ use situation::{RuleResult, Situation};
 /// Ordered from least to most invasive, except that a split cluster must be resolved before
 /// anything else.
 const RULES: [fn(&Situation) -> RuleResult; 22] = [
-    reverted::reverted,
+    reverted::block_on_reverted_change,
     adopt::adopt,
-    finish::full_disk,
-    start::restart_sealed_logs,
+    finish::block_on_full_disk,
+    start::restart_agents_with_sealed_log,
     start::remove_blocking_file,
     start::create_pods,
     start::bind_pods,
@@ -39,7 +39,7 @@ const RULES: [fn(&Situation) -> RuleResult; 22] = [
     start::report_unremovable_file,
     force::fence_declared_lost,
     force::force_leader,
-    force::new_cluster,
+    force::allow_new_cluster,
     rollout::correct_expect,
     join::block_on_missing_key,
     finish::clean_up,
@@ -60,6 +60,7 @@ pub fn plan(
             manual_steps: prepend_saves(&situation, blocker.manual_steps),
             ..blocker
         })?;
+        // Skip optional steps that have used up their attempts. A required one blocks the rescue.
         steps.retain(|step| is_required(step) || !history.is_exhausted(&step.action));
         let steps = prepend_saves(&situation, steps);
         if let Some(step) = steps.iter().find(|step| history.is_exhausted(&step.action)) {

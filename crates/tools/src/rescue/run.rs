@@ -180,7 +180,7 @@ impl Rescue<'_> {
         loop {
             match next(&self.view, self.request, &self.history) {
                 RescueDecision::Do(step) => {
-                    if let Some(blocker) = check_can_save_later(&step) {
+                    if let Some(blocker) = unwritable_directory_blocker(&step) {
                         return Ok(self.report_blocker(&blocker));
                     }
                     let (kube, milestone) = (self.collector.kube(), step.action.milestone());
@@ -233,7 +233,8 @@ impl Rescue<'_> {
         Code::TryAgain
     }
 
-    /// Runs a step's commands until one fails, and records the result.
+    /// Runs a step's commands, and records the result. After a failure, only cleanup commands run.
+    /// A failed cleanup or GitOps pause does not fail the step.
     async fn run_step(&mut self, step: RescueStep, signals: &mut InterruptSignals) {
         let commands = self.commands().of(&step.action).unwrap_or_default();
         (self.print)(&text::step(
@@ -260,13 +261,13 @@ impl Rescue<'_> {
                 }
             }
         }
-        let step_error = step_error.or_else(|| self.read_logs(&commands).err());
+        let step_error = step_error.or_else(|| self.inspect_saved_logs(&commands).err());
         self.history
             .record_attempt(step.action, step_error, Timestamp::now());
     }
 
     /// Inspects the Raft logs that these commands saved, and records the results.
-    fn read_logs(&mut self, commands: &[StepCommand]) -> Result<(), ActionError> {
+    fn inspect_saved_logs(&mut self, commands: &[StepCommand]) -> Result<(), ActionError> {
         if let [StepCommand::Save(archives)] = commands {
             for archive in archives {
                 let log = (replay(&archive.file)?, Timestamp::now());
@@ -300,7 +301,7 @@ impl Rescue<'_> {
     }
 
     async fn collect_again(&mut self, signals: &mut InterruptSignals) -> Result<(), Failure> {
-        let (retry_start, accepted_writes) = (Instant::now(), self.view.accepts_writes());
+        let (retry_start, was_accepting_writes) = (Instant::now(), self.view.accepts_writes());
         // Give Kubernetes time to reflect the last action, unless that action needs no time to take
         // effect, as with a save.
         let is_last_action_settled = self.history.waiting.is_none()
@@ -321,7 +322,7 @@ impl Rescue<'_> {
             sleep(COLLECT_INTERVAL * 3).await;
         };
         self.history.observe(&self.view);
-        if !accepted_writes && self.view.accepts_writes() {
+        if !was_accepting_writes && self.view.accepts_writes() {
             self.print_with_elapsed("Consul accepts writes");
         }
         Ok(())
@@ -347,9 +348,9 @@ impl Rescue<'_> {
     }
 }
 
-/// Checks that the working directory is writable before starting stopped servers. Such a step can
-/// precede the first save, and must not run if that save is bound to fail.
-fn check_can_save_later(step: &RescueStep) -> Option<Blocker> {
+/// Returns a blocker if `step` starts stopped servers and the working directory is not writable.
+/// Such a step can precede the first save, and must not run if that save is bound to fail.
+fn unwritable_directory_blocker(step: &RescueStep) -> Option<Blocker> {
     if step.action.milestone() != Some(Milestone::Start) || step.loss == Loss::Nothing {
         return None;
     }

@@ -104,16 +104,16 @@ fn kubectl_delete_is_non_interactive_where_supported() {
         let calls = actions
             .iter()
             .flat_map(|action| kubectl_calls(&view, action));
-        let flags: Vec<_> = calls
+        let has_flag_per_delete: Vec<_> = calls
             .filter(|call| call.starts_with("delete "))
             .map(|call| call.ends_with(" --interactive=false"))
             .collect();
-        assert_eq!(flags, [supports_interactive; 6]);
+        assert_eq!(has_flag_per_delete, [supports_interactive; 6]);
     }
 }
 
 #[test]
-fn block_is_commented_out_after_first_non_shell_command() {
+fn shell_block_is_commented_out_after_first_non_shell_command() {
     let view = changed(healthy(3), |view| crash(view, 1, ""));
     let block = text::block(&commands(&view, &Action::MoveDataAside(name(1))));
     assert!(block.contains("kubectl"), "{block}");

@@ -86,7 +86,7 @@ pub fn block(commands: &[StepCommand]) -> String {
             // Verify each archive: `kubectl exec` can truncate output without reporting an error.
             StepCommand::Save(archives) => {
                 chain.push(text);
-                let files = archives.iter().map(|archive| path(&archive.file));
+                let files = archives.iter().map(|archive| quoted_path(&archive.file));
                 chain.extend(files.map(|file| format!("   tar tf {file} >/dev/null")));
             }
             _ => chain.push(text),
@@ -101,7 +101,7 @@ pub fn block(commands: &[StepCommand]) -> String {
     lines.join("\n")
 }
 
-fn path(file: &Path) -> String {
+fn quoted_path(file: &Path) -> String {
     quoted(&file.to_string_lossy())
 }
 
@@ -109,17 +109,20 @@ fn path(file: &Path) -> String {
 fn command(command: &StepCommand) -> String {
     let comment = match command {
         StepCommand::Kubectl { arguments, input } => {
-            return kubectl(arguments, input.iter().map(|it| format!("<{}", path(it))));
+            return kubectl(
+                arguments,
+                input.iter().map(|it| format!("<{}", quoted_path(it))),
+            );
         }
         StepCommand::Save(archives) => {
             let directory = archives.first().and_then(|archive| archive.file.parent());
             let lines: Vec<_> = directory
-                .map(|directory| format!("   mkdir -p -m 700 {}", path(directory)))
+                .map(|directory| format!("   mkdir -p -m 700 {}", quoted_path(directory)))
                 .into_iter()
                 .chain(archives.iter().map(|archive| {
                     kubectl(
                         &archive.arguments,
-                        [format!("</dev/null >{}", path(&archive.file))],
+                        [format!("</dev/null >{}", quoted_path(&archive.file))],
                     )
                 }))
                 .collect();
@@ -133,7 +136,7 @@ fn command(command: &StepCommand) -> String {
         StepCommand::Hint(hint) => hint.clone(),
         StepCommand::Write {
             file, description, ..
-        } => format!("{} {description}", path(file)),
+        } => format!("{} {description}", quoted_path(file)),
         StepCommand::Call {
             server,
             method,
@@ -148,10 +151,10 @@ fn command(command: &StepCommand) -> String {
             path: api_path,
             file,
         } => {
-            format!("{server}: GET {api_path}, into {}", path(file))
+            format!("{server}: GET {api_path}, into {}", quoted_path(file))
         }
         StepCommand::Restore { server, file } => {
-            format!("{server}: PUT /v1/snapshot with {}", path(file))
+            format!("{server}: PUT /v1/snapshot with {}", quoted_path(file))
         }
         StepCommand::CopyKeys { from, to } => {
             format!("{from}: GET /v1/operator/keyring, and POST each key to {to}")
@@ -163,7 +166,7 @@ fn command(command: &StepCommand) -> String {
         } => format!(
             "{server}: PUT /v1/acl/bootstrap, into {}. If that returns a reset index, retry after \
              this:\n{}",
-            path(file),
+            quoted_path(file),
             kubectl(reset, ["INDEX".to_owned()])
         ),
     };
@@ -215,8 +218,8 @@ fn sentence(text: &str) -> String {
     }
 }
 
-/// Returns the names of the servers that remain unscheduled past the slow Pod timeout. The health
-/// check ignores them, so they are reported even when Consul works.
+/// Returns the names of the servers that are unscheduled and no longer count as starting. The
+/// rescue considers Consul healthy without them, so it mentions them separately.
 pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
     let unscheduled = names(
         view.servers

@@ -70,7 +70,7 @@ impl Display for LatestData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::On(ClaimId { name, uid }) => write!(f, "{name}/{uid}"),
-            Self::Votes(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES_SUFFIX}"),
+            Self::StartedToVote(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES_SUFFIX}"),
             Self::Lost => f.write_str(LOST),
         }
     }
@@ -93,7 +93,7 @@ impl FromStr for LatestData {
             uid: uid.to_owned(),
         };
         Ok(if started_to_vote {
-            Self::Votes(claim)
+            Self::StartedToVote(claim)
         } else {
             Self::On(claim)
         })

@@ -8,6 +8,7 @@ use crate::cluster::{DataCounts, RaftRole, Server, Storage, names};
 use crate::rescue::action::{Action, Blocker, Consent, Loss, Needs};
 use std::cmp::Reverse;
 
+/// Plans to replace the data of all other clusters with a copy from the cluster that is kept.
 pub fn adopt(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let mut clusters = view.clusters().map_err(|server| {
@@ -39,7 +40,7 @@ pub fn adopt(situation: &Situation) -> RuleResult {
              docs/recovery.md#two-clusters",
         ));
     }
-    situation.require_known(
+    situation.require_data_status_known(
         view.servers
             .iter()
             .filter(|server| server.agent.get().is_none()),
@@ -271,7 +272,8 @@ mod tests {
                 adopt_plan(&[0], &[], 1)
             );
         }
-        // Old disks came back after a recovery, and all KV entries may have been deleted since.
+        // Equal cluster IDs mean that old disks came back after a recovery. The empty cluster may
+        // be the current one, if all KV entries were deleted since, so the operator must choose.
         let same_cluster_id = changed(two_clusters(), |view| {
             agent(view, 0).cluster_id = Some("c1".into())
         });
@@ -281,7 +283,7 @@ mod tests {
     #[test]
     fn operator_chooses_between_two_clusters_with_data() {
         let allow_smaller = allowing(Some(Consent::LoseSmallerCluster));
-        for (stray, main, is_smaller) in [
+        for (stray, main, is_stray_smaller) in [
             (stored(1, 0), stored(50, 0), true),
             (stored(0, 1), stored(50, 1), true),
             (stored(3, 0), stored(2, 50), false),
@@ -300,7 +302,7 @@ mod tests {
                     .all(|flag| (advice(&view) + "\n").contains(flag))
             );
             assert_eq!(outcome_of(&view, &lost(&[0])), adopt_plan(&[0], &[], 1));
-            let expected = if is_smaller {
+            let expected = if is_stray_smaller {
                 adopt_plan(&[0], &[], 1)
             } else {
                 Err(Needs::Operator)

@@ -24,7 +24,7 @@ const RECURRING_PROBLEMS: [Problem; 4] = [
 ];
 
 /// Lists the reasons why applications cannot rely on Consul yet. Empty if the cluster is healthy.
-/// Unscheduled Pods are ignored, unless a majority are unscheduled and may have data.
+/// Unscheduled Pods are ignored, unless those that may have data are a majority of the servers.
 pub fn health_problems(view: &ClusterState, history: &RescueHistory) -> Vec<String> {
     let mut problems = Vec::from_iter(match view.writes() {
         WriteAvailability::Accepted => None,
@@ -114,7 +114,7 @@ fn lists_as_failed(agent: &AgentState, server: &Server) -> bool {
 fn replaced_voters(view: &ClusterState) -> impl Iterator<Item = Voter> {
     view.voters().into_iter().filter(|voter| {
         view.server_of(voter).is_some_and(|server| {
-            server.reports_leader() && has_other_id(server, voter.id.as_ref())
+            server.reports_leader() && has_different_node_id(server, voter.id.as_ref())
         })
     })
 }
@@ -131,7 +131,7 @@ fn can_remove_voter(view: &ClusterState, lost: &Voter) -> bool {
     is_majority(responding_voters.count(), voters.len())
 }
 
-fn has_other_id(server: &Server, id: Option<&String>) -> bool {
+fn has_different_node_id(server: &Server, id: Option<&String>) -> bool {
     id.zip(server.node_id.as_ref())
         .is_some_and(|(id, node_id)| id != node_id && !id.is_empty())
 }
@@ -139,7 +139,7 @@ fn has_other_id(server: &Server, id: Option<&String>) -> bool {
 /// Saves the data and stops the rescue if a disk is full. No action frees space, and most would
 /// write to the disk. Does not apply if Consul accepts writes and a server was declared lost, so
 /// that a later rule can empty that server.
-pub fn full_disk(situation: &Situation) -> RuleResult {
+pub fn block_on_full_disk(situation: &Situation) -> RuleResult {
     let is_any_declared_lost = situation
         .view
         .servers
@@ -192,8 +192,9 @@ pub fn clean_up(situation: &Situation) -> RuleResult {
             steps.push(Action::RemovePeersJson(name.clone()).because(reason));
         }
         let mut catalog = leader.catalog.iter().flatten();
-        if catalog.any(|node| node.node == server.node_name && has_other_id(server, Some(&node.id)))
-        {
+        if catalog.any(|node| {
+            node.node == server.node_name && has_different_node_id(server, Some(&node.id))
+        }) {
             let reason = format!("Consul's DNS returns the lost predecessor of {name}: replace it");
             steps.push(Action::ReplaceCatalogEntry(name).because(reason));
         }
@@ -232,10 +233,11 @@ pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
 }
 
 /// After forcing a leader or adopting data, creates a management token if ACLs deny requests and
-/// the operator provided none. It uses the ACL reset file on the leader's disk.
+/// the operator provided none. Creating it uses the ACL reset file on the leader's disk.
 ///
 /// The token is needed to find stale catalog entries of replaced servers, which Consul's DNS would
-/// keep returning. If the leader runs convene, it removes those entries, so no token is created.
+/// keep returning. If the leader runs convene, convene removes those entries, so no token is
+/// created.
 pub fn reset_token(situation: &Situation) -> RuleResult {
     let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene()

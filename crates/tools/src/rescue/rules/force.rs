@@ -24,7 +24,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     if situation.has_leader() || situation.has_majority(&view.voters()) || is_all_lost(situation) {
         return Ok(Vec::new());
     }
-    situation.require_known(&view.servers)?;
+    situation.require_data_status_known(&view.servers)?;
     let servers_with_data = situation.servers_with_present_data();
     if servers_with_data.is_empty() {
         let advice = if view.extra.is_empty() {
@@ -89,6 +89,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         "only {voters_with_data} of {voter_count} voters have their data, and {server} has the \
          newest: make it the only member, so that the others can rejoin it{warning}"
     );
+    // The check and the preparation go first, so that they can fail before any data is fenced.
     steps.splice(..0, check_recovery(situation, chosen, &steps, &lost));
     let (preparation, replay_outcome) = replay::prepare(situation, chosen)?;
     steps.splice(..0, preparation);
@@ -100,7 +101,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     let force = Action::ForceLeader {
         server,
         lost,
-        uses_snapshot: replay_outcome == ReplayOutcome::InCopy,
+        uses_snapshot: replay_outcome == ReplayOutcome::KeptInSnapshot,
     };
     steps.push(force.because(reason).loses(loss));
     match space_blocker(chosen) {
@@ -127,13 +128,13 @@ fn space_blocker(chosen: &Server) -> Option<Blocker> {
 fn check_recovery(
     situation: &Situation,
     chosen: &Server,
-    fences: &[RescueStep],
+    fence_steps: &[RescueStep],
     lost: &[String],
 ) -> Option<RescueStep> {
     let mut successes = situation.history.successes();
     if !chosen.uses_convene()
-        || fences.is_empty()
-        || fences.iter().any(|step| step.loss != Loss::Nothing)
+        || fence_steps.is_empty()
+        || fence_steps.iter().any(|step| step.loss != Loss::Nothing)
         || successes.any(|action| matches!(action, Action::CheckRecovery { .. }))
     {
         return None;
@@ -150,8 +151,10 @@ fn require_all_accounted_for(
     voters: &[Voter],
 ) -> Result<(), Blocker> {
     let view = situation.view;
+    // `view.extra` holds the servers outside the replica range. One without a Pod matters only if
+    // its PVC is newer than the data of `chosen`, whose log may then not record that it joined.
     let first_start = chosen.disk.get().and_then(|disk| disk.first_start);
-    situation.require_known(view.extra.iter().filter(|extra| {
+    situation.require_data_status_known(view.extra.iter().filter(|extra| {
         extra.state != PodState::Missing || extra.claim().map(|claim| claim.created) > first_start
     }))?;
     let unknown_voters: Vec<_> = voters
@@ -187,13 +190,13 @@ fn require_all_accounted_for(
 /// Returns the steps that leave `chosen` as the only server able to start with data.
 fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     let view = situation.view;
-    let marker_fences = is_fenced_by_marker(situation, chosen);
+    let marker_fences_data = is_fenced_by_marker(situation, chosen);
     let mut others: Vec<_> = view
         .servers
         .iter()
         .filter(|other| other.name != chosen.name && may_have_data(situation, other))
         .filter(|other| !is_copy(situation, other, chosen))
-        .filter(|other| !marker_fences || situation.is_declared_lost(other))
+        .filter(|other| !marker_fences_data || situation.is_declared_lost(other))
         .collect();
     if others
         .iter()
@@ -211,9 +214,10 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     for server in others {
         match fence(situation, server)? {
             Some(step) => steps.push(step),
-            None if marker_fences => {}
+            None if marker_fences_data => {}
             // This server's data cannot be fenced. If it comes back, the emptied servers would vote
-            // for it. Its Raft configuration is unknown, so those votes may be a majority.
+            // for it. Its Raft configuration is unknown, so those votes may be a majority. Stop the
+            // rescue.
             None => {
                 return Err(Blocker::needs_operator(
                     format!(
@@ -300,6 +304,7 @@ fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, 
 /// Fails if the server would bootstrap its own cluster once its data is removed.
 fn require_no_solo_bootstrap(situation: &Situation, server: &Server) -> Result<(), Blocker> {
     let view = situation.view;
+    // If the server's own settings cannot be read, assume that they match the other servers'.
     let bootstraps_alone = if server.disk.get().is_some() {
         server.settings.bootstraps_alone
     } else {
@@ -333,7 +338,8 @@ fn may_have_data(situation: &Situation, server: &Server) -> bool {
 /// impossible.
 fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, Blocker> {
     let name = server.name.clone();
-    // Wait for a Pod that is starting or stopping, unless it is slow and was declared lost.
+    // Wait for a Pod that is starting or stopping, unless it was declared lost and has been
+    // starting for longer than `AGENT_START_TIMEOUT`.
     let is_overdue = situation.is_declared_lost(server)
         && situation.view.is_slow(server)
         && (server.created)
@@ -403,14 +409,14 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
     // Do not remove a server's data while the state of another's data is unknown. That data may be
     // stale, and if it came back, the emptied server would vote for it.
     if !steps.is_empty() {
-        situation.require_known(&view.servers)?;
+        situation.require_data_status_known(&view.servers)?;
     }
     Ok(steps)
 }
 
 /// Deletes the cluster marker if all data was declared lost. While the marker records an existing
 /// cluster, convene does not let empty servers bootstrap a new one.
-pub fn new_cluster(situation: &Situation) -> RuleResult {
+pub fn allow_new_cluster(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let all_are_waiting = view
         .servers

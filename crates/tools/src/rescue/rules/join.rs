@@ -77,6 +77,8 @@ pub fn join(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     };
     let safe_to_join = safe_to_join(view, hub, &isolated);
+    // If no server can join safely, wait for the hub's own pool to elect a leader. If that pool has
+    // no majority or the election times out, join all servers and risk the newest writes.
     let (joining, loss) = if !safe_to_join.is_empty() {
         (safe_to_join, join_loss(situation, hub))
     } else if has_majority(view, &merged_pool(view, hub, &[]))
@@ -89,7 +91,7 @@ pub fn join(situation: &Situation) -> RuleResult {
     } else {
         (
             isolated.clone(),
-            Loss::MinorityEntries(newest_entries(view, hub)),
+            Loss::MinorityEntries(describe_newest_entries(view, hub)),
         )
     };
     let server_list = format!("{} and {}", names(joining.iter().copied()), hub.name);
@@ -158,6 +160,7 @@ fn merged_pool<'a>(view: &'a ClusterState, hub: &Server, joining: &[&Server]) ->
         .collect()
 }
 
+/// Whether `servers` include a majority of the voters.
 fn has_majority(view: &ClusterState, servers: &[&Server]) -> bool {
     let voters = view.voters();
     let present_voters = voters
@@ -184,7 +187,7 @@ fn can_outvote(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
 }
 
 /// Describes the entries that the older logs lack.
-fn newest_entries(view: &ClusterState, hub: &Server) -> String {
+fn describe_newest_entries(view: &ClusterState, hub: &Server) -> String {
     let oldest_log = view.all().filter_map(Server::last_log).min();
     let newest_servers = view.all().filter(|it| it.last_log() == hub.last_log());
     format!(
@@ -243,10 +246,8 @@ fn may_join(situation: &Situation, server: &Server) -> bool {
             || !situation.is_declared_lost(server) && !view.has_diverged(server);
     }
     let voters = view.voters();
-    let cannot_vote_while_empty =
-        server.has_data() || !voters.iter().any(|voter| voter.reaches(server));
-    cannot_vote_while_empty && has_majority(view, &Vec::from_iter(view.all()))
-        || is_all_lost(situation)
+    let is_empty_voter = !server.has_data() && voters.iter().any(|voter| voter.reaches(server));
+    !is_empty_voter && has_majority(view, &Vec::from_iter(view.all())) || is_all_lost(situation)
 }
 
 /// Whether the data of every server is known to be lost.

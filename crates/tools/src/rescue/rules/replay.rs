@@ -4,7 +4,8 @@
 //! A snapshot taken from a copy of the log is preferred, because it contains every entry. Taking
 //! one requires starting additional agents in the server's container. The fallback is the running
 //! agent's own snapshot, which contains only the entries that the agent has applied, but needs no
-//! additional agents, and reassembles chunked entries.
+//! additional agents, and reassembles chunked entries (large values that Consul splits across
+//! several log entries).
 
 use super::situation::{RuleResult, Situation};
 use crate::cluster::Server;
@@ -22,7 +23,7 @@ pub enum ReplayOutcome {
     Kept,
     /// The entries survive, provided that the leader starts from the snapshot of
     /// [`Action::SnapshotLog`].
-    InCopy,
+    KeptInSnapshot,
     /// Consul drops the entries during the replay.
     Dropped,
 }
@@ -44,13 +45,14 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         ));
     }
     let saved_log = saved_log.map(|(log, _)| *log).unwrap_or_default();
-    let newer_snapshot = new_leader
+    // The agent may have taken a snapshot since the log was saved, which leaves less to replay.
+    let newer_snapshot_index = new_leader
         .disk
         .get()
         .and_then(|disk| disk.snapshot_index)
         .filter(|index| situation.history.logs.contains_key(name) && *index > saved_log.snapshot);
     let log = Replay {
-        snapshot: newer_snapshot.unwrap_or(saved_log.snapshot),
+        snapshot: newer_snapshot_index.unwrap_or(saved_log.snapshot),
         ..saved_log
     };
     if log.would_crash() {
@@ -59,18 +61,18 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
     if !needs_copy(situation, new_leader) {
         return Ok((None, ReplayOutcome::Kept));
     }
-    let snapshot_copy = Action::SnapshotLog(name.clone());
-    if situation.history.is_done_since_leader(&snapshot_copy) {
-        return Ok((None, ReplayOutcome::InCopy));
+    let snapshot_log_action = Action::SnapshotLog(name.clone());
+    if situation.history.is_done_since_leader(&snapshot_log_action) {
+        return Ok((None, ReplayOutcome::KeptInSnapshot));
     }
     require_copy_recoverable(situation, name)?;
     let extra_agents_obstacle = why_no_extra_agents(situation, new_leader, &log);
     if log.has_droppable() == Some(false)
-        && (extra_agents_obstacle.is_some() || newer_snapshot.is_some())
+        && (extra_agents_obstacle.is_some() || newer_snapshot_index.is_some())
     {
         return Ok((None, ReplayOutcome::Kept));
     }
-    if let Some(why) = extra_agents_obstacle.filter(|_| newer_snapshot.is_none()) {
+    if let Some(why) = extra_agents_obstacle.filter(|_| newer_snapshot_index.is_none()) {
         return agent_snapshot_step(situation, name, why);
     }
     // `convene recover` takes the snapshot itself, or refuses to proceed.
@@ -80,12 +82,12 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
     if extra_agents_obstacle.is_some() || has_room_for_copy(new_leader) == Some(false) {
         return Ok((None, ReplayOutcome::Dropped));
     }
-    let step = snapshot_copy.because(format!(
+    let step = snapshot_log_action.because(format!(
         "as a forced leader, {name} would drop its most recent intentions, proxies and \
          configuration entries: first take a snapshot from a copy of its log. The agent's own \
          snapshot can lack some of them, so it is used only if the saved log requires it"
     ));
-    Ok((Some(step), ReplayOutcome::InCopy))
+    Ok((Some(step), ReplayOutcome::KeptInSnapshot))
 }
 
 /// Whether preserving the entries requires a snapshot from a copy of the log. False if the Consul
@@ -100,8 +102,8 @@ fn needs_copy(situation: &Situation, server: &Server) -> bool {
 /// Fails if Consul could not recover the copy of the log, because recovering the original would
 /// fail in the same way.
 fn require_copy_recoverable(situation: &Situation, name: &str) -> Result<(), Blocker> {
-    let snapshot_copy = Action::SnapshotLog(name.to_owned());
-    match last_failure(situation, &snapshot_copy) {
+    let snapshot_log_action = Action::SnapshotLog(name.to_owned());
+    match last_failure(situation, &snapshot_log_action) {
         Some(error) if error.kind != ActionErrorKind::NoSecondAgent => {
             Err(Blocker::needs_operator(
                 format!(

@@ -6,7 +6,7 @@ use super::situation::{RuleResult, Situation};
 use crate::rescue::action::{Action, Blocker};
 use crate::rescue::gitops::GitOpsController;
 
-pub fn reverted(situation: &Situation) -> RuleResult {
+pub fn block_on_reverted_change(situation: &Situation) -> RuleResult {
     let Some(change) = reverted_change(situation) else {
         return Ok(Vec::new());
     };

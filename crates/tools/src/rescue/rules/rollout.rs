@@ -44,7 +44,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
     let Some(&revision) = good_revision.and_then(|name| rollout.numbers.get(name)) else {
         return Ok(Vec::new());
     };
-    let from = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
+    let highest_revision = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
     let problem = format!(
         "unavailable since the StatefulSet was changed: {}",
         names(updated_servers.iter().copied())
@@ -78,7 +78,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
             .filter(|it| it.disk.get().is_none()),
     );
     let action = Action::RollBack {
-        from,
+        from: highest_revision,
         revision,
         servers: server_names(updated_servers),
     };
@@ -210,7 +210,7 @@ mod tests {
             outcome(&changed(view.clone(), |view| view.servers[2].storage = Storage::Pod)),
             Err(Needs::Operator)
         );
-        // The last change is the rescue's own.
+        // The last change is the rescue's own correction of `bootstrap_expect`, so it is kept.
         view.rescue_record = Some(RescueRecord {
             done: ["Expect".to_owned()].into(),
             ..RescueRecord::default()

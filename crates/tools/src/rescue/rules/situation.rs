@@ -151,7 +151,7 @@ impl<'a> Situation<'a> {
     }
 
     /// Fails if it is unknown whether one of these servers still has its data.
-    pub fn require_known(
+    pub fn require_data_status_known(
         &self,
         servers: impl IntoIterator<Item = &'a Server>,
     ) -> Result<(), Blocker> {

@@ -1,5 +1,5 @@
-//! Rules that start servers that are down but may have data. A PVC beyond the replica count is
-//! started only if it belongs to a voter, because stale disks could elect a second leader.
+//! Rules that start servers that are down but may have data. A server beyond the replica count is
+//! started from its PVC only if it is a voter, because stale disks could elect a second leader.
 
 use super::situation::{RuleResult, Situation, server_names};
 use crate::cluster::loss::ServerData;
@@ -21,7 +21,7 @@ const BLOCKING_FILES: [(LogPattern, &str); 3] = [
 
 /// Restarts agents whose Raft log was sealed by a full disk, since nothing else makes them write
 /// again. These agents persist no entries anyway, so the restart does not weaken the quorum.
-pub fn restart_sealed_logs(situation: &Situation) -> RuleResult {
+pub fn restart_agents_with_sealed_log(situation: &Situation) -> RuleResult {
     let mut servers = servers_with_sealed_log(situation.view);
     servers.retain(|server| can_restart(server) && !situation.is_declared_lost(server));
     if servers.is_empty() {
@@ -61,7 +61,8 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
             ))
         })
         .filter(|step| {
-            // An unmountable volume must not keep the other servers from starting.
+            // Drop a save that has succeeded, or whose volume could not be mounted: such a volume
+            // must not keep the other servers from starting.
             situation.history.attempts_at(&step.action).all(|attempt| {
                 (attempt.error.as_ref())
                     .is_some_and(|error| error.kind != ActionErrorKind::NotMounted)
@@ -274,20 +275,20 @@ pub fn scale(situation: &Situation) -> RuleResult {
     };
     // Only the newest log has the authoritative Raft configuration, so fail unless that log can be
     // identified.
-    situation.require_known(&view.servers)?;
+    situation.require_data_status_known(&view.servers)?;
     situation.newest(&situation.servers_with_present_data())?;
     let problem = format!(
         "the StatefulSet's replica count excludes the voters {}",
         names(needed_voters.iter().copied())
     );
-    let also_started = names(
+    let extra_non_voters = names(
         non_voters
             .into_iter()
             .filter(|other| other.ordinal < last_voter.ordinal),
     );
-    if !also_started.is_empty() {
+    if !extra_non_voters.is_empty() {
         let advice = format!(
-            "Scaling up would also start {also_started}, whose data may be from an earlier \
+            "Scaling up would also start {extra_non_voters}, whose data may be from an earlier \
              cluster. Delete those PVCs first, if you do not need them."
         );
         return Err(Blocker::needs_operator(problem, advice));

@@ -4,11 +4,11 @@ use crate::cluster::CatalogNode;
 use crate::rescue::fixtures::*;
 
 #[test]
-fn unhealthy_while_most_servers_with_data_are_unscheduled() {
+fn cluster_is_unhealthy_while_most_servers_with_data_are_unscheduled() {
     let mut view = two_clusters();
     (1..3).for_each(|number| stop(&mut view, number, PodState::Unscheduled(String::new())));
     assert_eq!(health_problems(&view, &RescueHistory::default()).len(), 2);
-    // New PVCs have no data.
+    // New PVCs have no data, so their unscheduled Pods are ignored.
     for server in &mut view.servers[1..] {
         claim(server).created = ago(DAY);
     }
@@ -37,12 +37,14 @@ fn full_disk_is_saved_but_never_written_to() {
 fn cleans_up_after_lost_servers() {
     let view = changed(healthy(3), |view| disk(view, 1).has_peers_json = true);
     assert_eq!(outcome(&view), Ok(vec![Action::RemovePeersJson(name(1))]));
-    let node = CatalogNode {
+    let stale_entry = CatalogNode {
         id: id(7),
         node: name(2),
         address: "10.0.0.7".into(),
     };
-    let view = changed(healthy(3), |view| agent(view, 0).catalog = Some(vec![node]));
+    let view = changed(healthy(3), |view| {
+        agent(view, 0).catalog = Some(vec![stale_entry])
+    });
     assert_eq!(
         outcome(&view),
         Ok(vec![Action::ReplaceCatalogEntry(name(2))])
@@ -101,24 +103,27 @@ fn a_snapshot_is_restored_last_and_only_once() {
 
 #[test]
 fn healthy_only_if_applications_can_use_every_server() {
-    let problems_after = |change: fn(&mut ClusterState)| {
+    let problem_count_after = |change: fn(&mut ClusterState)| {
         health_problems(&changed(healthy(3), change), &RescueHistory::default()).len()
     };
-    assert_eq!(problems_after(|view| view.servers[1].is_ready = false), 1);
     assert_eq!(
-        problems_after(|view| agent(view, 1).last_log = Some((2, 145))),
+        problem_count_after(|view| view.servers[1].is_ready = false),
         1
     );
     assert_eq!(
-        problems_after(|view| agent(view, 1).last_log = Some((2, 55))),
+        problem_count_after(|view| agent(view, 1).last_log = Some((2, 145))),
+        1
+    );
+    assert_eq!(
+        problem_count_after(|view| agent(view, 1).last_log = Some((2, 55))),
         0
     );
     assert_eq!(
-        problems_after(|view| disk(view, 1).used_percent = Some(100)),
+        problem_count_after(|view| disk(view, 1).used_percent = Some(100)),
         1
     );
     assert_eq!(
-        problems_after(|view| stop(view, 1, PodState::Unscheduled(String::new()))),
+        problem_count_after(|view| stop(view, 1, PodState::Unscheduled(String::new()))),
         0
     );
 }

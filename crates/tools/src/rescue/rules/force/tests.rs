@@ -194,7 +194,7 @@ fn deletes_marker_only_if_all_volumes_are_declared_lost() {
 }
 
 #[test]
-fn pvcs_of_an_earlier_cluster_are_not_started() {
+fn servers_on_pvcs_of_an_earlier_cluster_are_not_started() {
     let mut view = leaderless(5);
     scale(&mut view, 3);
     (1..3).for_each(|number| lose(&mut view, number));
@@ -275,7 +275,7 @@ fn dry_runs_recover_before_moving_intact_data_aside() {
 }
 
 #[test]
-fn plain_consul_is_snapshotted_unless_its_version_keeps_all_entries() {
+fn log_copy_is_snapshotted_only_if_consul_without_convene_may_drop_entries() {
     let with_snapshot = Ok(vec![
         save(&[0]),
         snapshot_from_log_copy(),
@@ -309,7 +309,7 @@ fn retakes_snapshot_that_predates_the_last_leader() {
 }
 
 #[test]
-fn without_room_for_a_copy_the_first_plan_shows_the_loss_of_entries() {
+fn without_room_for_a_log_copy_the_first_plan_shows_the_loss_of_entries() {
     let mut view = with_1_22(two_disks_lost());
     disk(&mut view, 0).raft_size = Some(100 << 20);
     disk(&mut view, 0).free = Some((264 << 20) - 1);

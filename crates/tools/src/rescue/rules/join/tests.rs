@@ -5,7 +5,7 @@ use crate::rescue::fixtures::*;
 use crate::show;
 
 /// Returns the loss of the plan's last step.
-fn loss(view: &ClusterState) -> Loss {
+fn last_step_loss(view: &ClusterState) -> Loss {
     let steps = plan(view, &RescueRequest::default(), &RescueHistory::default());
     steps.unwrap().pop().unwrap().loss
 }
@@ -24,7 +24,10 @@ fn joins_only_servers_that_cannot_outvote_the_newest_log() {
             agent(&mut view, number).last_log = Some((2, *last_index));
         }
         let expected = vec![save(&all), join(&expected_joiners, last_indexes.len() - 1)];
-        assert_eq!((outcome(&view), loss(&view)), (Ok(expected), Loss::Nothing));
+        assert_eq!(
+            (outcome(&view), last_step_loss(&view)),
+            (Ok(expected), Loss::Nothing)
+        );
         assert!(show::status(&view).contains("105"));
     }
 }
@@ -38,7 +41,7 @@ fn older_logs_join_an_election_only_after_the_loss_is_shown() {
     agent(&mut view, 2).last_log = Some((2, 105));
     assert_eq!(gives_up(view.clone()), (32, Needs::Operator));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[1], 2)]));
-    assert!(matches!(loss(&view), Loss::MinorityEntries(_)));
+    assert!(matches!(last_step_loss(&view), Loss::MinorityEntries(_)));
 }
 
 #[test]
@@ -51,7 +54,7 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
             isolated_agent.commits,
             isolated_agent.last_log,
         ) = (None, Some(false), last_log);
-        loss(&view)
+        last_step_loss(&view)
     };
     assert_eq!(loss_of(Some((2, 90))), Loss::Nothing);
     assert!(matches!(loss_of(Some((1, 101))), Loss::MinorityEntries(_)));
@@ -59,7 +62,7 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
     assert!(matches!(loss_of(None), Loss::Unverified(_)));
     for replicas in 0..2 {
         let scaled = changed(leaderless(3), |view| scale(view, replicas));
-        assert!(matches!(loss(&scaled), Loss::Unverified(_)));
+        assert!(matches!(last_step_loss(&scaled), Loss::Unverified(_)));
     }
 }
 
@@ -70,9 +73,10 @@ fn servers_with_data_of_one_cluster_are_joined() {
     lose(&mut view, 0);
     isolate(&mut view, &[0]);
     assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[0, 1], 2)]));
-    // With its old node ID, the empty server would vote for any candidate.
+    // With its old node ID, the empty server would vote for any candidate, so it is not joined.
     view.servers[0].node_id = Some(id(0));
     assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[1], 2)]));
+    // If server 1's cluster cannot be identified, nothing is joined.
     let second_agent = agent(&mut view, 1);
     (second_agent.cluster_id, second_agent.raft) = (None, None);
     second_agent.peers.pop();
@@ -84,6 +88,7 @@ fn empty_servers_form_a_new_cluster_only_if_all_data_is_lost() {
     let mut view = leaderless(3);
     (0..3).for_each(|number| lose(&mut view, number));
     isolate(&mut view, &[0, 1, 2]);
+    // A recreated server's address is its number plus 10, so this joins server 0.
     assert_eq!(outcome(&view), Ok(vec![join(&[1, 2], 10)]));
     claim(&mut view.servers[2]).created = ago(DAY);
     assert_eq!(outcome(&view), Err(Needs::Operator));
@@ -114,6 +119,7 @@ fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     logs(&mut view, 2, &[(5, refusal)]);
     let move_aside = Action::MoveKeyringAside(name(2));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), move_aside]));
+    // No keyring is moved aside if the key is configured, or if most servers use it.
     for change in [
         (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a")))
             as fn(&mut ClusterState),

@@ -77,17 +77,18 @@ fn starts_no_extra_agent_when_memory_is_short() {
             force_leader(0, &[1, 2])
         ])
     );
-    for (index, expected) in [
+    for (snapshot_index, expected) in [
         (10, Err(Needs::Operator)),
         (89, Ok(Loss::WritesAndIntentions(names(&[1, 2])))),
         (90, Ok(Loss::Writes(names(&[1, 2])))),
     ] {
         let mut rescue = rescue_after_save(&view, 0);
-        // Without a writable /tmp, Consul takes the snapshot but cannot send it.
+        // Without a writable /tmp, Consul takes the snapshot but cannot send it, so the step fails
+        // even though the snapshot index may advance.
         rescue
             .failed(snapshot_running_agent(), ActionErrorKind::Other)
             .failed(snapshot_running_agent(), ActionErrorKind::Other);
-        disk(&mut rescue.view, 0).snapshot_index = Some(index);
+        disk(&mut rescue.view, 0).snapshot_index = Some(snapshot_index);
         assert_eq!(rescue.next_step().map(|(_, loss)| loss), expected);
     }
 }

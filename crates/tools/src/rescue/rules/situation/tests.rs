@@ -44,7 +44,7 @@ fn unresponsive_server_is_neither_present_nor_lost() {
 fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
     // The ages in seconds of the PVC, the Pod and the node ID, the container's start count, and the
     // expected result.
-    for (claim_age, pod_age, id_age, starts, is_lost) in [
+    for (claim_age, pod_age, node_id_age, starts, is_lost) in [
         (100, 100, 90, 1, true),
         // The Pod has been replaced since.
         (1000, 100, 990, 1, true),
@@ -59,7 +59,7 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
         let mut view = two_disks_lost();
         claim(&mut view.servers[1]).created = ago(claim_age);
         (view.servers[1].created, view.servers[1].starts) = (Some(ago(pod_age)), starts);
-        disk(&mut view, 1).first_start = Some(ago(id_age));
+        disk(&mut view, 1).first_start = Some(ago(node_id_age));
         let force_plan = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
         let expected = if is_lost {
             force_plan.clone()
@@ -69,7 +69,7 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
         assert_eq!(
             outcome(&view),
             expected,
-            "{claim_age} {pod_age} {id_age} {starts}"
+            "{claim_age} {pod_age} {node_id_age} {starts}"
         );
         assert_eq!(outcome_of(&view, &lost(&[1])), force_plan);
         disk(&mut view, 1).has_pre_rescue_raft_dir = true;
@@ -163,7 +163,8 @@ fn identifies_voters_from_disk_when_acls_deny_access() {
         .collect();
     assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
     let mut view = without_token(two_disks_lost());
-    // Without a token, the version of Consul is unknown.
+    // Without a token, the version of Consul is unknown, so the plan assumes that it drops entries
+    // and takes a snapshot first.
     let (snapshot, force) = (snapshot_from_log_copy(), force_leader_with_snapshot());
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, force]));
     // An address used by two servers identifies neither.

@@ -33,7 +33,7 @@ fn removes_only_a_file_identified_by_the_agent_log() {
     rescue.view = no_longer_voter;
     assert_eq!(rescue.outcome(), removal_plan("server_metadata.json"));
     // The election finishes while a view is being collected: no response reports the leader yet,
-    // but the voter is gone.
+    // but server 1 is already missing from the voters. It still counts as a former voter.
     let inconsistent_view = changed(leaderless(3), |view| {
         (0..3).for_each(|number| set_voters(agent(view, number), &[0, 2]));
     });
@@ -172,7 +172,8 @@ fn agents_restart_when_their_full_disks_have_space_again() {
         }
         assert_eq!(outcome(&view), *expected, "{lines:?} {free}");
     }
-    // These restarts would lose the data, or force a leader.
+    // Neither agent is restarted: server 0 would lose its data, and server 1 would apply its
+    // `peers.json`.
     let mut view = leaderless(3);
     (0..2).for_each(|number| logs(&mut view, number, &[(5, sealed_error)]));
     view.servers[0].storage = Storage::Container;
