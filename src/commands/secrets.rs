@@ -4,7 +4,7 @@
 
 use crate::cli::secrets::SecretsArgs;
 use crate::lifecycle::run::process::SignalReceiver;
-use crate::lifecycle::run::until_stopped;
+use crate::lifecycle::run::unless_terminated;
 use convene_consul::access::Endpoint;
 use convene_consul::env_var;
 use convene_controllers::secrets::{SecretsConfig, SecretsController};
@@ -30,7 +30,7 @@ pub(super) async fn secrets(args: SecretsArgs) -> Result<ExitCode, Failure> {
         let kube = Kube::new(None, true).await?;
         Err(SecretsController::new(kube, config).run().await)
     };
-    until_stopped(&mut signals, work)
+    unless_terminated(&mut signals, work)
         .await
         .unwrap_or(Ok(ExitCode::SUCCESS))
 }

@@ -3,7 +3,7 @@
 
 use crate::cli::DataDirArg;
 use crate::lifecycle::run::process::SignalReceiver;
-use crate::lifecycle::run::until_stopped;
+use crate::lifecycle::run::unless_terminated;
 use crate::settings::Config;
 use crate::volume::DataDir;
 use convene_consul::access::{AgentClient, Endpoint};
@@ -29,7 +29,7 @@ pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
     let data_dir = data_dir.unwrap_or(Path::new(DEFAULT_DATA_DIR));
     // No cleanup is needed on a signal: services stay registered with the agent when this process
     // exits.
-    until_stopped(&mut signals, keep_in_sync(data_dir))
+    unless_terminated(&mut signals, keep_in_sync(data_dir))
         .await
         .unwrap_or(Ok(ExitCode::SUCCESS))
 }

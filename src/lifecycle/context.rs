@@ -94,8 +94,9 @@ impl Context {
         Ok(this)
     }
 
-    /// Returns the contents of the state file. If the file was corrupted or deleted after startup,
-    /// the advertised address is recovered from the running agent's command line.
+    /// Returns the contents of the state file, `convene/state.json`. If the file was corrupted or
+    /// deleted after startup, the advertised address is recovered from the running agent's command
+    /// line.
     pub fn state(&self) -> PersistedState {
         let state = self.data.state().ok().flatten().unwrap_or_default();
         if state.node_name.is_some() {
@@ -145,14 +146,14 @@ impl Context {
     /// Failures are not cached, because the permission may be granted later.
     pub async fn try_pvc(&self) -> Result<Option<&OwnerReference>, Error> {
         self.pvc
-            .get_or_try_init(|| self.find_claim())
+            .get_or_try_init(|| self.find_pvc())
             .await
             .map(Option::as_ref)
     }
 
     /// Looks up the PVC that is mounted at the data directory. Warns if the StatefulSet has a
     /// volume claim template but mounts it elsewhere.
-    async fn find_claim(&self) -> Result<Option<OwnerReference>, Error> {
+    async fn find_pvc(&self) -> Result<Option<OwnerReference>, Error> {
         if self.kube_and_stateful_set_name().is_err() {
             return Ok(None);
         }

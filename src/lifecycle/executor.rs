@@ -72,8 +72,8 @@ mod tests {
     async fn panic_propagates_and_frees_the_slot() {
         let (executor, starts) = (SerialExecutor::default(), Cell::new(0));
         let component = restart_on_panic("test", || {
-            let is_first = starts.replace(starts.get() + 1) == 0;
-            executor.run(async move || assert!(!is_first))
+            let is_first_start = starts.replace(starts.get() + 1) == 0;
+            executor.run(async move || assert!(!is_first_start))
         });
         component.await;
         assert_eq!(starts.get(), 2);

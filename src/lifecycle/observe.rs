@@ -167,7 +167,7 @@ impl LocalAgent {
     ) -> ClusterView {
         let mut view = self.own_view().await;
         let peers = view.peers.clone().unwrap_or_default();
-        let (leader, mut followers): (ServerAddrs, ServerAddrs) = (&peers | previous_peers)
+        let (leader_only, mut followers): (ServerAddrs, ServerAddrs) = (&peers | previous_peers)
             .difference(&self.own_addresses)
             .partition(|server| view.leader_status == LeaderStatus::Leader(**server));
         // Use a shorter timeout without a leader. If this server is partitioned, it stays in its
@@ -178,7 +178,7 @@ impl LocalAgent {
             } else {
                 1
             };
-        view.others = port::reports(&self.agent, &leader, response_timeout).await;
+        view.others = port::reports(&self.agent, &leader_only, response_timeout).await;
         let started = Instant::now();
         loop {
             view.others

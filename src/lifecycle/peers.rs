@@ -142,8 +142,8 @@ pub async fn merge_by_pod(config: &Config, kube: &KubeApi, discovery: &mut Disco
             continue;
         };
         let duplicates = discovery.peers.extract_if(.., |peer| pod.is_same(peer));
-        if let Some(best) = duplicates.min_by_key(|peer| !peer.is_running()) {
-            pod.status = best.status;
+        if let Some(best_entry) = duplicates.min_by_key(|peer| !peer.is_running()) {
+            pod.status = best_entry.status;
         }
         discovery.peers.insert(first_index, pod);
     }

@@ -19,7 +19,7 @@ use convene_consul::rpc::LogPosition;
 use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
 
-/// The upper bound for a log whose end is unknown.
+/// The upper bound for a server's last log position when that position is unknown.
 const UNBOUNDED: LogPosition = (u64::MAX, u64::MAX);
 
 /// Whether `holds` is true of a majority of `servers`.
@@ -97,7 +97,7 @@ impl ClusterView {
         let lower_bound = self.majority_last_log(down, None);
         let upper_bound = self
             .majority_last_log(down, Some(UNBOUNDED))
-            .filter(|end| *end != UNBOUNDED);
+            .filter(|last_log| *last_log != UNBOUNDED);
         let stalled = upper_bound.map_or(Commits::Unknown, Commits::StalledAt);
         if self.replication_status() == ReplicationStatus::NoLeader {
             return stalled;
@@ -107,8 +107,8 @@ impl ClusterView {
             // A blocked leader may just be restoring a snapshot. Only the leader itself can tell,
             // so a follower draws no conclusion.
             Some(_) if self.is_leader_blocked => Commits::Unknown,
-            Some(end) if lower_bound >= Some(end) => Commits::Working,
-            Some(end) if upper_bound < Some(end) => stalled,
+            Some(leader_last_log) if lower_bound >= Some(leader_last_log) => Commits::Working,
+            Some(leader_last_log) if upper_bound < Some(leader_last_log) => stalled,
             _ => Commits::Unknown,
         }
     }
@@ -121,12 +121,14 @@ impl ClusterView {
         assumed: Option<LogPosition>,
     ) -> Option<LogPosition> {
         let voters = self.voters();
-        let mut ends: Vec<_> = voters
+        let mut last_logs: Vec<_> = voters
             .difference(down)
             .filter_map(|voter| self.last_log_of(voter).or(assumed))
             .collect();
-        ends.sort_unstable();
-        ends.into_iter().nth_back(quorum_size(voters.len()) - 1)
+        last_logs.sort_unstable();
+        last_logs
+            .into_iter()
+            .nth_back(quorum_size(voters.len()) - 1)
     }
 
     fn last_log_of(&self, server: &SocketAddr) -> Option<LogPosition> {
@@ -145,8 +147,8 @@ impl ClusterView {
 
     /// Whether the cluster keeps a majority without this server and one other voter.
     pub fn can_spare_two(&self) -> bool {
-        let voters = self.voters().len();
-        is_majority(voters.saturating_sub(2), voters)
+        let voter_count = self.voters().len();
+        is_majority(voter_count.saturating_sub(2), voter_count)
     }
 
     /// Whether the healthy voters are a majority of those that remain after this server leaves.
@@ -187,6 +189,7 @@ impl ClusterView {
                 .iter()
                 .filter(|other| *other == leader)
                 .count();
+            // The leader counts toward its own majority.
             is_majority(followers + 1, peers.len())
         })
     }
@@ -240,7 +243,7 @@ impl PeerView {
 
 impl Replicas {
     /// Whether `holds` is true of a majority of the StatefulSet's desired replicas.
-    pub fn majority(&self, holds: impl Fn(&Pod) -> bool) -> bool {
+    pub fn has_majority(&self, holds: impl Fn(&Pod) -> bool) -> bool {
         is_majority(
             self.pods.iter().filter(|pod| holds(pod)).count(),
             self.count,

@@ -114,14 +114,14 @@ pub async fn prepare_start(
             },
         )
     };
-    until_stopped(signals, steps)
+    unless_terminated(signals, steps)
         .await
         .unwrap_or_else(|code| Ok(Preparation::Exit(code)))
 }
 
 /// Runs `work` to completion, or returns an exit code as the error if a termination signal arrives
 /// first. Use this only while no agent is running, because it does not forward signals.
-pub async fn until_stopped<T>(
+pub async fn unless_terminated<T>(
     signals: &mut SignalReceiver,
     work: impl Future<Output = T>,
 ) -> Result<T, ExitCode> {
@@ -192,7 +192,7 @@ pub async fn run(
                     disk.next_fsync().await;
                     sleep(disk_backoff).await;
                 };
-                if let Err(code) = until_stopped(&mut signals, disk_recovered).await {
+                if let Err(code) = unless_terminated(&mut signals, disk_recovered).await {
                     return Ok(code);
                 }
                 disk_backoff = (disk_backoff * 2).clamp(MIN_DISK_BACKOFF, MAX_DISK_BACKOFF);
@@ -244,7 +244,8 @@ async fn run_once(
     };
     info!("started the agent");
     METRICS.set_phase("running");
-    // The monitor must be dropped before the shutdown starts, because they share an executor.
+    // The monitor's future is dropped at the end of this statement. That must happen before
+    // the shutdown starts, because the two share an executor.
     let outcome = supervisor
         .supervise(pin!(restart_on_panic("monitor", || monitor.run())))
         .await;

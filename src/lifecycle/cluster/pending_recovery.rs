@@ -39,8 +39,10 @@ pub fn cancellation_reason(
     if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
         return Some("a later recovery was run on another server".to_owned());
     }
-    // If the voters are unknown, quorum cannot be evaluated, so let the recovery proceed.
-    let can_elect = !is_recorded(state, marker)
+    // Returning servers cancel the recovery only until the marker has its cluster ID, because their
+    // data is stale from then on. If the voters are unknown, quorum cannot be evaluated, so let the
+    // recovery proceed.
+    let can_elect = !marker_has_recovery_id(state, marker)
         && discovery.can_elect(state.raft_peers.as_ref()?, volume.node_id.as_deref());
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
 }
@@ -48,8 +50,8 @@ pub fn cancellation_reason(
 /// Cancels a prepared recovery if the running agent reports a leader. Otherwise the recovery would
 /// be applied on some much later start, and discard everything the cluster has written since.
 pub async fn cancel_if_leader_exists(context: &Context) -> Result<(), Error> {
-    // A volume that `convene recover --adopt` took over from another cluster must never start
-    // without its `peers.json`.
+    // Never cancel on a volume that `convene recover --adopt` took over from another cluster,
+    // because such a volume must not start without its `peers.json`.
     if !peers_json::exists(&context.data)? || context.state().adopted {
         return Ok(());
     }
@@ -75,8 +77,9 @@ pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
 /// unreadable log is left for Consul to handle.
 pub fn predicted_crash(context: &Context) -> Option<Failure> {
     let data = &context.data;
-    let crashes = peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.would_crash();
-    crashes.then(|| {
+    let would_crash =
+        peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.would_crash();
+    would_crash.then(|| {
         let message = format!(
             "waiting until you remove raft/peers.json, because this server {CHUNKED_ENTRY_PROBLEM}. \
              {ELECTION_ADVICE}"
@@ -115,7 +118,7 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
 }
 
 /// Whether the marker already has the recovery's cluster ID, which makes all peers' data stale.
-fn is_recorded(state: &PersistedState, marker: Option<&Marker>) -> bool {
+fn marker_has_recovery_id(state: &PersistedState, marker: Option<&Marker>) -> bool {
     let recovery = state.recovery.as_ref();
     marker
         .zip(recovery)

@@ -1,5 +1,5 @@
 //! Applies [`Ledger`] transitions: reads the cluster marker and the volume, and persists what has
-//! changed. No other module writes the marker or the state file.
+//! changed. No other module writes the marker or the state file, `convene/state.json`.
 
 use super::ledger::{Ledger, VolumeRecord, WriteFirst};
 use super::marker::{Marker, MarkerStatus};

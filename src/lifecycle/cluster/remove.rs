@@ -108,7 +108,7 @@ pub struct Sibling {
 impl PartitionedPeers {
     /// Partitions `peers` using the cluster marker, or by node name if there is no marker.
     fn new(stateful_set: &str, marker: Option<&Marker>, peers: Vec<RaftServer>) -> Self {
-        let pod = |peer: &RaftServer| {
+        let sibling_pod_of = |peer: &RaftServer| {
             let pod = match marker {
                 Some(marker) => marker.pod_of(peer),
                 None => Some(peer.node.as_str()),
@@ -117,7 +117,7 @@ impl PartitionedPeers {
         };
         let (mut siblings, mut external_voters) = (Vec::new(), Vec::new());
         for peer in peers {
-            match pod(&peer) {
+            match sibling_pod_of(&peer) {
                 Some(pod) => siblings.push(Sibling { pod, peer }),
                 // Consul reports no name for a peer that has been down since before the other
                 // servers restarted. Such a peer does not count as an external voter.
@@ -131,9 +131,9 @@ impl PartitionedPeers {
         }
     }
 
-    /// Whether this StatefulSet's servers must leave, because doing so lowers the quorum for the
-    /// external voters. That is not the case with one single-server StatefulSet per zone, where all
-    /// servers may stop at once and return together.
+    /// Whether the quorum for the external voters shrinks if this StatefulSet's servers leave. It
+    /// does not with one single-server StatefulSet per zone, where all servers may stop at once and
+    /// return together.
     fn leaving_lowers_quorum(&self) -> bool {
         let local_voters = self.siblings.iter().filter(|server| server.peer.voter);
         leave_lowers_quorum(local_voters.count(), self.external_voters.len())
@@ -261,7 +261,11 @@ mod tests {
         }
     }
 
-    fn scaled_down(marker: Option<&Marker>, peers: &[RaftServer], replicas: u32) -> Vec<String> {
+    fn scaled_down_names(
+        marker: Option<&Marker>,
+        peers: &[RaftServer],
+        replicas: u32,
+    ) -> Vec<String> {
         let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
         let siblings = peers.scaled_down((0, replicas)).into_iter();
         siblings.map(|server| server.peer.node).collect()
@@ -277,38 +281,41 @@ mod tests {
         let own_peers = [0, 1, 2, 3]
             .map(|number| peer(&format!("consul-server-{number}"), &number.to_string()));
         assert_eq!(
-            scaled_down(Some(&marker), &own_peers, 3),
+            scaled_down_names(Some(&marker), &own_peers, 3),
             ["consul-server-3"]
         );
-        assert_eq!(scaled_down(None, &own_peers, 3), ["consul-server-3"]);
+        assert_eq!(scaled_down_names(None, &own_peers, 3), ["consul-server-3"]);
         // At 0 replicas, all servers are expected to return.
-        assert!(scaled_down(Some(&marker), &own_peers, 0).is_empty());
+        assert!(scaled_down_names(Some(&marker), &own_peers, 0).is_empty());
 
         // A VM, or a server in another namespace.
         let external_peer = peer("consul-server-3", "other");
         let peers = [&own_peers[..3], &[external_peer]].concat();
-        assert!(scaled_down(Some(&marker), &peers, 3).is_empty());
-        assert_eq!(scaled_down(Some(&marker), &peers, 0).len(), 3);
+        assert!(scaled_down_names(Some(&marker), &peers, 3).is_empty());
+        assert_eq!(scaled_down_names(Some(&marker), &peers, 0).len(), 3);
         // Quorum is two for both three and two voters, so this server remains a voter.
         let three_voters = [&own_peers[..1], &[peer("a", "a"), peer("b", "b")]].concat();
-        assert!(scaled_down(Some(&marker), &three_voters, 0).is_empty());
+        assert!(scaled_down_names(Some(&marker), &three_voters, 0).is_empty());
         // Quorum drops from three to two when one of four voters leaves, so this server leaves.
         let four_voters = [&three_voters[..], &[peer("c", "c")]].concat();
-        assert_eq!(scaled_down(Some(&marker), &four_voters, 0).len(), 1);
+        assert_eq!(scaled_down_names(Some(&marker), &four_voters, 0).len(), 1);
 
         // A removal that was recorded but did not take place is retried.
         marker.record_removal("consul-server-3");
         assert_eq!(
-            scaled_down(Some(&marker), &own_peers, 3),
+            scaled_down_names(Some(&marker), &own_peers, 3),
             ["consul-server-3"]
         );
 
         // Gossip has no name for a server that has been down since the others restarted.
         let nameless = [peer("(unknown)", "2"), peer("(unknown)", "other")];
-        assert_eq!(scaled_down(Some(&marker), &nameless, 1), ["(unknown)"]);
+        assert_eq!(
+            scaled_down_names(Some(&marker), &nameless, 1),
+            ["(unknown)"]
+        );
 
         // Node names may differ from Pod names.
         let renamed = [peer("a", "0"), peer("b", "2")];
-        assert_eq!(scaled_down(Some(&marker), &renamed, 1), ["b"]);
+        assert_eq!(scaled_down_names(Some(&marker), &renamed, 1), ["b"]);
     }
 }

@@ -109,6 +109,7 @@ mod tests {
             (false, Some(""), false),
         ] {
             let mut auto_repair = AutoRepair::new(flag);
+            // Start with the opposite value, which the case's annotation must replace.
             auto_repair.record_annotation(Some(&(!expected).to_string()));
             assert!(auto_repair.record_annotation(annotation));
             assert!(!auto_repair.record_annotation(annotation));

@@ -3,9 +3,9 @@
 //! does no I/O.
 //!
 //! Each server connects to its StatefulSet's Pods twice a second. If one stays unreachable, the
-//! leader sets that Pod's `Ready` condition to false, as the node controller eventually would. If
-//! the node is alive after all, its kubelet reverts the change. Followers track reachability too,
-//! so that a newly elected leader can act immediately.
+//! leader sets that Pod's `Ready` condition to false, as the node controller eventually would. This
+//! is called *marking* the Pod. If the node is alive after all, its kubelet reverts the change.
+//! Followers track reachability too, so that a newly elected leader can act immediately.
 //!
 //! The feature is enabled by the RBAC permission to patch `pods/status`.
 
@@ -68,7 +68,7 @@ impl Failover {
     pub fn record_round(&mut self, results: &[(IpAddr, bool)]) {
         let reaches_majority = self
             .replicas
-            .majority(|pod| address_of(pod).is_some_and(|ip| results.contains(&(ip, true))));
+            .has_majority(|pod| address_of(pod).is_some_and(|ip| results.contains(&(ip, true))));
         self.unreachable
             .retain(|address, _| results.contains(&(*address, false)));
         for (address, _) in results.iter().filter(|(_, is_reachable)| !is_reachable) {
@@ -85,7 +85,7 @@ impl Failover {
     /// This counts ready Pods as an approximation of voters: convene's readiness probe passes only
     /// for a voter, unless convene's ACL token cannot read the Raft configuration.
     pub fn pod_to_mark(&self) -> Option<(Pod, IpAddr)> {
-        if !self.replicas.majority(|pod| {
+        if !self.replicas.has_majority(|pod| {
             serving_address(pod).is_some_and(|ip| !self.unreachable.contains_key(&ip))
         }) {
             return None;

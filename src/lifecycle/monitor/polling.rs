@@ -129,6 +129,7 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
             has_leader.then_some(URGENT_POLL_INTERVAL)
         }
         Voter => has_leader.then_some(STEADY_POLL_INTERVAL),
+        // A successful voter check has already shown that requests reach the leader.
         Forwarding => (has_leader && !voter.is_verified()).then_some(FORWARDING_POLL_INTERVAL),
         Cluster if agent.leader_status() == LeaderStatus::Refused => None,
         Cluster if state.is_serving() && state.replication.is_isolated() => {

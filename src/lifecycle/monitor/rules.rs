@@ -125,7 +125,7 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     if agent.is_client() {
         return vec![search];
     }
-    let is_ready = voter.is_verified() && state.ready().is_ok();
+    let is_verified_ready = voter.is_verified() && state.ready().is_ok();
     let record_ready_interval = if voter.is_readiness_recorded() {
         SAVE_STATE_INTERVAL
     } else {
@@ -144,7 +144,10 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     vec![
         search,
         (Task::AddToService, Some(RETRY_INTERVAL)),
-        (Task::RecordReady, is_ready.then_some(record_ready_interval)),
+        (
+            Task::RecordReady,
+            is_verified_ready.then_some(record_ready_interval),
+        ),
         (
             Task::DisableAutopilotCleanup,
             awaits_token.then_some(token_backoff),
@@ -211,8 +214,9 @@ fn is_majority_caught_up(state: &MonitorState) -> bool {
     is_view_fresh(state) && state.replication.view().is_majority_caught_up()
 }
 
-/// Returns this cluster's voters that have just completed an fsync and match `filter`. They may
-/// already follow another leader, because a leader with a hung disk cannot even step down.
+/// Returns this cluster's voters that have just completed an fsync and match `filter`. A voter
+/// counts if it reports any of this cluster's voters as its leader. It may already follow a new
+/// leader, because a leader with a hung disk cannot even step down.
 fn voters_with_working_disk(
     state: &MonitorState,
     filter: impl Fn(&PeerDiskStatus) -> bool,
@@ -238,6 +242,7 @@ fn voters_with_working_disk(
 /// well.
 fn is_hung_leader(state: &MonitorState) -> bool {
     let (cluster, disk) = (state.replication.view(), state.disk.view());
+    // Any progress of the log or a snapshot shows that the disk works, and restarts the timeout.
     let hung_for = disk.waited.min(state.replication.unchanged_for());
     disk.timeout
         .is_some_and(|timeout| hung_for >= timeout + snapshot_delay(state))
@@ -370,8 +375,8 @@ pub fn after_search(
     if !agent.is_client() {
         return AfterSearch::Join;
     }
-    // A client's gossip can keep rejecting a server that returned at another address until the
-    // client restarts.
+    // A client's gossip can keep rejecting a server that returned at another address. Only a
+    // restart fixes that, so restart a client that stays disconnected long after a successful join.
     let is_stuck = agent
         .joined_at()
         .is_some_and(|joined_at| joined_at + STUCK_AFTER <= state.now());

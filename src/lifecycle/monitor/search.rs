@@ -41,6 +41,7 @@ impl Monitor {
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
         let leader_result = config.agent_client.leader_with_long_timeout().await;
+        // `Some(true)` if any server reports a leader, and `None` if no server is in a cluster.
         let peers_report_leader = discovery
             .in_cluster()
             .map(|(_, view)| view.leader.is_some())
@@ -68,7 +69,8 @@ impl Monitor {
         }
         let addresses = discovery.join_addresses(config);
         let mut has_joined = false;
-        // Join every address, because one of them may be a Service that routes back to this server.
+        // Join every address instead of stopping at the first success, which may come from a
+        // Service that routes back to this server.
         let joins = addresses
             .iter()
             .map(|address| join(&config.agent_client, address));

@@ -218,7 +218,8 @@ impl Monitor {
         };
         match confirm_ready(&self.context).await {
             Ok(()) => info!(reason = %Reason::Ready, "{summary}"),
-            // No retry, because a full volume can stay full for a long time.
+            // Continue as after a success instead of retrying, because a full volume can stay full
+            // for a long time.
             Err(record::Error::Volume(error) | record::Error::Archive(error)) => warn!(
                 reason = %Reason::VolumeNotWritable,
                 "{summary}, but could not persist that: {}",

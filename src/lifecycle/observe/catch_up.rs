@@ -1,9 +1,10 @@
 //! Checks whether this server has applied the cluster's Raft log since its agent started. Until
 //! then, its stale reads are incomplete, and writes would pause if it became the leader.
 //!
-//! The leader's log keeps growing, so the target is its last index at the time the agent first
-//! reported this leader. Once the target is reached, the check passes until the agent restarts. The
-//! progress is stored on the volume, because each `convene check ready` is a new process.
+//! The leader's log keeps growing, so the target index is the leader's last index at the time the
+//! agent first reported this leader. Once the target is reached, the check passes until the agent
+//! restarts. The progress is stored on the volume, because each `convene check ready` is a new
+//! process.
 
 use super::check_error::{VoterCheckError, failed};
 use super::{LocalAgent, port};

@@ -49,13 +49,20 @@ pub async fn report(
     server: SocketAddr,
     limit: Duration,
 ) -> Option<ServerStatus> {
-    let (mut server, leader) = timeout(limit, leader(agent, server)).await.ok()?.ok()?;
-    let stats = server.stats().await.unwrap_or_default();
+    let (mut connection, leader) = timeout(limit, connect_and_query_leader(agent, server))
+        .await
+        .ok()?
+        .ok()?;
+    let stats = connection.stats().await.unwrap_or_default();
     Some(ServerStatus {
         leader,
         last_log: stats.last_log_position(),
         has_fresh_contact: stats.has_fresh_contact(),
-        peers: server.raft_peers().await.ok().map(ServerAddrs::from_iter),
+        peers: connection
+            .raft_peers()
+            .await
+            .ok()
+            .map(ServerAddrs::from_iter),
     })
 }
 
@@ -74,20 +81,20 @@ pub async fn reports(
 }
 
 /// Connects to a server and queries its leader. Also returns the connection, for further requests.
-async fn leader(
+async fn connect_and_query_leader(
     agent: &AgentClient,
     server: SocketAddr,
 ) -> Result<(Connection, Option<SocketAddr>), Error> {
-    let mut server = Connection::connect(agent, server).await?;
-    let leader = server.leader().await?;
-    Ok((server, leader))
+    let mut connection = Connection::connect(agent, server).await?;
+    let leader = connection.leader().await?;
+    Ok((connection, leader))
 }
 
 /// Whether an agent is running behind this server port. If the port accepts connections, a timeout
 /// or a TLS error also counts as a running agent.
 pub async fn is_agent_running(agent: &AgentClient, server: SocketAddr) -> bool {
     connect(server).await.is_ok()
-        && match leader(agent, server).await {
+        && match connect_and_query_leader(agent, server).await {
             Ok(_) | Err(Error::Timeout { .. } | Error::File { .. } | Error::Tls { .. }) => true,
             Err(error) => error.is_certificate_rejected(),
         }

@@ -98,17 +98,17 @@ pub async fn query_peer(
 }
 
 async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus, Error> {
-    let mut server = Connection::connect(&config.agent_client, address).await?;
-    let raft_peers: BTreeSet<SocketAddr> = server.raft_peers().await?.into_iter().collect();
+    let mut connection = Connection::connect(&config.agent_client, address).await?;
+    let raft_peers: BTreeSet<SocketAddr> = connection.raft_peers().await?.into_iter().collect();
     if raft_peers.is_empty() {
         return Ok(PeerStatus::Uninitialized);
     }
-    let leader = server.leader().await?;
+    let leader = connection.leader().await?;
     // The local datacenter may be set in a config file that convene cannot read. In that case, skip
     // the comparison.
     let knows_datacenter = !config.lacks_agent_files() || config.agent.text("datacenter").is_some();
     if knows_datacenter
-        && let Ok(Some(peer_datacenter)) = server.datacenter().await
+        && let Ok(Some(peer_datacenter)) = connection.datacenter().await
         && peer_datacenter != config.agent_client.datacenter()
     {
         return Ok(PeerStatus::Foreign(format!(
@@ -116,14 +116,14 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
             config.agent_client.datacenter()
         )));
     }
-    let stats = server.stats().await.unwrap_or_default();
+    let stats = connection.stats().await.unwrap_or_default();
     let mut servers = match leader {
         None if stats.has_had_no_contact() => None,
-        _ => server.raft_configuration().await.ok(),
+        _ => connection.raft_configuration().await.ok(),
     };
     // Correct the names only if there is no leader. Only then does an empty server rely on them.
     if let (None, Some(servers)) = (leader, &mut servers) {
-        correct_names_from_catalog(&mut server, servers).await;
+        correct_names_from_catalog(&mut connection, servers).await;
     }
     Ok(PeerStatus::InCluster(PeerView {
         leader,

@@ -59,8 +59,8 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
     };
     if let Some(agent_self) = &agent_self {
         check_name(agent_self, Some(&state)).map_err(VoterCheckError::Failed)?;
-        // This check also runs on a client that has no state file, because convene then assumes
-        // that the agent is a server.
+        // Without a state file, convene assumes that the agent is a server, so a client can get
+        // here too. For a client, check only that its member list has a live server.
         if !agent_self.config.server {
             check_members(agent)
                 .await
@@ -107,7 +107,7 @@ async fn check_membership(
 ) -> Result<String, VoterCheckError> {
     let own_ip = agent_self.and_then(|agent_self| agent_self.member.as_ref()?.ip());
     let own_ip: Option<IpAddr> = own_ip.or(state.advertise);
-    let error = match configuration {
+    let denial = match configuration {
         Ok(servers) => {
             let own_entry = servers.iter().find(|server| match agent_self {
                 Some(agent_self) => server.id == agent_self.config.node_id,
@@ -122,7 +122,7 @@ async fn check_membership(
     if own_ip.is_some_and(|own_ip| !peers.iter().any(|peer| peer.ip() == own_ip)) {
         return failed(Reason::NotAVoter, "this server is not a Raft peer");
     }
-    let hint = if error.is_unknown_token() {
+    let hint = if denial.is_unknown_token() {
         "Consul does not know convene's ACL token: after you restore a snapshot, only the \
          tokens in that snapshot are valid"
     } else {

@@ -121,7 +121,7 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         Ok(None) => {}
         Err(error) => error_suffix = format!(" ({error})"),
     }
-    // A StatefulSet scaled to 0 gives no indication of the cluster's size.
+    // A StatefulSet scaled to 0 gives no indication of the cluster's size: fall back to `--expect`.
     let count = discovery
         .replicas
         .filter(|count| *count > 0)
@@ -411,12 +411,12 @@ async fn resolve_srv(
 
 /// Resolves hosts to peers, one per address.
 async fn resolve_hosts(config: &Config, hosts: &[Host], own_ips: &BTreeSet<IpAddr>) -> Discovery {
-    let resolved = join_all(hosts.iter().map(async |host| match host.name.parse() {
+    let lookups = join_all(hosts.iter().map(async |host| match host.name.parse() {
         Ok(ip) => Ok(BTreeSet::from([ip])),
         Err(_) => resolve(config, &host.name).await,
     }));
     let mut discovery = Discovery::default();
-    for (host, addresses) in hosts.iter().zip(resolved.await) {
+    for (host, addresses) in hosts.iter().zip(lookups.await) {
         let addresses = addresses.unwrap_or_else(|cause| {
             discovery.failures.push(cause.to_string());
             BTreeSet::new()

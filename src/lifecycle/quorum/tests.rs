@@ -12,22 +12,22 @@ pub fn servers(numbers: &[u8]) -> ServerAddrs {
     numbers.iter().copied().map(at).collect()
 }
 
-/// Returns the view of server `own` in a healthy cluster whose last log index is 9.
-pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
+/// Returns the view of server `own_number` in a healthy cluster whose last log index is 9.
+pub fn healthy(size: u8, own_number: u8, leader: u8) -> ClusterView {
     let peers: ServerAddrs = (0..size).map(at).collect();
-    let report = |number| ServerStatus {
+    let status_of = |number| ServerStatus {
         leader: Some(at(leader)),
         peers: Some(peers.clone()),
         last_log: Some((1, 9)),
         has_fresh_contact: number != leader,
     };
     ClusterView {
-        own_addresses: servers(&[own]),
+        own_addresses: servers(&[own_number]),
         leader_status: LeaderStatus::Leader(at(leader)),
         last_log: Some((1, 9)),
         others: (0..size)
-            .filter(|number| *number != own)
-            .map(|number| (at(number), report(number)))
+            .filter(|number| *number != own_number)
+            .map(|number| (at(number), status_of(number)))
             .collect(),
         peers: Some(peers),
         ..ClusterView::default()
@@ -66,7 +66,7 @@ fn restart_and_leave_require_a_remaining_majority() {
 }
 
 #[test]
-fn shutdown_counts_an_unknown_log_but_not_a_blocked_leader() {
+fn restart_relies_on_a_voter_with_an_unknown_log_but_not_on_a_blocked_leader() {
     let mut view = healthy(3, 2, 0);
     assert!(view.allows_restart() && view.is_majority_caught_up());
     view.others.get_mut(&at(1)).unwrap().last_log = None;
@@ -81,12 +81,12 @@ fn shutdown_counts_an_unknown_log_but_not_a_blocked_leader() {
 #[test]
 fn external_voters_must_all_remain_and_mostly_report_a_leader() {
     // In the last case an external voter has left, so all of them may be shutting down.
-    for (size, last_responding, expected) in
+    for (size, last_responding_server, expected) in
         [(4, 3, true), (4, 2, true), (4, 1, false), (3, 2, false)]
     {
         let mut view = healthy(size, 0, 1);
         view.others
-            .retain(|server, _| *server <= at(last_responding));
+            .retain(|server, _| *server <= at(last_responding_server));
         assert_eq!(
             view.external_voters_have_quorum(&servers(&[1, 2, 3])),
             expected,
@@ -97,7 +97,7 @@ fn external_voters_must_all_remain_and_mostly_report_a_leader() {
 
 #[test]
 fn other_leader_requires_a_majority_of_followers() {
-    for (case, leaders, size, expected) in [
+    for (case, reported_leaders, size, expected) in [
         ("no follower", &[][..], 3, false),
         ("two of three", &[1], 3, true),
         ("this server was the leader", &[0, 0], 3, false),
@@ -108,7 +108,7 @@ fn other_leader_requires_a_majority_of_followers() {
     ] {
         let mut view = healthy(size, 0, 0);
         for (number, report) in view.others.values_mut().enumerate() {
-            report.leader = leaders.get(number).copied().map(at);
+            report.leader = reported_leaders.get(number).copied().map(at);
         }
         assert_eq!(view.has_other_leader(&view.voters()), expected, "{case}");
     }

@@ -96,16 +96,32 @@ fn unreachable_pod_is_marked_only_while_a_majority_stays_ready() {
 
 #[test]
 fn pod_is_marked_once_per_outage_of_six_rounds() {
-    let (none, one, two): (&[usize], &[usize], &[usize]) = (&[], &[2], &[1, 2]);
+    let (all_up, one_down, two_down): (&[usize], &[usize], &[usize]) = (&[], &[2], &[1, 2]);
     for (case, rounds, expected) in [
-        ("too short", &[(5, one)][..], ""),
-        ("long enough", &[(6, one)], "2"),
-        ("a partition between two nodes", &[(500, one)], "2"),
-        ("lost packets", &[(5, one), (1, none), (5, one)], ""),
-        ("unreachable twice", &[(6, one), (1, none), (6, one)], "22"),
-        ("no majority before", &[(50, two), (5, one)], ""),
-        ("no majority between", &[(3, one), (9, two), (3, one)], "2"),
-        ("no majority after", &[(6, one), (9, two), (9, one)], "2"),
+        ("too short", &[(5, one_down)][..], ""),
+        ("long enough", &[(6, one_down)], "2"),
+        ("a partition between two nodes", &[(500, one_down)], "2"),
+        (
+            "lost packets",
+            &[(5, one_down), (1, all_up), (5, one_down)],
+            "",
+        ),
+        (
+            "unreachable twice",
+            &[(6, one_down), (1, all_up), (6, one_down)],
+            "22",
+        ),
+        ("no majority before", &[(50, two_down), (5, one_down)], ""),
+        (
+            "no majority between",
+            &[(3, one_down), (9, two_down), (3, one_down)],
+            "2",
+        ),
+        (
+            "no majority after",
+            &[(6, one_down), (9, two_down), (9, one_down)],
+            "2",
+        ),
     ] {
         assert_eq!(
             marked_ordinals(&failover_with_pods("RRR"), rounds),
@@ -124,7 +140,8 @@ fn unobserved_generation_is_treated_as_a_rollout() {
 
 #[test]
 fn outdated_pod_is_marked_if_kubernetes_would_not_replace_it() {
-    let partition = |first| json!({"type": "RollingUpdate", "rollingUpdate": {"partition": first}});
+    let partition =
+        |ordinal| json!({"type": "RollingUpdate", "rollingUpdate": {"partition": ordinal}});
     for (policy, strategy, expected) in [
         ("Parallel", partition(0), ""),
         ("Parallel", partition(1), ""),

@@ -252,14 +252,14 @@ fn leader_is_killed_only_if_nothing_reaches_its_disk() {
             None,
         ),
     ];
-    for (name, case, expected) in cases {
+    for (name, timeline, expected) in cases {
         assert_eq!(
-            first_second_when(case, DISK_TIMEOUT, kills_leader),
+            first_second_when(timeline, DISK_TIMEOUT, kills_leader),
             expected,
             "{name}"
         );
         assert_eq!(
-            first_second_when(case, None, kills_leader),
+            first_second_when(timeline, None, kills_leader),
             None,
             "{name}, with --disk-timeout=0"
         );
@@ -340,9 +340,9 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
             None,
         ),
     ];
-    for (name, case, expected) in cases {
+    for (name, timeline, expected) in cases {
         assert_eq!(
-            first_second_when(case, DISK_TIMEOUT, restarts_for_sealed_log),
+            first_second_when(timeline, DISK_TIMEOUT, restarts_for_sealed_log),
             expected,
             "{name}"
         );
@@ -386,9 +386,9 @@ fn follower_becomes_unready_only_if_its_log_is_stalled() {
             None,
         ),
     ];
-    for (name, case, expected) in cases {
+    for (name, timeline, expected) in cases {
         assert_eq!(
-            first_second_when(case, DISK_TIMEOUT, reports_log_stalled),
+            first_second_when(timeline, DISK_TIMEOUT, reports_log_stalled),
             expected,
             "{name}"
         );
@@ -397,16 +397,16 @@ fn follower_becomes_unready_only_if_its_log_is_stalled() {
 
 #[test]
 fn server_in_restart_backoff_still_becomes_unready() {
-    let sealed: Timeline = |s| IDLE.volume_full(s == 0).status(Behind);
+    let sealed_log: Timeline = |s| IDLE.volume_full(s == 0).status(Behind);
     assert_eq!(
-        first_second_when(sealed, DISK_TIMEOUT, reports_log_stalled),
+        first_second_when(sealed_log, DISK_TIMEOUT, reports_log_stalled),
         Some(30)
     );
-    let restart = first_second_when(sealed, DISK_TIMEOUT, |state| {
+    let restarted_at = first_second_when(sealed_log, DISK_TIMEOUT, |state| {
         state.restart.set_backoff(seconds(60));
         restarts_for_sealed_log(state)
     });
-    assert_eq!(restart, Some(60));
+    assert_eq!(restarted_at, Some(60));
 }
 
 #[test]
@@ -446,14 +446,18 @@ fn follower_is_starved_only_if_it_receives_nothing_after_its_restart() {
             None,
         ),
     ];
-    for (name, case, expected) in cases {
-        let starved = first_second_when(case, DISK_TIMEOUT, |state| {
+    for (name, timeline, expected) in cases {
+        let starved_since = first_second_when(timeline, DISK_TIMEOUT, |state| {
             state.replication.set_previous_stall(Some((1, 1)));
             starved_at(state).is_some()
         });
-        assert_eq!(starved, expected, "{name}");
-        let never_full = first_second_when(case, DISK_TIMEOUT, |state| starved_at(state).is_some());
-        assert_eq!(never_full, None, "{name}, without a full volume");
+        assert_eq!(starved_since, expected, "{name}");
+        let without_previous_stall =
+            first_second_when(timeline, DISK_TIMEOUT, |state| starved_at(state).is_some());
+        assert_eq!(
+            without_previous_stall, None,
+            "{name}, without a full volume"
+        );
     }
 }
 
@@ -478,8 +482,8 @@ fn stuck_leader_steps_down_only_if_it_would_survive_a_restart() {
             None,
         ),
     ];
-    for (name, case, expected) in cases {
-        let steps_down_at = first_second_when(case, DISK_TIMEOUT, |state| {
+    for (name, timeline, expected) in cases {
+        let steps_down_at = first_second_when(timeline, DISK_TIMEOUT, |state| {
             report_starvation(state, peer_disk(1, Some(0)), Some(1)).is_some()
         });
         assert_eq!(steps_down_at, expected, "{name}");
@@ -578,7 +582,7 @@ fn kill_requires_a_majority_of_voters_with_working_disks() {
             true,
         ),
     ] {
-        let killed = first_second_when(
+        let killed_at = first_second_when(
             |s| IDLE.status(Leader).fsync_wait(s),
             DISK_TIMEOUT,
             |state| {
@@ -592,31 +596,32 @@ fn kill_requires_a_majority_of_voters_with_working_disks() {
                 kills_leader(state)
             },
         );
-        assert_eq!(killed.is_some(), expected, "{case}");
+        assert_eq!(killed_at.is_some(), expected, "{case}");
     }
 }
 
 #[test]
 fn stale_responses_never_cause_a_kill() {
     for refreshed_task in [Task::QueryPeerDisks, Task::Query(Query::Cluster)] {
-        let killed = first_second_when(
+        let killed_at = first_second_when(
             |s| IDLE.status(Leader).fsync_wait(s),
             DISK_TIMEOUT,
             |state| {
+                // Let both responses go stale, and then refresh only one of them.
                 state.advance_to(state.now() + MAX_RESPONSE_AGE * 2);
                 state.finish_task(refreshed_task);
                 kills_leader(state)
             },
         );
-        assert_eq!(killed, None);
+        assert_eq!(killed_at, None);
     }
 }
 
 #[test]
 fn slow_leader_transfers_leadership_only_to_fast_disks() {
-    let slow: Timeline = |_| IDLE.status(Leader).fsync_wait(6);
+    let slow_leader: Timeline = |_| IDLE.status(Leader).fsync_wait(6);
     let cases: [(&str, Timeline, Option<u64>); 7] = [
-        ("a slow disk", slow, Some(10)),
+        ("a slow disk", slow_leader, Some(10)),
         (
             "fsync is pending only half of the time",
             |_| IDLE.status(Leader).fsync_wait(5),
@@ -644,14 +649,14 @@ fn slow_leader_transfers_leadership_only_to_fast_disks() {
             None,
         ),
     ];
-    for (name, case, expected) in cases {
+    for (name, timeline, expected) in cases {
         assert_eq!(
-            first_second_when(case, DISK_TIMEOUT, transfers_leadership),
+            first_second_when(timeline, DISK_TIMEOUT, transfers_leadership),
             expected,
             "{name}"
         );
         assert_eq!(
-            first_second_when(case, None, transfers_leadership),
+            first_second_when(timeline, None, transfers_leadership),
             None,
             "{name}, with --disk-timeout=0"
         );
@@ -661,7 +666,7 @@ fn slow_leader_transfers_leadership_only_to_fast_disks() {
 #[test]
 fn peer_of_an_earlier_version_permits_a_kill_but_not_a_transfer() {
     let response = r#"{"addresses":["10.0.0.2:8300"],"leader":"10.0.0.0:8300","starved_at":null}"#;
-    let killed = first_second_when(
+    let killed_at = first_second_when(
         |s| IDLE.status(Leader).fsync_wait(s),
         DISK_TIMEOUT,
         |state| {
@@ -673,7 +678,7 @@ fn peer_of_an_earlier_version_permits_a_kill_but_not_a_transfer() {
             kills_leader(state)
         },
     );
-    assert_eq!(killed, Some(20));
+    assert_eq!(killed_at, Some(20));
 }
 
 #[test]

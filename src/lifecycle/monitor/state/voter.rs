@@ -14,7 +14,8 @@ pub struct VoterHealth {
     /// The voter check was inconclusive.
     inconclusive: Streak,
     forwarding_error: Option<Failure>,
-    /// Consul has dropped the leader from its server lookup, although gossip lists it as alive.
+    /// Consul has dropped the leader from its internal table of servers, although gossip lists the
+    /// leader as alive.
     leader_untracked: Streak,
     is_readiness_recorded: bool,
     is_autopilot_attempt_final: bool,

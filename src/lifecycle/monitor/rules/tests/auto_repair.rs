@@ -41,11 +41,11 @@ const SCENARIOS: [(Repair, Timeline, StateSetup); 7] = [
     (
         Repair::MarkUnreachablePod,
         |_| IDLE.status(Leader),
-        lose_third_pod,
+        make_third_pod_unreachable,
     ),
 ];
 
-fn lose_third_pod(state: &mut MonitorState) {
+fn make_third_pod_unreachable(state: &mut MonitorState) {
     if !state.failover.is_enabled() {
         state.failover = failover_with_pods("RRR");
     }
@@ -64,14 +64,14 @@ fn repairs(due: &DueWork) -> Vec<Repair> {
 
 #[test]
 fn each_repair_is_reported_when_it_would_have_run() {
-    for (repair, case, setup) in SCENARIOS {
-        let performed_at = first_second_when(case, DISK_TIMEOUT, |state| {
+    for (repair, timeline, setup) in SCENARIOS {
+        let performed_at = first_second_when(timeline, DISK_TIMEOUT, |state| {
             setup(state);
             let due = decide(state);
             assert!(!due.tasks.contains(&Task::ReportSkipped(repair)));
             repairs(&due).contains(&repair)
         });
-        let reported_at = first_second_when(case, DISK_TIMEOUT, |state| {
+        let reported_at = first_second_when(timeline, DISK_TIMEOUT, |state| {
             state.auto_repair = AutoRepair::new(false);
             setup(state);
             let due = decide(state);
@@ -87,7 +87,7 @@ fn each_repair_is_reported_when_it_would_have_run() {
 fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
     let report = Task::ReportSkipped(Repair::ReplaceSlowLeader);
     let reports = std::cell::RefCell::new(Vec::new());
-    let transferred = first_second_when(
+    let transferred_at = first_second_when(
         |_| IDLE.status(Leader).fsync_wait(6),
         DISK_TIMEOUT,
         |state| {
@@ -100,7 +100,7 @@ fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
             transfers_leadership(state)
         },
     );
-    assert_eq!((reports.take(), transferred), (vec![10, 310], Some(400)));
+    assert_eq!((reports.take(), transferred_at), (vec![10, 310], Some(400)));
 }
 
 #[test]
@@ -114,9 +114,9 @@ fn skipped_repair_does_not_mask_a_config_change() {
             state.request_restart(EXPECT_CHANGED)
         }),
     ];
-    for (repair, case, setup) in SCENARIOS {
+    for (repair, timeline, setup) in SCENARIOS {
         for (cause, change) in changes {
-            let restarted = first_second_when(case, DISK_TIMEOUT, |state| {
+            let restarted_at = first_second_when(timeline, DISK_TIMEOUT, |state| {
                 state.auto_repair = AutoRepair::new(false);
                 setup(state);
                 if state.now() >= seconds(100) {
@@ -125,7 +125,7 @@ fn skipped_repair_does_not_mask_a_config_change() {
                 decide(state).restart == Some(cause)
             });
             assert!(
-                restarted.is_some_and(|second| second <= 101),
+                restarted_at.is_some_and(|second| second <= 101),
                 "{repair:?}: {cause:?}"
             );
         }
@@ -133,7 +133,7 @@ fn skipped_repair_does_not_mask_a_config_change() {
 }
 
 #[test]
-fn joins_readiness_and_peer_removal_continue_without_auto_repair() {
+fn disabling_auto_repair_does_not_stop_joins_readiness_or_peer_removal() {
     let cases: [(Task, StateSetup); 2] = [
         (Task::Search, |state| {
             state.record_leader(LeaderStatus::NoLeader, None)
@@ -144,7 +144,7 @@ fn joins_readiness_and_peer_removal_continue_without_auto_repair() {
         }),
     ];
     for (task, setup) in cases {
-        let due = first_second_when(
+        let due_at = first_second_when(
             |_| IDLE,
             DISK_TIMEOUT,
             |state| {
@@ -153,9 +153,9 @@ fn joins_readiness_and_peer_removal_continue_without_auto_repair() {
                 decide(state).tasks.contains(&task)
             },
         );
-        assert!(due.is_some(), "{task:?}");
+        assert!(due_at.is_some(), "{task:?}");
     }
-    let unready = first_second_when(
+    let unready_at = first_second_when(
         |_| IDLE.status(Behind),
         DISK_TIMEOUT,
         |state| {
@@ -163,12 +163,13 @@ fn joins_readiness_and_peer_removal_continue_without_auto_repair() {
             reports_log_stalled(state)
         },
     );
-    assert_eq!(unready, Some(30));
+    assert_eq!(unready_at, Some(30));
 }
 
 #[test]
 fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
-    for (is_client, leader_status, is_forbidden, expected) in [
+    // The polls are counted over two minutes.
+    for (is_client, leader_status, is_forbidden, expected_polls) in [
         (false, LeaderStatus::Leader(at(1)), false, 12),
         (false, LeaderStatus::Leader(at(1)), true, 2),
         (true, LeaderStatus::Leader(at(1)), false, 0),
@@ -193,6 +194,10 @@ fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
             }
             is_due
         });
-        assert_eq!(polls.count(), expected, "{is_client}, {leader_status:?}");
+        assert_eq!(
+            polls.count(),
+            expected_polls,
+            "{is_client}, {leader_status:?}"
+        );
     }
 }

@@ -3,11 +3,15 @@
 use super::*;
 use CheckResult::{Election, Isolated, NotReady, Ready};
 
+/// What one round of queries shows about server 0 in a cluster of three.
 #[derive(Clone, Copy, PartialEq)]
 enum CheckResult {
     Ready,
+    /// No server reports a leader.
     Election,
+    /// This server reports no leader, but the others do.
     Isolated,
+    /// The voter check fails.
     NotReady,
 }
 
@@ -158,8 +162,8 @@ fn client_joins_or_restarts_only_if_that_can_help() {
     ] {
         let [server_state, mut client_state] =
             [MonitorState::default(), client()].map(|mut state| {
-                if let Some(ago) = seconds_since_join {
-                    state.advance_to(seconds(6000 - ago));
+                if let Some(seconds_ago) = seconds_since_join {
+                    state.advance_to(seconds(6000 - seconds_ago));
                     state.record_search(Some(true), true);
                 }
                 state.advance_to(seconds(6000));
@@ -208,7 +212,7 @@ fn client_restart_timer_does_not_run_during_an_outage() {
         ("some queries time out", UNKNOWN, 20..50, Some(60)),
     ] {
         let mut state = client();
-        let restarted = (0..600).step_by(10).find(|second| {
+        let restarted_at = (0..600).step_by(10).find(|second| {
             let (servers_have_leader, can_join) = if outage.contains(second) {
                 search_result
             } else {
@@ -223,7 +227,7 @@ fn client_restart_timer_does_not_run_during_an_outage() {
             );
             next_step == AfterSearch::Restart
         });
-        assert_eq!(restarted, expected, "{name}");
+        assert_eq!(restarted_at, expected, "{name}");
     }
 }
 

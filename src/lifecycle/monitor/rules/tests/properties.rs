@@ -30,9 +30,12 @@ enum GeneratedFault {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Mutation {
     None,
+    /// An inconclusive voter check counts as failed.
     UnknownMeansNoVote,
+    /// A Pod whose reachability is unknown counts as unreachable.
     UnknownMeansUnreachable,
     AllDisksReportFast,
+    /// A server ignores the minimum interval between its leadership transfers.
     ForgetsTransfers,
 }
 
@@ -155,7 +158,8 @@ impl SimulatedCluster {
             Task::Query(Query::Cluster) => state.record_cluster(self.view(server)),
             Task::ReadVolume if self.can_observe(VOLUME) => {
                 state.record_space(
-                    self.fault(server) == Some(GeneratedFault::WasFull) && self.second < 25,
+                    self.fault(server) == Some(GeneratedFault::WasFull)
+                        && self.second < FAULT_START + 10,
                 );
                 state.record_snapshots(Vec::new());
             }
@@ -192,9 +196,9 @@ impl SimulatedCluster {
             }
             Task::MarkUnreachablePod => {
                 let ip = state.failover.pod_to_mark().map(|(_, ip)| ip);
-                for marked in all_servers.filter(|peer| Some(at(*peer).ip()) == ip) {
-                    state.failover.record_marked(at(marked).ip());
-                    self.effects.push((marked, Effect::Marked));
+                for marked_server in all_servers.filter(|peer| Some(at(*peer).ip()) == ip) {
+                    state.failover.record_marked(at(marked_server).ip());
+                    self.effects.push((marked_server, Effect::Marked));
                 }
             }
             Task::ReplaceSlowLeader | Task::ReplaceStuckLeader if server == self.leader => {

@@ -19,11 +19,11 @@ fn device_progress_vetoes_the_kill() {
         ("busy, then hung", |s| s.saturating_sub(60), Some(65)),
     ];
     for (name, device_idle, expected) in cases {
-        let killed = first_second_when(BLOCKED_LEADER, DISK_TIMEOUT, |state| {
+        let killed_at = first_second_when(BLOCKED_LEADER, DISK_TIMEOUT, |state| {
             state.disk.view_mut().device_idle = Some(seconds(device_idle(state.now().as_secs())));
             kills_leader(state)
         });
-        assert_eq!(killed, expected, "{name}");
+        assert_eq!(killed_at, expected, "{name}");
     }
 }
 
@@ -37,8 +37,8 @@ fn snapshot_other_than_a_restore_delays_the_kill_only_without_a_device_counter()
         ("a huge snapshot", Some(9000 * MB), None, 920),
     ] {
         for has_counter in [false, true] {
-            let case: Timeline = |s| BLOCKED_LEADER(s).snapshot(None);
-            let killed = first_second_when(case, DISK_TIMEOUT, |state| {
+            let timeline: Timeline = |s| BLOCKED_LEADER(s).snapshot(None);
+            let killed_at = first_second_when(timeline, DISK_TIMEOUT, |state| {
                 state.disk.view_mut().device_idle = has_counter.then_some(state.now());
                 state.disk.record_temp_snapshot(temp_size);
                 state.record_snapshots(Vec::from_iter(partial_size.map(|bytes| SnapshotFile {
@@ -50,7 +50,7 @@ fn snapshot_other_than_a_restore_delays_the_kill_only_without_a_device_counter()
                 kills_leader(state)
             });
             let expected = if has_counter { 20 } else { expected };
-            assert_eq!(killed, Some(expected), "{name}, counter: {has_counter}");
+            assert_eq!(killed_at, Some(expected), "{name}, counter: {has_counter}");
         }
     }
 }
@@ -58,8 +58,8 @@ fn snapshot_other_than_a_restore_delays_the_kill_only_without_a_device_counter()
 #[test]
 fn transfer_is_postponed_by_a_temp_snapshot_but_not_by_device_progress() {
     for (temp_snapshot_until, expected) in [(0, 10), (40, 50)] {
-        let case: Timeline = |_| IDLE.status(Leader).fsync_wait(6).snapshot(None);
-        let transferred = first_second_when(case, DISK_TIMEOUT, |state| {
+        let timeline: Timeline = |_| IDLE.status(Leader).fsync_wait(6).snapshot(None);
+        let transferred_at = first_second_when(timeline, DISK_TIMEOUT, |state| {
             state.disk.view_mut().device_idle = Some(Duration::ZERO);
             state
                 .disk
@@ -67,6 +67,6 @@ fn transfer_is_postponed_by_a_temp_snapshot_but_not_by_device_progress() {
             state.record_snapshots(Vec::new());
             transfers_leadership(state)
         });
-        assert_eq!(transferred, Some(expected));
+        assert_eq!(transferred_at, Some(expected));
     }
 }
