@@ -2,7 +2,7 @@
 //! image reads them.
 
 use convene_consul::agent_command::AgentCommand;
-use convene_consul::entrypoint::ignored_in;
+use convene_consul::entrypoint::ignored_container_variables;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
@@ -37,7 +37,7 @@ pub(super) fn warn_for_init_container(command: &AgentCommand) {
 /// Pod spec. Without permission to read the Pod, only `convene doctor` reports them.
 pub(super) fn warn_for_pod(pod: &Pod) {
     for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
-        ignored_in(container, &[])
+        ignored_container_variables(container, &[])
             .into_iter()
             .for_each(warn_ignored);
     }

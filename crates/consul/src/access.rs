@@ -44,7 +44,7 @@ pub struct Tls {
     pub unverified: bool,
 }
 
-/// The address of an agent's HTTP API. Serialized in the state file as a URL, such as
+/// The address of an agent's HTTP API. Serialized in convene's state file as a URL, such as
 /// `http://127.0.0.1:8500` or `unix:///run/consul.sock`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -91,6 +91,7 @@ pub struct AgentClient {
 }
 
 impl AgentClient {
+    /// The agent's datacenter, taken from `rpc_server_name`.
     pub fn datacenter(&self) -> &str {
         self.rpc_server_name.split('.').nth(1).unwrap_or_default()
     }

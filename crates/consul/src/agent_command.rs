@@ -16,7 +16,8 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// The file with the settings that convene generates for the agent, relative to the data directory.
+/// The rendered config: the file with the settings that convene generates for the agent. The path
+/// is relative to the data directory.
 pub const RENDERED_CONFIG: &str = "convene/agent.json";
 
 /// The agent's command line, and the config that Consul will derive from it.
@@ -28,7 +29,8 @@ pub struct AgentCommand {
     pub starts_with_agent: bool,
     /// The merged config from the flags and all readable files.
     pub config: AgentConfig,
-    /// The part of `config` that flags set. No file can override these settings.
+    /// The part of `config` that comes from flags, including `-hcl`. No file can override these
+    /// settings.
     pub flags: AgentConfig,
     /// The files and directories from which `config` was read.
     pub files: Vec<PathBuf>,
@@ -192,8 +194,8 @@ impl AgentCommand {
                 .read_errors
                 .push("-config-format is neither json nor hcl".to_owned());
         };
-        let directory = env_var("CONSUL_CONFIG_DIR");
-        let local_file = Path::new(directory.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
+        let config_dir = env_var("CONSUL_CONFIG_DIR");
+        let local_file = Path::new(config_dir.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
         let pending_file = (!local_config.is_empty()).then_some((&*local_file, local_config));
         for flag in flags
             .iter()
@@ -256,7 +258,7 @@ impl AgentCommand {
         }
         for flag in flags.iter().filter(|flag| flag.name == "hcl") {
             self.merge("-hcl", flag.value.as_bytes(), Format::Hcl);
-            // Any error was already recorded by the previous call.
+            // `self.merge` above has already recorded any parse error.
             let _ = self.flags.merge(flag.value.as_bytes(), Format::Hcl);
         }
     }
@@ -414,7 +416,7 @@ fn entrypoint_flags() -> Vec<String> {
     words
 }
 
-/// Whether two words of a command are `consul agent`.
+/// Whether two consecutive words of a command are `consul agent` or `docker-entrypoint.sh agent`.
 fn starts_agent(pair: &[OsString]) -> bool {
     matches!(pair, [program, word] if word == "agent" && is_consul(program))
 }
@@ -535,7 +537,7 @@ mod tests {
 
     #[test]
     fn values_that_consul_rejects_are_reported() {
-        let data = "-data-dir=/tmp";
+        let data_dir_flag = "-data-dir=/tmp";
         for (words, error_count) in [
             (vec!["-server"], 0),
             (vec!["-server=yes"], 1),
@@ -549,7 +551,7 @@ mod tests {
             (vec!["-hcl=node_name = 1"], 1),
             (vec!["-hcl=data_dir = \"\""], 1),
         ] {
-            let command = read_words(&[&["consul", "agent", data], &words[..]].concat());
+            let command = read_words(&[&["consul", "agent", data_dir_flag], &words[..]].concat());
             assert_eq!(
                 command.read_errors.len(),
                 error_count,

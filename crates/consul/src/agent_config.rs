@@ -83,7 +83,8 @@ const LIST_SETTINGS: &[&str] = &["retry_join", "start_join"];
 /// working directory.
 const PATH_SETTINGS: &[&str] = &["ca_file", "ca_path", "cert_file", "data_dir", "key_file"];
 
-/// The settings persisted in the world-readable state file. None of them may be a secret.
+/// The settings that convene persists in its state file on the volume. That file is world-readable,
+/// so none of them may be a secret.
 const PERSISTED_SETTINGS: &[&str] = &[
     "acl.enabled",
     "addresses.http",
@@ -117,12 +118,12 @@ impl AgentConfig {
     /// The value at a path such as `ports.http`.
     pub fn get(&self, path: &str) -> Option<&Value> {
         let mut keys = path.split('.');
-        let first = keys.next()?;
+        let top_level_key = keys.next()?;
         debug_assert!(
-            is_used_setting(first),
-            "{first} is missing from USED_SETTINGS"
+            is_used_setting(top_level_key),
+            "{top_level_key} is missing from USED_SETTINGS"
         );
-        keys.try_fold(self.0.get(first)?, |value, key| value.get(key))
+        keys.try_fold(self.0.get(top_level_key)?, |value, key| value.get(key))
     }
 
     /// The trimmed string at `path`, unless it is empty.
@@ -226,7 +227,7 @@ impl AgentConfig {
                 saved.put(key, value.clone());
             }
         }
-        // A cloud auto-join entry, such as `provider=aws …`, may contain a secret.
+        // Omit cloud auto-join entries, such as `provider=aws …`, which may contain a secret.
         let joins = self.joins().into_iter().filter(|join| !join.contains('='));
         let joins: Vec<_> = joins.collect();
         if !joins.is_empty() {
@@ -447,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn no_secret_is_saved() {
+    fn persisted_settings_omit_secrets() {
         let text = br#"
             encrypt = "s3cret"
             acl { enabled = true, tokens { agent = "s3cret" } }
@@ -461,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_id_is_a_uuid() {
+    fn node_id_is_lowercased_and_must_be_a_hyphenated_uuid() {
         let id = |text: &str| {
             read(format!("node_id = \"{text}\"").as_bytes(), Format::Hcl)
                 .unwrap()

@@ -66,7 +66,8 @@ pub fn ignored_variables(
         .take(agent_at + 1)
         .rposition(is_entrypoint)
         .and_then(|at| words.get(at + 1).copied());
-    // The text that the command contains if it loads the directory with `local.json`.
+    // The agent is assumed to read `local.json` if its command contains this text, which is
+    // normally the directory of that file.
     let search_text = match value_of("CONSUL_CONFIG_DIR") {
         Some(EnvValue::Literal(directory)) if !directory.is_empty() => directory,
         // The directory is unknown, so any `-config-dir` or `-config-file` flag might refer to it.
@@ -96,7 +97,10 @@ fn is_forwarded(words: &[&str], name: &str, value: EnvValue) -> bool {
 
 /// Like [`ignored_variables`], for a container in a manifest. `env_from_names` lists the
 /// environment variables set by its `envFrom`.
-pub fn ignored_in(container: &Container, env_from_names: &[String]) -> Vec<&'static str> {
+pub fn ignored_container_variables(
+    container: &Container,
+    env_from_names: &[String],
+) -> Vec<&'static str> {
     // Without a command, Kubernetes runs the image's entrypoint.
     let program = container.command.clone();
     let mut words = program.unwrap_or_else(|| vec![ENTRYPOINT.to_owned()]);
@@ -115,7 +119,7 @@ pub fn ignored_in(container: &Container, env_from_names: &[String]) -> Vec<&'sta
 }
 
 /// Splits a command into flags, values and variable names. `convene run -- agent` runs the
-/// entrypoint script, so the `--` is replaced with the script's name.
+/// entrypoint script, so a `--` directly before `agent` is replaced with the script's name.
 fn tokenize(command: &str) -> impl Iterator<Item = &str> {
     let mut words = command
         .split(|next: char| next.is_whitespace() || "=:\"'\\$(){}".contains(next))
@@ -154,20 +158,32 @@ mod tests {
 
     #[test]
     fn reports_variables_that_never_reach_the_agent() {
-        let all = [LOCAL, BIND, DATA, UID];
-        let run = Some("/convene/convene run --");
+        let all_variables = [LOCAL, BIND, DATA, UID];
+        let convene_run = Some("/convene/convene run --");
         let cases: [(Option<&str>, &str, &[&str]); 15] = [
-            (run, "consul agent -data-dir=/consul/data", &all),
-            (run, "consul agent -config-dir=/consul/config", &all),
-            (Some("/bin/consul"), "agent", &all),
-            (Some("sh -ec"), "exec consul agent \\\n -server", &all),
-            (run, "agent -server", &[]),
+            (
+                convene_run,
+                "consul agent -data-dir=/consul/data",
+                &all_variables,
+            ),
+            (
+                convene_run,
+                "consul agent -config-dir=/consul/config",
+                &all_variables,
+            ),
+            (Some("/bin/consul"), "agent", &all_variables),
+            (
+                Some("sh -ec"),
+                "exec consul agent \\\n -server",
+                &all_variables,
+            ),
+            (convene_run, "agent -server", &[]),
             (None, "agent -server", &[]),
             (Some("dumb-init /bin/docker-entrypoint.sh"), "agent", &[]),
             // The script runs but adds no flags, so the agent never reads `local.json`.
             (None, "consul agent", &[LOCAL, BIND, DATA]),
             (
-                run,
+                convene_run,
                 "docker-entrypoint.sh consul agent -config-dir /consul/config",
                 &[BIND, DATA],
             ),
@@ -177,9 +193,13 @@ mod tests {
                 "convene run -- consul agent -config-file=/consul/config/local.json",
                 &[BIND, DATA, UID],
             ),
-            (run, "consul agent -data-dir=/data", &[LOCAL, BIND, UID]),
             (
-                run,
+                convene_run,
+                "consul agent -data-dir=/data",
+                &[LOCAL, BIND, UID],
+            ),
+            (
+                convene_run,
                 "su-exec 100:1000 consul agent -hcl=$(CONSUL_LOCAL_CONFIG)",
                 &[BIND, DATA],
             ),
@@ -204,7 +224,11 @@ mod tests {
             let command = command.map(|command| [command]);
             let container = json!({"name": "a", "command": command, "args": [args], "env": env});
             let container = serde_json::from_value(container).unwrap();
-            assert_eq!(ignored_in(&container, &[]), expected, "{command:?} {args}");
+            assert_eq!(
+                ignored_container_variables(&container, &[]),
+                expected,
+                "{command:?} {args}"
+            );
         }
     }
 }

@@ -85,6 +85,7 @@ pub struct Encryption {
     pub accepts_plain: bool,
 }
 
+/// The header of a push/pull message. It is followed by `nodes` encoded members.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Header {
@@ -99,6 +100,7 @@ struct Compressed {
     buf: ByteBuf,
 }
 
+/// The member tags that convene reads. `id` is the node ID.
 #[derive(Deserialize)]
 struct Tags {
     id: String,
@@ -250,7 +252,7 @@ impl GossipMember {
     }
 
     /// Whether Consul considers the member alive, which includes suspected members.
-    pub fn is_present(&self) -> bool {
+    pub fn is_alive_or_suspect(&self) -> bool {
         matches!(self.state, MemberState::Alive | MemberState::Suspect)
     }
 

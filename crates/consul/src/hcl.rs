@@ -100,25 +100,25 @@ impl<'a> Parser<'a> {
             }
             let key = self.key()?;
             if self.depth > 0 || (self.is_wanted_key)(&key) {
-                merge_value(&mut map, &key, self.after_key()?);
+                merge_value(&mut map, &key, self.value_after_key()?);
             } else {
-                self.skip_after_key()?;
+                self.skip_value_after_key()?;
             }
         }
     }
 
     /// Parses `= value`, `{ … }` or `"label" { … }`.
-    fn after_key(&mut self) -> ParseResult<Value> {
+    fn value_after_key(&mut self) -> ParseResult<Value> {
         self.skip_trivia()?;
         if self.eat("=") || self.eat(":") || self.rest.starts_with('{') {
             return self.value();
         }
         let label = self.key()?;
-        Ok(json!({ label: self.nested(Self::after_key)? }))
+        Ok(json!({ label: self.nested(Self::value_after_key)? }))
     }
 
-    /// Skips what [`Self::after_key`] would parse, without converting or validating values.
-    fn skip_after_key(&mut self) -> ParseResult<()> {
+    /// Skips what [`Self::value_after_key`] would parse, without converting or validating values.
+    fn skip_value_after_key(&mut self) -> ParseResult<()> {
         let mut depth = 0;
         let mut has_value = false;
         loop {
@@ -230,14 +230,14 @@ impl<'a> Parser<'a> {
         const UNTERMINATED: &str = "unterminated heredoc";
         let (name, lines) = self.rest.split_once('\n').ok_or(UNTERMINATED)?;
         let name = name.trim_start_matches('-').trim_end();
-        let text = lines
+        let body_lines = lines
             .split_inclusive('\n')
             .take_while(|line| line.trim_start().trim_end_matches(['\r', '\n']) != name);
-        let (text, end) = lines.split_at(text.map(str::len).sum());
-        if end.is_empty() {
+        let (text, after_body) = lines.split_at(body_lines.map(str::len).sum());
+        if after_body.is_empty() {
             return Err(UNTERMINATED);
         }
-        self.rest = end.split_once('\n').map_or("", |(_, rest)| rest);
+        self.rest = after_body.split_once('\n').map_or("", |(_, rest)| rest);
         Ok(text)
     }
 }

@@ -126,9 +126,9 @@ impl Error {
         matches!(self, Self::Status { message, .. } if message.contains("can't Join after Leave or Shutdown"))
     }
 
-    /// Whether the servers closed a client agent's RPC connection. This happens after all servers
-    /// have lost their data, including the CA that signed the client's certificate. A network
-    /// outage causes a timeout or a refused connection instead.
+    /// Whether the servers closed a client agent's RPC connection. They do so after they have all
+    /// lost their data, including the CA that signed the client's certificate. A network outage
+    /// causes a timeout or a refused connection instead.
     pub fn is_closed_by_servers(&self) -> bool {
         const CLOSED_SUFFIXES: [&str; 3] = ["EOF", "broken pipe", "connection reset by peer"];
         matches!(self, Self::Status { message, .. }
@@ -172,7 +172,8 @@ impl AgentClient {
 
     /// Checks that the local server can forward a request to the leader. Requires no token.
     pub async fn reach_leader(&self) -> Result<(), Error> {
-        // The node `convene` need not exist. The long timeout outlasts Consul's own 7 s of retries.
+        // `?leader` makes the server forward the query. The node name `convene` is arbitrary and
+        // need not exist. The long timeout outlasts Consul's own 7 s of retries.
         let response = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
         response.await.map(drop)
     }
@@ -313,7 +314,7 @@ impl AgentClient {
     }
 
     /// Disables autopilot's `CleanupDeadServers`, so that servers remain voters while they are
-    /// down. Returns false if it was already disabled. Requires `operator:write`.
+    /// down. Returns false if the setting was already disabled. Requires `operator:write`.
     ///
     /// Consul only reads this setting from its config at bootstrap, so an existing cluster must be
     /// updated through the API.

@@ -50,8 +50,8 @@ pub enum LogPattern {
 }
 
 impl LogPattern {
-    /// The patterns for this kind of message, valid for Consul 1.7.3 to 2.0. A line matches if it
-    /// contains every phrase of any one list.
+    /// The lowercase phrases that identify this kind of message in Consul 1.7.3 to 2.0. A line
+    /// matches if it contains every phrase of any one list.
     const fn phrases(self) -> &'static [&'static [&'static str]] {
         match self {
             Self::Synced => &[&["synced node info"]],

@@ -160,8 +160,8 @@ struct ServiceNode {
     node: String,
 }
 
-/// Returns `position`, or `None` (unknown) if its index is 0. A freshly recovered server has a
-/// snapshot and an empty log, so index 0 does not mean that the server has no data.
+/// Returns `position`, or `None` (unknown) if its index is 0. After a `peers.json` recovery, a
+/// server has a snapshot and an empty log, so index 0 does not mean that the server has no data.
 pub fn known_position(position: LogPosition) -> Option<LogPosition> {
     (position.1 > 0).then_some(position)
 }
@@ -192,7 +192,7 @@ impl Connection {
     pub async fn connect(agent: &AgentClient, address: SocketAddr) -> Result<Self, Error> {
         let mut connection = match &agent.rpc_tls {
             Some(tls) => {
-                let open = |files| Self::open_with_tls(agent, address, tls, files);
+                let open = |certificates| Self::open_with_tls(agent, address, tls, certificates);
                 let result = CERTIFICATES.call(tls, Certificates::read(tls), open).await;
                 // If a TLS file is unreadable, no connection was attempted. Attempt one now,
                 // because a connection error takes precedence over the file error.
@@ -308,6 +308,8 @@ impl Connection {
             .collect()
     }
 
+    /// Returns the term and index of the server's last log entry. The index is 0 if the log is
+    /// empty: see [`known_position`].
     pub async fn last_log_position(&mut self) -> Result<LogPosition, Error> {
         let stats = self.stats().await?;
         Ok((stats.last_term, stats.last_index))
@@ -417,6 +419,7 @@ impl Connection {
             .any(|check| check.id == "serfHealth" && check.status == "passing"))
     }
 
+    /// Returns arguments with only the datacenter and the ACL token set.
     fn base_arguments(&self) -> Arguments {
         let token = self
             .token

@@ -192,14 +192,14 @@ mod tests {
 
     #[test]
     fn only_critical_node_checks_are_reported_as_failed() {
-        for (status, failed) in [("passing", 0), ("warning", 0), ("critical", 1)] {
+        for (status, failed_count) in [("passing", 0), ("warning", 0), ("critical", 1)] {
             let checks = json!([
                 {"CheckID": "disk", "Name": "Disk", "ServiceID": "", "Status": status},
                 {"CheckID": "web", "Name": "any", "ServiceID": "web", "Status": "passing"},
                 {"CheckID": "api", "Name": "any", "ServiceID": "api", "Status": "warning"},
             ]);
             let catalog = NodeHealth::from_checks(serde_json::from_value(checks).unwrap());
-            assert_eq!(catalog.failed_node_checks.len(), failed, "{status}");
+            assert_eq!(catalog.failed_node_checks.len(), failed_count, "{status}");
             assert_eq!(catalog.passing, BTreeSet::from(["web".to_owned()]));
         }
     }

@@ -34,19 +34,19 @@ pub fn socket_ids(address: SocketAddr) -> Vec<String> {
 /// Returns the address of each socket that listens on `port`, keyed by its link target in
 /// `/proc/PID/fd`.
 fn listeners(port: u16) -> BTreeMap<String, IpAddr> {
-    let mut by_link = BTreeMap::new();
+    let mut ips_by_link = BTreeMap::new();
     for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(file).unwrap_or_default();
-        by_link.extend(text.lines().filter_map(|line| parse_listener(line, port)));
+        ips_by_link.extend(text.lines().filter_map(|line| parse_listener(line, port)));
     }
-    by_link
+    ips_by_link
 }
 
 impl Listeners {
     /// Finds the addresses that listen on `port`, and determines which of them belongs to the
     /// agent that uses `data_dir`.
     pub fn find(port: u16, data_dir: &Path) -> Self {
-        let mut by_link = listeners(port);
+        let mut ips_by_link = listeners(port);
         let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         for process in processes.map(|process| process.path()) {
@@ -62,13 +62,14 @@ impl Listeners {
             let files = fs::read_dir(process.join("fd")).into_iter().flatten();
             let files = files.flatten().flat_map(|file| fs::read_link(file.path()));
             let files: Vec<_> = files.collect();
-            let sockets = files
+            let listen_ips = files
                 .iter()
-                .filter_map(|file| by_link.remove(file.to_str()?));
-            let sockets: Vec<IpAddr> = sockets.collect();
-            // An agent always has files open in its data directory.
+                .filter_map(|file| ips_by_link.remove(file.to_str()?));
+            let listen_ips: Vec<IpAddr> = listen_ips.collect();
+            // Identify the agent by its open files, which always include some in its data
+            // directory.
             if files.iter().any(|file| file.starts_with(&data_dir))
-                && let Some(agent_ip) = sockets.first()
+                && let Some(agent_ip) = listen_ips.first()
             {
                 return Self {
                     agent_ip: Some(*agent_ip),
@@ -78,7 +79,7 @@ impl Listeners {
         }
         Self {
             agent_ip: None,
-            unidentified_ips: by_link.into_values().collect(),
+            unidentified_ips: ips_by_link.into_values().collect(),
         }
     }
 

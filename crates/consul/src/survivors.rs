@@ -1,6 +1,6 @@
 //! Rules for recovering from an outage: which servers have lost their data, which belong to the
-//! same cluster, and which has the newest log. `convene recover` and `convene rescue` share them so
-//! that both choose the same server.
+//! same cluster, and which has the newest log. `convene recover` and `convene rescue` share these
+//! rules so that both choose the same server.
 
 use crate::rpc::LogPosition;
 use std::cmp::Reverse;
@@ -28,8 +28,8 @@ pub const MEMORY_FILES: [&str; 4] = [
 /// The baseline memory, in bytes, of the temporary agents that run a `peers.json` recovery on a
 /// copy of the log.
 const BASE_MEMORY: u64 = 64 << 20;
-/// The memory that those agents need per byte of data.
-const MEMORY_PER_BYTE: u64 = 6;
+/// The memory, in bytes, that those temporary agents need per byte of Raft data.
+const MEMORY_PER_DATA_BYTE: u64 = 6;
 
 /// A container's memory limit and usage, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl ContainerMemory {
     /// many small objects. The current usage is too low until the running agent has applied its
     /// log.
     pub fn has_memory_for_copy(self, size: u64) -> bool {
-        let memory_for_data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
+        let memory_for_data = size.saturating_mul(MEMORY_PER_DATA_BYTE).max(self.used);
         self.limit.saturating_sub(self.used) >= memory_for_data.saturating_add(BASE_MEMORY)
     }
 }

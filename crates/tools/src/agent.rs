@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The default request timeout. Without a leader, Consul blocks some requests for 7 s and then
 /// fails them.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for the first request and for [`test_write`].
+/// The timeout for [`test_write`], and for the first request, which may have to start the tunnel.
 const LONG_TIMEOUT: Duration = Duration::from_secs(8);
 /// Deleting this nonexistent KV entry changes nothing, but requires a leader with a quorum.
 const NONEXISTENT_KEY_PATH: &str = "/v1/kv/convene/no-such-key-2f1c0a";
@@ -156,7 +156,7 @@ impl AgentState {
             .map(|raft| raft.servers)
             .or_else(|| local_raft_config(parsed_self.as_ref()?));
         // After a restart, a server does not apply its log until a leader has contacted it. Its
-        // count of KV entries is too low until then.
+        // count of KV entries is too low until then, and is reported as unknown.
         let commit_index = parsed_self
             .as_ref()
             .and_then(|it| it.numeric_raft_stat("commit_index"));
@@ -243,7 +243,8 @@ impl RuntimeConfig {
         if !verifies_clients("HTTPS", "VerifyIncomingHTTPS") {
             listeners.extend(list_setting("HTTPSAddrs"));
         }
-        // With `auto_encrypt`, the RPC port issues a certificate to any caller that ACLs allow.
+        // With `auto_encrypt`, the RPC port issues a certificate to any caller that ACLs allow, so
+        // it counts as a port that requires none.
         if !verifies_clients("InternalRPC", "VerifyIncomingRPC")
             || flag_is("AutoEncryptAllowTLS", true)
         {
@@ -279,7 +280,7 @@ async fn get_if<T: DeserializeOwned>(condition: bool, api: &Remote, path: &str) 
 }
 
 /// Attempts a no-op write and returns whether it was committed. No write is possible through the
-/// API server proxy, so with that transport a reported leader counts as success.
+/// Kubernetes API server's Pod proxy, so with that transport a reported leader counts as success.
 async fn test_write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
     if has_leader && matches!(api, Remote::Tunnel(_)) {
         api.send(
@@ -365,15 +366,15 @@ fn explain_unavailable(error: &Error, has_leader: bool) -> String {
 mod tests {
     use super::*;
 
-    const UNTRACKED: &str = "Raft leader not found in server lookup mapping";
+    const LEADER_UNTRACKED_MESSAGE: &str = "Raft leader not found in server lookup mapping";
 
     #[test]
-    fn only_a_leader_response_proves_that_writes_commit() {
+    fn acl_denial_counts_as_a_commit_and_most_other_write_errors_are_inconclusive() {
         for (status, message, expected) in [
             (403, "Permission denied", Some(true)),
             (500, "No cluster leader", Some(false)),
             (500, "timed out enqueuing operation", None),
-            (500, UNTRACKED, None),
+            (500, LEADER_UNTRACKED_MESSAGE, None),
             (429, "", None),
         ] {
             let error = Error::Status {
@@ -387,7 +388,10 @@ mod tests {
                 expected,
                 "{status} {message}"
             );
-            assert_eq!(is_leader_untracked(&write_result), message == UNTRACKED);
+            assert_eq!(
+                is_leader_untracked(&write_result),
+                message == LEADER_UNTRACKED_MESSAGE
+            );
         }
     }
 

@@ -153,7 +153,7 @@ impl MovedServer<'_> {
     /// Whether `member` is another node that is still listed at this server's new address.
     fn occupies_new_address(&self, member: &GossipMember) -> bool {
         member.name != self.name
-            && member.is_present()
+            && member.is_alive_or_suspect()
             && member.address() == Some(self.gossip_address)
     }
 

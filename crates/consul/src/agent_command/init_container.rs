@@ -30,7 +30,8 @@ pub fn check_pod(pod: &PodSpec) -> Option<Failure> {
         ));
     }
 
-    // A config file or an environment variable may set `server` for the init container.
+    // A config file or an environment variable may set `server` for the init container. In that
+    // case, a missing `-server` flag is not reported.
     let may_set_server_elsewhere = args(init)
         .any(|arg| arg.contains("-config-") || arg.contains("$("))
         || json!(init).to_string().contains("CONSUL_LOCAL_CONFIG");
@@ -62,7 +63,8 @@ impl AgentCommand {
     ) -> Option<Failure> {
         let expected_file = data_dir.join(RENDERED_CONFIG);
         if let Some(loaded_file) = &self.rendered_config {
-            // The same volume can be mounted at two paths, so compare the content.
+            // The same volume can be mounted at two paths, so compare the files' content instead of
+            // their paths.
             let is_from_other_dir =
                 loaded_file.exists() && fs::read(loaded_file).ok() != fs::read(expected_file).ok();
             let init_dir = loaded_file.parent()?.parent()?;
@@ -123,6 +125,7 @@ fn flags(container: &Container) -> AgentConfig {
     with_flags(AgentConfig::default(), flags)
 }
 
+/// Returns the value of `-data-dir`, unless it refers to an environment variable.
 fn data_dir(flags: &AgentConfig) -> Option<&Path> {
     let directory = flags.text("data_dir").filter(|it| !it.contains('$'))?;
     Some(Path::new(directory))
@@ -212,11 +215,12 @@ mod tests {
     #[test]
     fn running_agent_must_load_its_own_rendered_config() {
         let directory = tempfile::tempdir().unwrap();
-        let [data, other, copies] = ["data", "other", "copies"].map(|it| directory.path().join(it));
+        let [data_dir, other_dir, copies_dir] =
+            ["data", "other", "copies"].map(|it| directory.path().join(it));
         for (file, content) in [
-            (data.join(RENDERED_CONFIG), r#"{"retry_join": []}"#),
-            (copies.join("copy.json"), r#"{"retry_join": []}"#),
-            (other.join(RENDERED_CONFIG), "{}"),
+            (data_dir.join(RENDERED_CONFIG), r#"{"retry_join": []}"#),
+            (copies_dir.join("copy.json"), r#"{"retry_join": []}"#),
+            (other_dir.join(RENDERED_CONFIG), "{}"),
         ] {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, content).unwrap();
@@ -224,16 +228,16 @@ mod tests {
         let load_flag =
             |path: &Path| format!("-config-file={}", path.join(RENDERED_CONFIG).display());
         for (flag, is_prepared_by_init, expected) in [
-            (load_flag(&data), true, None),
-            (format!("-config-dir={}", copies.display()), true, None),
+            (load_flag(&data_dir), true, None),
+            (format!("-config-dir={}", copies_dir.display()), true, None),
             ("-config-dir=/missing".to_owned(), true, None),
             ("-server".to_owned(), false, None),
             ("-server".to_owned(), true, Some(Reason::ConfigNotLoaded)),
-            (load_flag(&other), false, Some(Reason::InitMismatch)),
+            (load_flag(&other_dir), false, Some(Reason::InitMismatch)),
         ] {
             let words = ["consul", "agent", "-data-dir=/tmp", &flag].map(OsString::from);
             let command = AgentCommand::read(words.to_vec()).unwrap();
-            let failure = command.check_loads_rendered_config(&data, is_prepared_by_init);
+            let failure = command.check_loads_rendered_config(&data_dir, is_prepared_by_init);
             assert_eq!(failure.map(|it| it.reason), expected, "{flag}");
         }
     }

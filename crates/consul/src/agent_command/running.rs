@@ -56,7 +56,8 @@ impl RunningAgent {
             .filter(|word| !word.is_empty())
             .map(|word| OsStr::from_bytes(word).to_owned())
             .collect();
-        // Match only the agent, not a wrapper such as convene.
+        // Match only the agent's own process, not a wrapper such as convene, which has `agent`
+        // later in its command line.
         if words.get(1).is_none_or(|word| word != "agent") {
             return None;
         }
@@ -94,11 +95,14 @@ impl AgentCommand {
         // Parse the command without its last argument first. In the usual case that convene added
         // the argument, this reads the config files only once, which matters because every exec
         // probe calls this function.
-        if let Some((last, others)) = words.split_last()
-            && let Some(last) = last.as_bytes().strip_prefix(b"-hcl=").and_then(as_json)
-            && let Some((data_dir, mut agent)) = read(others)
+        if let Some((last_word, other_words)) = words.split_last()
+            && let Some(flag_json) = last_word
+                .as_bytes()
+                .strip_prefix(b"-hcl=")
+                .and_then(as_json)
+            && let Some((data_dir, mut agent)) = read(other_words)
             && let Ok(rendered_json) = fs::read(data_dir.join(RENDERED_CONFIG))
-            && as_json(&rendered_json) == Some(last)
+            && as_json(&rendered_json) == Some(flag_json)
         {
             agent.rendered_config = Some(data_dir.join(RENDERED_CONFIG));
             return Some((data_dir, agent));
@@ -169,8 +173,8 @@ mod tests {
         fs::create_dir(path.join("convene")).unwrap();
         for (file_content, expected) in [(rendered_json, None), ("{}", Some("10.0.0.1"))] {
             fs::write(path.join(RENDERED_CONFIG), file_content).unwrap();
-            let last = format!("-hcl={rendered_json}");
-            let words = ["consul", "agent", &data_dir, &last].map(OsString::from);
+            let hcl_flag = format!("-hcl={rendered_json}");
+            let words = ["consul", "agent", &data_dir, &hcl_flag].map(OsString::from);
             let config = AgentCommand::parse_running_command(words.to_vec(), None)
                 .unwrap()
                 .1

@@ -23,7 +23,7 @@ fn compress(message: &[u8]) -> Vec<u8> {
     [vec![COMPRESSED], rmp_serde::to_vec(&value).unwrap()].concat()
 }
 
-fn with_keys(keys: &[&[u8]]) -> Encryption {
+fn encryption_with_keys(keys: &[&[u8]]) -> Encryption {
     Encryption {
         keys: keys.iter().map(|key| key.to_vec()).collect(),
         ..Encryption::default()
@@ -59,7 +59,7 @@ fn encode_response(
     if is_compressed {
         message = compress(&message);
     }
-    let encryption = with_keys(if has_key { &[&[7; 32]] } else { &[] });
+    let encryption = encryption_with_keys(if has_key { &[&[7; 32]] } else { &[] });
     (encryption.seal(message).unwrap(), encryption)
 }
 
@@ -166,27 +166,27 @@ fn huge_lengths_and_deep_nesting_are_malformed() {
 
 #[test]
 fn applies_agent_encryption_policy_to_responses() {
-    let (old, new): (&[u8], &[u8]) = (&[1; 16], &[2; 32]);
-    for (case, remote, local, accepts_plain, is_accepted) in [
+    let (old_key, new_key): (&[u8], &[u8]) = (&[1; 16], &[2; 32]);
+    for (case, remote_keys, local_keys, accepts_plain, is_accepted) in [
         (
             "key rotation in progress",
-            &[new, old][..],
-            &[old, new][..],
+            &[new_key, old_key][..],
+            &[old_key, new_key][..],
             false,
             true,
         ),
-        ("a short key", &[old], &[old], false, true),
-        ("different key", &[new], &[old], true, false),
-        ("no local key", &[new], &[], false, false),
-        ("no remote key", &[], &[new], false, false),
-        ("encryption is being enabled", &[], &[new], true, true),
+        ("a short key", &[old_key], &[old_key], false, true),
+        ("different key", &[new_key], &[old_key], true, false),
+        ("no local key", &[new_key], &[], false, false),
+        ("no remote key", &[], &[new_key], false, false),
+        ("encryption is being enabled", &[], &[new_key], true, true),
     ] {
-        let response = with_keys(remote)
+        let response = encryption_with_keys(remote_keys)
             .seal(encode_members(&[]).unwrap())
             .unwrap();
         let local = Encryption {
             accepts_plain,
-            ..with_keys(local)
+            ..encryption_with_keys(local_keys)
         };
         match find_member(&response[..], &local, "a") {
             Ok(None) => assert!(is_accepted, "{case}"),
@@ -198,7 +198,7 @@ fn applies_agent_encryption_policy_to_responses() {
 
 #[test]
 fn unsupported_key_does_not_fall_back_to_plaintext() {
-    let sealed = with_keys(&[&[1; 24]]).seal(vec![PUSH_PULL]);
+    let sealed = encryption_with_keys(&[&[1; 24]]).seal(vec![PUSH_PULL]);
     assert!(matches!(sealed, Err(Error::UnusableKey)));
 }
 

@@ -29,7 +29,7 @@ impl Files {
             for entry in entries.into_iter().flatten() {
                 let name = directory.join(entry?.file_name());
                 let file = data_dir.join(&name);
-                // A running agent may delete files concurrently.
+                // Skip a file that a running agent has deleted since the directory was listed.
                 let Some(metadata) = if_exists(fs::metadata(&file))? else {
                     continue;
                 };

@@ -166,8 +166,10 @@ impl<'a> Database<'a> {
                 read_le::<4>(&page, 24)?,
             ])
         };
-        let first @ [_, _, page_size] = read_meta(0)?;
-        let [_, root, _] = read_meta(page_size).map_or(first, |second| first.max(second));
+        let first_meta @ [_, _, page_size] = read_meta(0)?;
+        // The arrays are compared by their first element, the transaction ID.
+        let [_, root, _] =
+            read_meta(page_size).map_or(first_meta, |second_meta| first_meta.max(second_meta));
         let database = Self {
             file,
             start,
@@ -241,6 +243,6 @@ fn read_size(bytes: &[u8], at: usize) -> Option<usize> {
 
 /// Reads a little-endian integer of `N` bytes at offset `at`.
 fn read_le<const N: usize>(bytes: &[u8], at: usize) -> Option<u64> {
-    let digits = bytes.get(at..)?.first_chunk::<N>()?.iter();
-    Some(digits.rfold(0, |value, byte| value << 8 | u64::from(*byte)))
+    let number_bytes = bytes.get(at..)?.first_chunk::<N>()?.iter();
+    Some(number_bytes.rfold(0, |value, byte| value << 8 | u64::from(*byte)))
 }

@@ -18,8 +18,8 @@ pub const ELECTION_ADVICE: &str = "An election needs no peers.json, and keeps al
 
 /// The type byte of a command that registers a node, check or service.
 const REGISTER: u8 = 0;
-/// The type bytes of the other commands that may need a virtual IP: transaction, intention and
-/// config entry.
+/// The type bytes of the commands other than `REGISTER` that may need a virtual IP: transaction,
+/// intention and config entry.
 const MESH_COMMANDS: [u8; 3] = [8, 12, 22];
 /// Command types from this value up are for virtual IPs, peering or newer features. All of them are
 /// assumed to need a virtual IP.
@@ -88,7 +88,8 @@ impl Replay {
             (Vec::new(), Vec::new(), false);
         files.read_log(&mut |entry| {
             has_entries = true;
-            // An entry supersedes those at or after its index: a new leader may truncate the log.
+            // A new leader may truncate the log, so an entry supersedes those at or after its
+            // index. Discard their indexes.
             for indexes in [&mut chunk_indexes, &mut droppable_indexes] {
                 indexes.truncate(indexes.partition_point(|index| *index < entry.index));
             }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::fs;
 
 const KV_COMMAND: u8 = 2;
-const PAGE: usize = 4096;
+const PAGE_SIZE: usize = 4096;
 
 /// An entry's index, type and data.
 type TestEntry = (u8, u64, Vec<u8>);
@@ -25,7 +25,7 @@ fn msgpack(value: &Value) -> Vec<u8> {
 }
 
 /// Returns a Raft configuration with one voter, whose node ID is `id`.
-fn servers(id: &str) -> Value {
+fn raft_configuration(id: &str) -> Value {
     json!({"Servers": [{"Suffrage": 0, "ID": id, "Address": "10.0.0.1:8300"}]})
 }
 
@@ -40,23 +40,23 @@ fn kv_write(value: &[u8]) -> Vec<u8> {
 fn log_of(cluster: &str, value: &[u8]) -> Vec<TestEntry> {
     let config = msgpack(&json!({"Op": "set-config", "Config": {"ClusterID": cluster}}));
     vec![
-        (1, CONFIGURATION, msgpack(&servers("first"))),
+        (1, CONFIGURATION, msgpack(&raft_configuration("first"))),
         (2, COMMAND, [vec![CA_COMMAND], config].concat()),
-        (3, CONFIGURATION, msgpack(&servers(cluster))),
+        (3, CONFIGURATION, msgpack(&raft_configuration(cluster))),
         (4, COMMAND, kv_write(value)),
     ]
 }
 
 /// Encodes a log as a WAL segment.
 fn segment(log: &[TestEntry]) -> Vec<u8> {
-    frames(log.iter().map(|(index, kind, data)| {
+    segment_from_payloads(log.iter().map(|(index, kind, data)| {
         let length = [0, 7, 14].map(|shift| (data.len() >> shift) as u8 | 0x80);
         [&[*index, 1, *kind as u8], &length[..], &[0], data].concat()
     }))
 }
 
 /// Builds a WAL segment with an entry frame and a commit frame for each payload.
-fn frames(payloads: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
+fn segment_from_payloads(payloads: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut bytes = 0x58eb_6b0d_u64.to_le_bytes().to_vec();
     bytes.resize(32, 0);
     for payload in payloads {
@@ -82,16 +82,16 @@ fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         data.extend([&key[..], value].concat());
     }
     page.extend(data);
-    page.resize(page.len().next_multiple_of(PAGE), 0);
-    page[12] = (page.len() / PAGE - 1) as u8;
+    page.resize(page.len().next_multiple_of(PAGE_SIZE), 0);
+    page[12] = (page.len() / PAGE_SIZE - 1) as u8;
     page
 }
 
 /// Encodes a log as a bbolt database.
 fn database(log: &[TestEntry]) -> Vec<u8> {
-    let mut meta_pages = vec![0; 2 * PAGE];
+    let mut meta_pages = vec![0; 2 * PAGE_SIZE];
     meta_pages[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
-    (meta_pages[25], meta_pages[32]) = ((PAGE >> 8) as u8, 2);
+    (meta_pages[25], meta_pages[32]) = ((PAGE_SIZE >> 8) as u8, 2);
     let bucket = [3_u64.to_le_bytes(), [0; 8]].concat();
     let entries = Vec::from_iter(log.iter().map(|(index, kind, data)| {
         let data = rmp_serde::to_vec(&Bytes(data)).unwrap();
@@ -110,7 +110,7 @@ fn database(log: &[TestEntry]) -> Vec<u8> {
 }
 
 /// Encodes a snapshot's `state.bin`.
-fn state(cluster: &str, value: &[u8]) -> Vec<u8> {
+fn snapshot_state(cluster: &str, value: &[u8]) -> Vec<u8> {
     let config = msgpack(&json!({ "ClusterID": cluster }));
     let header = msgpack(&json!({"LastIndex": 9}));
     [
@@ -125,20 +125,21 @@ fn state(cluster: &str, value: &[u8]) -> Vec<u8> {
 
 /// Returns a cluster's files in each storage layout: WAL, bbolt, and snapshot.
 fn layouts(cluster: &str, value: &[u8]) -> [Vec<(&'static str, Vec<u8>)>; 3] {
-    let meta = json!({"Term": 2, "Index": 9, "Configuration": servers(cluster)});
+    let meta = json!({"Term": 2, "Index": 9, "Configuration": raft_configuration(cluster)});
     [
         vec![("wal/1.wal", segment(&log_of(cluster, value)))],
         vec![("raft.db", database(&log_of(cluster, value)))],
         vec![
             ("snapshots/2-9/meta.json", meta.to_string().into()),
-            ("snapshots/2-9/state.bin", state(cluster, value)),
+            ("snapshots/2-9/state.bin", snapshot_state(cluster, value)),
             // A stale log from before the snapshot was restored.
             ("raft.db", database(&log_of("earlier", value))),
         ],
     ]
 }
 
-fn volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
+/// Creates a temporary data directory with `files` in its `raft` directory.
+fn create_volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         let path = directory.path().join("raft").join(name);
@@ -148,9 +149,9 @@ fn volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
     directory
 }
 
-/// Returns the peers' node IDs and the cluster ID.
-fn read(files: &[(&str, Vec<u8>)]) -> (Vec<String>, Option<String>) {
-    let raft_files = RaftFiles::read(volume(files).path()).unwrap();
+/// Writes `files` to a new volume, and returns the peers' node IDs and the cluster ID read from it.
+fn read_membership(files: &[(&str, Vec<u8>)]) -> (Vec<String>, Option<String>) {
+    let raft_files = RaftFiles::read(create_volume(files).path()).unwrap();
     let ids = raft_files.peers.into_iter().map(|peer| peer.id);
     (ids.collect(), raft_files.cluster_id)
 }
@@ -172,7 +173,7 @@ proptest! {
         let other_cluster = layouts("68af913c-e0bd-dbaf-b45e-1706f3382a60", b"");
         let foreign_files = other_cluster[layout].iter().flat_map(|(_, bytes)| bytes.clone()).collect();
         for files in layouts("own", &[before, foreign_files, after].concat()) {
-            prop_assert_eq!(read(&files), (vec!["own".to_owned()], Some("own".to_owned())));
+            prop_assert_eq!(read_membership(&files), (vec!["own".to_owned()], Some("own".to_owned())));
         }
     }
 
@@ -180,23 +181,23 @@ proptest! {
     fn corrupt_files_do_not_panic(at in 0..300_usize, page in 0..4_usize, noise in noise()) {
         for mut files in layouts("own", b"") {
             for (_, bytes) in &mut files {
-                let at = (page * PAGE + at) % bytes.len();
+                let at = (page * PAGE_SIZE + at) % bytes.len();
                 bytes.splice(at..bytes.len().min(at + noise.len()), noise.clone());
             }
-            prop_assert!(read(&files).0.len() <= 1);
+            prop_assert!(read_membership(&files).0.len() <= 1);
         }
     }
 }
 
 #[test]
 fn ignores_entries_superseded_by_later_segment() {
-    assert_eq!(read(&[]), (Vec::new(), None));
+    assert_eq!(read_membership(&[]), (Vec::new(), None));
     let later_segment = segment(&[(3, COMMAND, kv_write(b""))]);
     let files = [
         ("wal/1.wal", segment(&log_of("own", b""))),
         ("wal/3.wal", later_segment),
     ];
-    assert_eq!(read(&files).0, ["first"]);
+    assert_eq!(read_membership(&files).0, ["first"]);
 }
 
 #[test]
@@ -218,7 +219,10 @@ fn database_takes_precedence_over_wal() {
         ("raft.db", database(&log_of("own", b""))),
         ("wal/1.wal", segment(&log_of("ignored", b""))),
     ];
-    assert_eq!(read(&files), (vec!["own".into()], Some("own".into())));
+    assert_eq!(
+        read_membership(&files),
+        (vec!["own".into()], Some("own".into()))
+    );
 }
 
 #[test]
@@ -230,6 +234,7 @@ fn replay_only_considers_live_entries_after_snapshot() {
     let chunk = |index| (index, vec![22], &[8, 1][..]);
     let unchunked = |index, data| (index, data, &[][..]);
     // The snapshot's last index is 9. Command type 22 is a config entry, and 169 a WAL checkpoint.
+    // `expected` holds the results of `would_crash` and `has_droppable`.
     for (log, expected) in [
         (vec![], (false, None)),
         (vec![chunk(9), chunk(10)], (true, Some(false))),
@@ -255,9 +260,9 @@ fn replay_only_considers_live_entries_after_snapshot() {
             let header = [*index, 1, COMMAND as u8, data.len() as u8];
             [&header[..], data, &[extensions.len() as u8], extensions].concat()
         });
-        let meta = json!({"Term": 1, "Index": 9, "Configuration": servers("own")});
-        let directory = volume(&[
-            ("wal/1.wal", frames(payloads)),
+        let meta = json!({"Term": 1, "Index": 9, "Configuration": raft_configuration("own")});
+        let directory = create_volume(&[
+            ("wal/1.wal", segment_from_payloads(payloads)),
             ("snapshots/1-9-1/meta.json", meta.to_string().into()),
         ]);
         let replay = Replay::read(directory.path()).unwrap();

@@ -17,9 +17,11 @@ const MANAGEMENT_POLICY_ID: &str = "00000000-0000-0000-0000-000000000001";
 /// The number of objects of each kind in a cluster, excluding Consul's built-in ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DataCounts {
+    /// KV entries.
     pub keys: usize,
     pub services: usize,
     pub config_entries: usize,
+    /// Prepared queries.
     pub queries: usize,
     /// ACL tokens, excluding the one that the counts were read with.
     pub tokens: usize,
@@ -112,10 +114,11 @@ async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
         }
         Err(_) => return None,
     };
-    caller
-        .policies?
-        .iter()
-        .find(|policy| policy.id == MANAGEMENT_POLICY_ID)?;
+    let caller_policies = caller.policies?;
+    let is_management = |policy: &PolicyRef| policy.id == MANAGEMENT_POLICY_ID;
+    if !caller_policies.iter().any(is_management) {
+        return None;
+    }
     let tokens: Vec<TokenSummary> = api.get("/v1/acl/tokens", TIMEOUT).await.ok()?;
     let policies: Vec<PolicyRef> = api.get("/v1/acl/policies", TIMEOUT).await.ok()?;
     let tokens = tokens

@@ -82,7 +82,7 @@ impl Remote {
     }
 
     /// Installs the gossip keys of this server on another one.
-    pub async fn copy_keys_to(&self, other: &Self) -> Result<(), Error> {
+    pub async fn copy_gossip_keys_to(&self, other: &Self) -> Result<(), Error> {
         const KEYRING: &str = "/v1/operator/keyring";
         let path = format!("{KEYRING}?local-only=true");
         let pools: Vec<Value> = self.get(&path, TIMEOUT).await?;

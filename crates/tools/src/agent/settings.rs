@@ -93,7 +93,8 @@ impl Settings {
     }
 }
 
-/// Returns the data directory that `-hcl` sets in a manifest's command, unless it is a variable.
+/// Returns the data directory that `-hcl` sets in a manifest's command. Accepts only an absolute
+/// path, because any other value may be an unexpanded variable.
 pub fn data_dir_of_hcl<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
     let flags = words.skip_while(|word| !word.starts_with("-hcl"));
     let flags = flags.filter(|word| !word.contains("-data-dir"));

@@ -31,7 +31,7 @@ impl ClusterState {
     pub fn data(&self, server: &Server, declared_lost: &BTreeSet<String>) -> ServerData {
         let is_declared_lost = server.is_named_in(declared_lost);
         if server.has_data() && !is_declared_lost {
-            // The cluster cannot rely on a Pod that is stopping.
+            // The cluster cannot rely on a Pod that is stopping, so its data counts as unknown.
             return match server.state {
                 PodState::Running => ServerData::Present,
                 _ => ServerData::Unknown,
@@ -57,14 +57,15 @@ impl ClusterState {
             .server_of(voter)
             .map(|server| (server, self.data(server, declared_lost)))
         {
+            // The server has data, but under another identity, so that data is not this voter's.
             Some((server, ServerData::Present)) if !voter.is(server) => ServerData::Unknown,
             Some((_, data)) => data,
             None => ServerData::Unknown,
         }
     }
 
-    /// Determines what happened to the volume that held the server's data before. If a rescue has
-    /// moved data aside on the current volume, that is the same volume.
+    /// Determines what happened to the volume that held the server's earlier data. If a rescue has
+    /// moved data aside on the current volume, the old volume is evidently still mounted.
     pub fn old_volume(&self, server: &Server) -> OldVolume {
         if server
             .disk
@@ -75,8 +76,8 @@ impl ClusterState {
         }
         match &server.storage {
             Storage::ClaimGone if server.starts == 0 => OldVolume::Deleted,
-            // This arm excludes StatefulSets with claim templates. There, the data may still be on
-            // a PVC that the data directory no longer points to.
+            // With claim templates, the volume's state is unknown instead, because the data may
+            // still be on a PVC that the data directory no longer points to.
             Storage::Pod | Storage::Container if !self.has_claim_templates => match server.starts {
                 0 => OldVolume::Deleted,
                 _ => OldVolume::Mounted,
@@ -102,8 +103,9 @@ impl ClusterState {
         }
     }
 
-    /// Whether the node ID is about as old as the PVC, and the PVC is newer than the cluster. If
-    /// the disk were unmounted, the node ID would date from a later start.
+    /// Whether the `node-id` file was written soon after the PVC was created, and the PVC is newer
+    /// than the cluster. That shows that the PVC's disk is mounted: otherwise, the file would date
+    /// from a later start.
     fn is_node_id_from_first_start(&self, claim: &Claim, server: &Server) -> Option<bool> {
         let first_start = |server: &Server| server.disk.get()?.first_start;
         let cluster_start = self.with_data().filter_map(first_start).min()?;

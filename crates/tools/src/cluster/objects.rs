@@ -31,7 +31,8 @@ const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
 /// The servers' StatefulSet, and the related objects that checks and commands need.
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
-    /// The StatefulSet's metadata. The next three fields are parts of the StatefulSet too.
+    /// The StatefulSet's metadata. `stateful_set`, `pod_spec` and `container` are parts of the
+    /// StatefulSet too.
     pub metadata: ObjectMeta,
     pub stateful_set: StatefulSetSpec,
     pub pod_spec: PodSpec,
@@ -172,31 +173,31 @@ impl Objects {
     /// falls back to a persistent volume: the one mounted at the image's default directory, or else
     /// the first.
     pub fn data_volume(&self, pod: &PodSpec) -> Option<(VolumeMount, Volume)> {
-        let mounted = self
-            .container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .filter_map(|mount| {
-                let volume = pod
-                    .volumes
-                    .iter()
-                    .flatten()
-                    .find(|volume| volume.name == mount.name)?;
-                Some((mount.clone(), volume.clone()))
-            });
+        let mounts_with_volumes =
+            self.container
+                .volume_mounts
+                .iter()
+                .flatten()
+                .filter_map(|mount| {
+                    let volume = pod
+                        .volumes
+                        .iter()
+                        .flatten()
+                        .find(|volume| volume.name == mount.name)?;
+                    Some((mount.clone(), volume.clone()))
+                });
         match self.data_directory() {
-            Some(data) => mounted
-                .filter(|(mount, _)| Path::new(&data).starts_with(&mount.mount_path))
+            Some(data_dir) => mounts_with_volumes
+                .filter(|(mount, _)| Path::new(&data_dir).starts_with(&mount.mount_path))
                 .max_by_key(|(mount, _)| mount.mount_path.len()),
-            None => mounted
+            None => mounts_with_volumes
                 .filter(|(_, volume)| !is_temporary(volume))
                 .min_by_key(|(mount, _)| mount.mount_path != DEFAULT_DATA_DIR),
         }
     }
 
-    /// Returns the data directory to use in a command, falling back to the data volume's mount
-    /// path.
+    /// Like [`Self::data_directory`], but always returns a path, for use in a command. Falls back
+    /// to the data volume's mount path, and then to the image's default directory.
     pub fn data_path(&self) -> String {
         self.data_directory()
             .or_else(|| Some(self.data_volume(&self.pod_spec_of(""))?.0.mount_path))
@@ -225,7 +226,8 @@ pub fn is_temporary(volume: &Volume) -> bool {
         .any(|kind| volume.get(kind).is_some())
 }
 
-/// Returns the name of a volume's PVC, unless the PVC may be shared with other servers.
+/// Returns the name of a volume's PVC if it ends with the server's name. Any other PVC may be
+/// shared with other servers.
 pub fn dedicated_claim(volume: &Volume, server: &str) -> Option<String> {
     let name = &volume.persistent_volume_claim.as_ref()?.claim_name;
     name.ends_with(server).then(|| name.clone())

@@ -71,8 +71,8 @@ impl ClusterState {
             1 => return WriteAvailability::Accepted,
             _ => return WriteAvailability::SeveralLeaders,
         }
-        // If there is a leader, a majority reports it, so a majority that is down or leaderless
-        // proves that there is none, even if the other servers are unreachable.
+        // A leader needs a majority that follows it. So if a majority is down or leaderless, there
+        // is no leader, even if the state of the other servers is unknown.
         let leaderless = self.servers.iter().filter(|server| {
             server.is_down()
                 || server
@@ -80,8 +80,10 @@ impl ClusterState {
                     .get()
                     .is_some_and(|agent| agent.commits == Some(false))
         });
-        let (leaderless, voters) = (leaderless.count(), self.voters().len());
-        if leaderless == self.servers.len() || voters > 0 && is_majority(leaderless, voters) {
+        let (leaderless_count, voter_count) = (leaderless.count(), self.voters().len());
+        if leaderless_count == self.servers.len()
+            || voter_count > 0 && is_majority(leaderless_count, voter_count)
+        {
             WriteAvailability::Refused
         } else {
             WriteAvailability::Unknown
@@ -260,9 +262,9 @@ impl ClusterState {
         healthy.checked_sub(quorum_size(self.voters().len()))
     }
 
-    /// Whether a server has data that the leader lacks: its log is longer, or equally long with
-    /// different voters. This happens only after a recovery that left the server out, but did not
-    /// stop it from returning with its old data.
+    /// Whether a server has data that the leader lacks: its log is newer or longer, or equally long
+    /// with a different number of voters. This happens only after a recovery that left the server
+    /// out, but did not stop it from returning with its old data.
     pub fn has_diverged(&self, server: &Server) -> bool {
         let Some(leader) = self.leader() else {
             return false;

@@ -6,7 +6,7 @@ use crate::cluster::command_line::{arguments, calls, init_container, split};
 use crate::cluster::objects::{Objects, image, joined_command};
 use crate::cluster::{ClusterState, Server, Settings};
 use convene_consul::agent_config::parse_bool;
-use convene_consul::entrypoint::ignored_in;
+use convene_consul::entrypoint::ignored_container_variables;
 use convene_kubernetes::pod::{REACHABLE, addresses};
 use k8s_openapi::api::core::v1::{Container, Service};
 use kube::ResourceExt;
@@ -137,8 +137,8 @@ pub fn pre_stop(objects: &Objects) -> Option<String> {
     Some(hook.exec.as_ref()?.command.as_ref()?.join(" "))
 }
 
-/// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set. `None` if
-/// they are unknown.
+/// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set, as read
+/// from a running container. `None` if they are unknown.
 fn env_from_variable_names(view: &ClusterState) -> Option<&[String]> {
     if view.objects.container.env_from.iter().flatten().count() == 0 {
         return Some(&[]);
@@ -175,7 +175,7 @@ pub fn has_stable_addresses(view: &ClusterState) -> bool {
 }
 
 pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
-    let ignored = ignored_in(
+    let ignored = ignored_container_variables(
         &view.objects.container,
         env_from_variable_names(view).unwrap_or_default(),
     );
@@ -192,8 +192,8 @@ pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
     if LaunchMode::of(&view.objects) != LaunchMode::Init || replicas < 2 {
         return None;
     }
-    // Parse the command twice. The manifest's own words keep an `-hcl` value with spaces intact.
-    // Splitting them like a shell finds the flags inside an `sh -c` script.
+    // Parse the command twice: as the manifest lists it, which keeps an `-hcl` value with spaces
+    // intact, and split as a shell would, which finds the flags inside an `sh -c` script.
     let container = &view.objects.container;
     let raw_words = container.command.iter().chain(&container.args).flatten();
     let shell_words = arguments(container);
@@ -211,19 +211,19 @@ pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
 /// read its own Pod.
 pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
-    let actual = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
-    let assumed = assumed_grace_period(objects)?;
-    let is_short = actual < assumed.min(DEFAULT_GRACE_PERIOD_S);
+    let actual_secs = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
+    let assumed_secs = assumed_grace_period(objects)?;
+    let is_short = actual_secs < assumed_secs.min(DEFAULT_GRACE_PERIOD_S);
     if !is_short || reads_pods(view) || !convene_handles_shutdown(objects) || view.servers.len() < 2
     {
         return None;
     }
     let fix = format!(
         "# extend the grace period with this command. To keep it instead, give convene \
-         --grace-period={actual}s\n{}",
-        view.patch_pods(&json!({"spec": {"terminationGracePeriodSeconds": assumed}}))
+         --grace-period={actual_secs}s\n{}",
+        view.patch_pods(&json!({"spec": {"terminationGracePeriodSeconds": assumed_secs}}))
     );
-    Some(view.finding(format!("{actual} s instead of {assumed} s"), fix))
+    Some(view.finding(format!("{actual_secs} s instead of {assumed_secs} s"), fix))
 }
 
 /// Whether convene evidently has RBAC permissions for Pods: it labels them or uses them for

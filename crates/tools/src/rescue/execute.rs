@@ -97,7 +97,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         }
         StepCommand::CopyKeys { from, to } => {
             api(collector, from)?
-                .copy_keys_to(&api(collector, to)?)
+                .copy_gossip_keys_to(&api(collector, to)?)
                 .await?
         }
         StepCommand::NewToken {
