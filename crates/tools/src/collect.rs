@@ -138,7 +138,7 @@ impl Collector {
         );
         objects.ingresses = doctor_objects.ingresses;
         objects.roles = doctor_objects.roles;
-        objects.prunable_volume = kubernetes::read_prunable(&kube, objects).await;
+        objects.prunable_volume = kubernetes::read_prunable_volume(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (doctor_objects.nodes, doctor_objects.all_pods);
         Ok(view)
     }
@@ -147,6 +147,7 @@ impl Collector {
     async fn read_diagnoses(&self, view: &mut ClusterState) {
         let container = &view.objects.container;
         let convene_servers = view.servers.iter_mut().filter(|server| {
+            // `convene_program` returns the bare name only if the container has no path to convene.
             let has_convene = server.uses_convene() || convene_program(container) != "convene";
             has_convene && server.disk.get().is_some() && !server.lacks_agent
         });
@@ -174,11 +175,11 @@ impl Collector {
         // Store the new responses in a copy. In `view`, a follower's new log position could be
         // ahead of the leader's earlier one, and would look diverged.
         let mut later_view = view.clone();
-        for pause in STALL_RECHECK_DELAYS {
+        for delay in STALL_RECHECK_DELAYS {
             if stalled.is_empty() {
                 return;
             }
-            sleep(pause).await;
+            sleep(delay).await;
             self.query(&mut later_view, |server| stalled.contains_key(&server.name))
                 .await;
             stalled.retain(|name, position| {
@@ -190,6 +191,7 @@ impl Collector {
         }
     }
 
+    /// Updates the selected servers in `view` from their Pods, concurrently.
     async fn query(&mut self, view: &mut ClusterState, should_query: impl Fn(&Server) -> bool) {
         let (inspector, objects) = (&self.inspector, &view.objects);
         let servers = view.servers.iter_mut().chain(&mut view.extra);
@@ -251,7 +253,7 @@ async fn find_stateful_set(kube: &Kube) -> Result<String, Failure> {
         (Err(error), Some(own_ordinal)) if error.is_forbidden() => {
             return Ok(own_ordinal.stateful_set);
         }
-        (listed, _) => listed?,
+        (list_result, _) => list_result?,
     };
     candidates.retain(|stateful_set| runs_consul(&Objects::of(stateful_set.clone()).container));
     if candidates.iter().any(looks_like_servers) {

@@ -31,10 +31,12 @@ pub fn known<T>(fact: &mut Known<T>) -> &mut T {
     fact
 }
 
+/// Returns a server's agent state, for the test to modify.
 pub fn agent(view: &mut ClusterState, server_index: usize) -> &mut AgentState {
     known(&mut view.servers[server_index].agent)
 }
 
+/// Returns a server's disk state, for the test to modify.
 pub fn disk(view: &mut ClusterState, server_index: usize) -> &mut DiskState {
     known(&mut view.servers[server_index].disk)
 }

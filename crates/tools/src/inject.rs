@@ -66,14 +66,14 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
             }
         }
         let mut new_objects = Vec::new();
-        for wanted in servers.companion_objects()? {
-            match manifest.find(&wanted) {
+        for companion in servers.companion_objects()? {
+            match manifest.find(&companion) {
                 None => {
-                    changes.record_object("added", &wanted, "");
-                    new_objects.push(wanted);
+                    changes.record_object("added", &companion, "");
+                    new_objects.push(companion);
                 }
                 Some(existing) => {
-                    if update_generated(existing, &wanted) {
+                    if update_generated(existing, &companion) {
                         changes.record_object("updated", existing, "");
                     }
                 }

@@ -168,10 +168,10 @@ pub async fn run_with_timeout(command: &mut Command, limit: Duration) -> io::Res
     let child = command
         .spawn()
         .map_err(|error| io::Error::other(format!("cannot run kubectl: {error}")))?;
-    let text = format!("kubectl timed out after {} s", limit.as_secs());
+    let timeout_message = format!("kubectl timed out after {} s", limit.as_secs());
     timeout(limit, child.wait_with_output())
         .await
-        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, text))?
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timeout_message))?
 }
 
 /// Converts the output of a failed `kubectl` into a one-line error.
@@ -211,6 +211,7 @@ mod tests {
         let output = Output {
             status: std::process::ExitStatus::default(),
             stdout: Vec::new(),
+            // The leading "it " shifts the words, so that the limit falls inside one of them.
             stderr: "refused\n".repeat(99).replacen('r', "it r", 1).into(),
         };
         let text = failure(&output).to_string();

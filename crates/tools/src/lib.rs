@@ -1,5 +1,5 @@
-//! The operator tools: `doctor`, `rescue` and `inject`. Servers do not depend on them to start or
-//! stop.
+//! The command-line tools: `doctor`, `rescue` and `inject`. Servers do not depend on them to start
+//! or stop.
 //!
 //! `collect` builds a [`cluster::ClusterState`], which is the only input to `problems`, `rescue`
 //! and `show`.

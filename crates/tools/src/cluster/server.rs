@@ -238,6 +238,7 @@ impl Server {
         self.agent.get().is_some_and(|agent| agent.leader.is_some())
     }
 
+    /// Whether the server cannot forward requests: see [`AgentState::is_leader_untracked`].
     pub fn is_leader_untracked(&self) -> bool {
         (self.agent.get()).is_some_and(|agent| agent.is_leader_untracked)
     }

@@ -33,7 +33,7 @@ impl ClusterState {
         let is_new = server
             .created
             .is_some_and(|created| self.is_within(SLOW_POD_TIMEOUT, created));
-        if !is_new || server.pod.as_ref().is_some_and(has_failed) {
+        if !is_new || server.pod.as_ref().is_some_and(has_failed_or_stopped) {
             return false;
         }
         if server.is_waiting_for(Reason::LoadBalancerPending) {
@@ -43,19 +43,20 @@ impl ClusterState {
             PodState::Missing | PodState::Running | PodState::NodeUnreachable => false,
             PodState::Unscheduled(_) => true,
             PodState::Transitioning(_) | PodState::Down(_) => {
-                // `convene init` deliberately blocks a server whose disk is empty.
+                // `convene init` deliberately blocks a server whose disk is empty, so a Pod
+                // that it blocks does not count as slow.
                 let is_blocked_by_convene =
                     server.init.as_ref().is_some_and(|init| init.runs_convene);
-                let missing_name = server.last_event().and_then(missing_object);
+                let missing_object_name = server.last_event().and_then(missing_object);
                 server.starts == 0
                     && !is_blocked_by_convene
-                    && missing_name.is_none_or(|name| self.is_created_by_secure(name))
+                    && missing_object_name.is_none_or(|name| self.is_created_by_secure(name))
             }
         }
     }
 
     /// Returns the servers whose Pods Kubernetes is still starting: see [`Self::is_slow`].
-    pub fn slow(&self) -> Vec<&Server> {
+    pub fn slow_servers(&self) -> Vec<&Server> {
         self.servers
             .iter()
             .filter(|server| self.is_slow(server))
@@ -125,7 +126,7 @@ fn has_reason(event: &Event, reasons: &[&str]) -> bool {
 
 /// Whether the Pod is terminating or finished, or has a container that crashed or cannot be
 /// created.
-fn has_failed(pod: &Pod) -> bool {
+fn has_failed_or_stopped(pod: &Pod) -> bool {
     let mut containers = pod.status.iter().flat_map(|status| {
         let init = status.init_container_statuses.iter();
         init.chain(&status.container_statuses).flatten()

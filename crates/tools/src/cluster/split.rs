@@ -11,7 +11,7 @@ impl ClusterState {
     pub fn clusters(&self) -> Result<Vec<Vec<&Server>>, &Server> {
         let mut clusters: Vec<Vec<&Server>> = Vec::new();
         'servers: for server in self.with_data() {
-            let mut is_unknown = false;
+            let mut has_undecided_comparison = false;
             for cluster in &mut clusters {
                 let comparisons: Vec<_> = cluster
                     .iter()
@@ -24,9 +24,9 @@ impl ClusterState {
                     cluster.push(server);
                     continue 'servers;
                 }
-                is_unknown = true;
+                has_undecided_comparison = true;
             }
-            if is_unknown {
+            if has_undecided_comparison {
                 return Err(server);
             }
             clusters.push(vec![server]);
@@ -57,6 +57,7 @@ impl ClusterState {
         {
             return Some(false);
         }
+        // If the IDs are inconclusive, identical lists of Raft peers indicate one cluster.
         is_same_by_ids.or((one_agent.peers == other_agent.peers).then_some(true))
     }
 

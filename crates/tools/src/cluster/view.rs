@@ -83,6 +83,7 @@ impl ClusterState {
             .filter_map(|server| Some((server, server.agent.get()?)))
     }
 
+    /// The servers whose agents responded and have been part of a cluster.
     pub fn with_data(&self) -> impl Iterator<Item = &Server> {
         self.all().filter(|server| server.has_data())
     }

@@ -105,8 +105,8 @@ impl Shell<'_> {
 
     /// Inspects the data directory, the certificates and the container's memory.
     pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<DiskState> {
-        // Look for the binary or the process, because convene's directory stays on the volume after
-        // convene is removed from the Pod.
+        // convene's directory stays on the volume after convene is removed from the Pod, so
+        // `has_convene` also requires the binary or the process.
         let find_convene = format!(
             "command -v {} || grep -qx convene /proc/1/comm",
             quoted(convene_program(container))
@@ -153,9 +153,9 @@ impl Shell<'_> {
         };
         Ok(DiskState {
             has_raft_dir: entries.lines().any(|name| name == "raft"),
-            raft_size: raft_du_output.as_deref().and_then(kibibytes),
+            raft_size: raft_du_output.as_deref().and_then(parse_kib_as_bytes),
             snapshot_sizes: (snapshots_du_output.iter().flat_map(|text| text.lines()))
-                .filter_map(kibibytes)
+                .filter_map(parse_kib_as_bytes)
                 .collect(),
             snapshot_index: snapshots_du_output
                 .as_deref()
@@ -188,6 +188,7 @@ impl Shell<'_> {
 }
 
 /// Returns the path of the convene binary, as used by the container's command or readiness probe.
+/// Falls back to the bare name `convene`.
 pub fn convene_program(container: &Container) -> &str {
     let probe = container
         .readiness_probe
@@ -210,7 +211,7 @@ fn key_ids(keyring: &str) -> Vec<KeyId> {
 }
 
 /// Parses the leading KiB count in `du -k` or `df -k` output, and returns it in bytes.
-fn kibibytes(text: &str) -> Option<u64> {
+fn parse_kib_as_bytes(text: &str) -> Option<u64> {
     let count: u64 = text.split_whitespace().next()?.parse().ok()?;
     count.checked_mul(1024)
 }
@@ -220,7 +221,7 @@ fn kibibytes(text: &str) -> Option<u64> {
 fn newest_snapshot_index(paths: &str) -> Option<u64> {
     let snapshots = paths.lines().filter_map(|path| {
         let (_, name) = path.rsplit_once('/')?;
-        let numbers: Option<Vec<u64>> = name.split('-').map(|it| it.parse().ok()).collect();
+        let numbers: Option<Vec<u64>> = name.split('-').map(|part| part.parse().ok()).collect();
         <[u64; 3]>::try_from(numbers?).ok()
     });
     snapshots.max().map(|[_, index, _]| index)
@@ -229,7 +230,7 @@ fn newest_snapshot_index(paths: &str) -> Option<u64> {
 /// Returns the free bytes that `df -Pk` prints before the percentage.
 fn free_bytes(text: &str) -> Option<u64> {
     let words = text.lines().last()?.split_whitespace();
-    kibibytes(words.take_while(|word| !word.ends_with('%')).last()?)
+    parse_kib_as_bytes(words.take_while(|word| !word.ends_with('%')).last()?)
 }
 
 /// Returns a shell command that prints `file`, or that fails if `file` is `None`.

@@ -38,14 +38,14 @@ pub struct PodSession {
     api_identity: Option<Secret>,
     /// Like `api_identity`, for the server RPC port.
     rpc_identity: Option<Secret>,
-    api: Option<Tunnel>,
-    rpc: Option<Tunnel>,
+    api_tunnel: Option<Tunnel>,
+    rpc_tunnel: Option<Tunnel>,
 }
 
 /// A way to reach a Pod's port.
 enum PortAccess {
     /// The tunnel that worked for the previous view.
-    Open(Tunnel),
+    Cached(Tunnel),
     /// A new `kubectl port-forward`.
     Forward,
     /// A new relay through `kubectl exec` to this address.
@@ -54,7 +54,10 @@ enum PortAccess {
 
 impl PodSession {
     pub fn api(&self, token: Option<&Secret>) -> Option<Remote> {
-        let (address, is_tls) = (self.api.as_ref()?.address, self.settings.api_tls.is_some());
+        let (address, is_tls) = (
+            self.api_tunnel.as_ref()?.address,
+            self.settings.api_tls.is_some(),
+        );
         Api::tunnel(address, is_tls, self.api_identity.as_ref(), token)
             .ok()
             .map(Remote::Tunnel)
@@ -83,7 +86,7 @@ impl Inspector {
                 .query_container(&shell, server, container, session)
                 .await;
             self.query_convene(server, container).await;
-            record_identity(server);
+            record_name_id_and_address(server);
         }
         server.log = match server.state {
             PodState::Running | PodState::Down(_) if is_running || server.starts > 0 => {
@@ -110,6 +113,7 @@ impl Inspector {
         Ok(log)
     }
 
+    /// Fills in the server's config, disk state and agent state from its running container.
     async fn query_container(
         &self,
         shell: &Shell<'_>,
@@ -169,7 +173,7 @@ impl Inspector {
             shell,
             ip,
             settings.api_port,
-            &mut session.api,
+            &mut session.api_tunnel,
             async |address| {
                 let identity = session.api_identity.as_ref();
                 let api = Api::tunnel(address, is_tls, identity, self.token.as_ref())?;
@@ -180,14 +184,14 @@ impl Inspector {
         // If Consul's API is bound to loopback, convene's probe port still proxies the leader and
         // peers endpoints, so try that port second.
         let scheme = if is_tls { "https:" } else { "" };
-        let api = format!("{scheme}{}:{}", server.name, settings.api_port);
-        for pod in [Some(api), convene_port(server, container)]
+        let api_target = format!("{scheme}{}:{}", server.name, settings.api_port);
+        for target in [Some(api_target), convene_proxy_target(server, container)]
             .into_iter()
             .flatten()
         {
             let kube = self.kube.clone();
             if http_result.is_err()
-                && let Ok(agent) = AgentState::query(&Remote::Proxy { kube, pod }).await
+                && let Ok(agent) = AgentState::query(&Remote::Proxy { kube, pod: target }).await
             {
                 http_result = Ok(agent);
             }
@@ -198,7 +202,7 @@ impl Inspector {
         {
             return http_result;
         }
-        // The RPC port reports the last log index without a token.
+        // The last log index is still missing. Query the RPC port, which needs no token for it.
         if session.rpc_identity.is_none() {
             session.rpc_identity = shell.identity(settings.rpc_tls.as_ref()).await;
         }
@@ -206,11 +210,11 @@ impl Inspector {
             shell,
             ip,
             settings.server_port,
-            &mut session.rpc,
+            &mut session.rpc_tunnel,
             async |address| {
-                let server =
+                let connection =
                     rpc::Connection::through_tunnel(address, session.rpc_identity.as_ref());
-                AgentState::query_rpc(server.await?).await
+                AgentState::query_rpc(connection.await?).await
             },
         );
         match (http_result, rpc_result.await) {
@@ -231,21 +235,22 @@ impl Inspector {
     /// Reads convene's metrics and, if the server is not ready, the response of its readiness
     /// probe.
     async fn query_convene(&self, server: &mut Server, container: &Container) {
-        let Some(pod) = convene_port(server, container) else {
+        let Some(target) = convene_proxy_target(server, container) else {
             return;
         };
-        let metrics = self.kube.get_from_pod(&pod, "/metrics").await.ok();
+        let metrics = self.kube.get_from_pod(&target, "/metrics").await.ok();
         server.disk_wait_seconds = metrics.as_ref().and_then(|text| {
             let mut lines = text.lines();
             let value = lines.find_map(|line| line.strip_prefix("convene_disk_wait_seconds "));
             value?.parse().ok()
         });
+        let is_convene_reachable = metrics.is_some();
         server.is_unprotected =
             metrics.map(|text| text.lines().any(|line| line == "convene_unprotected 1"));
         if !server.is_ready
-            && server.is_unprotected.is_some()
+            && is_convene_reachable
             && let Err(kubernetes::Error::Failed(call)) =
-                self.kube.get_from_pod(&pod, "/ready").await
+                self.kube.get_from_pod(&target, "/ready").await
         {
             server.probe = Some(
                 call.message
@@ -274,7 +279,7 @@ async fn query_through_tunnel(
     } = *shell;
     let mut open_error = None;
     for transport in [
-        cached.take().map(PortAccess::Open),
+        cached.take().map(PortAccess::Cached),
         Some(PortAccess::Forward),
         ip.map(PortAccess::Pipe),
     ]
@@ -282,7 +287,7 @@ async fn query_through_tunnel(
     .flatten()
     {
         let tunnel = match transport {
-            PortAccess::Open(tunnel) => Ok(tunnel),
+            PortAccess::Cached(tunnel) => Ok(tunnel),
             PortAccess::Forward => kubectl.forward(pod, port).await,
             PortAccess::Pipe(ip) => kubectl.pipe(pod, container, ip, port).await,
         };
@@ -302,7 +307,7 @@ async fn query_through_tunnel(
 }
 
 /// Records the node name, node ID and address by which peers identify this server.
-fn record_identity(server: &mut Server) {
+fn record_name_id_and_address(server: &mut Server) {
     let (settings, agent) = (&server.settings, server.agent.get());
     server.node_id = agent
         .and_then(|agent| agent.node_id.clone())
@@ -331,7 +336,7 @@ fn record_identity(server: &mut Server) {
 fn settings_from_manifest(container: &Container) -> Settings {
     let command = joined_command(container);
     let mut settings = Settings::read(command.split_whitespace(), []);
-    // The manifest's value may be an unexpanded variable.
+    // Discard the node name, because in a manifest it may be an unexpanded variable.
     settings.node_name = None;
     match (
         named_port(container, "http"),
@@ -353,7 +358,7 @@ fn named_port(container: &Container, name: &str) -> Option<u16> {
 
 /// Returns convene's `POD:PORT` for the API server proxy. Earlier versions of `convene inject`
 /// declare no container port and only set `CONVENE_PROBE_PORT`, which may include an address.
-fn convene_port(server: &Server, container: &Container) -> Option<String> {
+fn convene_proxy_target(server: &Server, container: &Container) -> Option<String> {
     let port = named_port(container, "convene").or_else(|| {
         let mut variables = container.env.iter().flatten();
         let variable = variables.find(|variable| variable.name == "CONVENE_PROBE_PORT")?;

@@ -79,7 +79,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         marker_name(name),
         format!("involvedObject.name={name},type=Warning"),
     );
-    let (pods, claims, revisions, marker, secure, events, headless, policies, classes) = tokio::join!(
+    let (pods, claims, revisions, marker, secure_pods, events, headless, policies, classes) = tokio::join!(
         kube.list::<Pod>(&selector, ""),
         kube.list::<PersistentVolumeClaim>("", ""),
         kube.list::<ControllerRevision>(&selector, ""),
@@ -103,7 +103,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
     (objects.claims, objects.events, objects.headless) =
         (claims.into(), events.into(), headless.into());
     (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
-    objects.secure_pod = secure.unwrap_or_default().pop();
+    objects.secure_pod = secure_pods.unwrap_or_default().pop();
     objects.has_limit_range = kube.has_any("limitranges").await.ok();
     if let Some(pod) = &objects.secure_pod {
         let log = kube.log(&pod.name_any(), SECURE_CONTAINER).await;
@@ -200,8 +200,8 @@ async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
     Ok(events)
 }
 
-/// Determines where each server's data is stored. Call this after querying the agents, which
-/// provides the data directory.
+/// Determines where each server's data is stored. Call this after querying the agents, because
+/// their config provides the data directory.
 pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
     let servers = view.servers.iter_mut().chain(&mut view.extra);
     join_all(
@@ -232,11 +232,11 @@ async fn read_replaceable(kube: &Kube, view: &mut ClusterState) {
 async fn offers_volumes(
     kube: &Kube,
     objects: &Objects,
-    claim: &str,
+    claim_name: &str,
     needed: usize,
 ) -> Option<bool> {
     let mut claims = objects.claims.items_or_empty().iter();
-    let claim = claims.find(|candidate| candidate.name_any() == claim)?;
+    let claim = claims.find(|candidate| candidate.name_any() == claim_name)?;
     let class_name = claim.spec.as_ref()?.storage_class_name.as_ref()?;
     let mut classes = objects.storage_classes.items_or_empty().iter();
     if classes
@@ -328,7 +328,7 @@ pub async fn read_doctor_objects(kube: &Kube) -> Objects {
 }
 
 /// Returns the volume of a PVC that should be kept, but that `kubectl apply --prune` could delete.
-pub async fn read_prunable(kube: &Kube, objects: &Objects) -> Option<PersistentVolume> {
+pub async fn read_prunable_volume(kube: &Kube, objects: &Objects) -> Option<PersistentVolume> {
     let claim = objects.claims.items_or_empty().iter().find(|claim| {
         claim.labels().contains_key(KEEP_LABEL) && claim.labels().contains_key(APPLY_SET_LABEL)
     })?;

@@ -68,8 +68,8 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
 /// Returns a Service's addresses, one for each of its IP families.
 pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
     let ips = service.spec.iter().flat_map(|spec| {
-        let all = spec.cluster_ips.iter().flatten();
-        all.chain(&spec.cluster_ip)
+        let ips_per_family = spec.cluster_ips.iter().flatten();
+        ips_per_family.chain(&spec.cluster_ip)
     });
     ips.filter_map(|ip| ip.parse().ok()).collect()
 }
@@ -181,6 +181,7 @@ fn pod_state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -
     if let Some(terminated) = state.terminated {
         let why = format!("exited with code {}", terminated.exit_code);
         return match status.map(|status| status.restart_count) {
+            // After a first exit, the kubelet restarts the container without backoff.
             Some(0) if phase == Some("Running") => PodState::Transitioning(why),
             _ => PodState::Down(why),
         };

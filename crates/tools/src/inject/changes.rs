@@ -41,8 +41,8 @@ impl Changes {
                 }
             }
             _ => {
-                let values = scalar(before)
-                    .zip(scalar(after))
+                let values = format_scalar(before)
+                    .zip(format_scalar(after))
                     .map(|(before, after)| format!(": {before} -> {after}"));
                 self.record("changed", path, &values.unwrap_or_default());
             }
@@ -63,7 +63,7 @@ impl Changes {
             }
             _ => {
                 // An environment variable is an object with its value in the field `value`.
-                let printed_value = scalar(value).or_else(|| scalar(&value["value"]));
+                let printed_value = format_scalar(value).or_else(|| format_scalar(&value["value"]));
                 let details = printed_value.map(|value| format!(": {value}"));
                 self.record("added", path, &details.unwrap_or_default());
             }
@@ -83,7 +83,7 @@ impl Changes {
     }
 
     /// Whether the StatefulSet's field at `path` was added, changed or removed.
-    pub fn has(&self, path: &str) -> bool {
+    pub fn includes_field(&self, path: &str) -> bool {
         self.paths.iter().any(|changed| changed == path)
     }
 
@@ -123,7 +123,7 @@ fn children(value: &Value) -> Option<Vec<(&str, &Value)>> {
 }
 
 /// Formats a scalar. Lists and objects are never printed, because a command may contain secrets.
-fn scalar(value: &Value) -> Option<String> {
+fn format_scalar(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),

@@ -152,13 +152,13 @@ impl Manifest {
                     .text
                     .lines()
                     .find(|line| has_content(line) || is_separator(line));
-                separate(&mut text, first_significant_line.is_some_and(is_separator));
+                append_separator(&mut text, first_significant_line.is_some_and(is_separator));
                 text += &document.text;
             } else if self.is_json {
                 text += &format!("{:#}\n", document.value);
             } else {
                 let header = document.header();
-                separate(&mut text, header.lines().any(is_separator));
+                append_separator(&mut text, header.lines().any(is_separator));
                 text += header;
                 text += &document.render()?;
                 // Rendering drops every comment below the header.
@@ -205,8 +205,8 @@ impl Document {
     /// Returns the separator and comments that precede the document's content.
     fn header(&self) -> &str {
         let lines = self.text.split_inclusive('\n');
-        let length = lines.take_while(|line| !has_content(line)).map(str::len);
-        self.text.get(..length.sum()).unwrap_or_default()
+        let line_lengths = lines.take_while(|line| !has_content(line)).map(str::len);
+        self.text.get(..line_lengths.sum()).unwrap_or_default()
     }
 
     fn render(&self) -> Result<String, Failure> {
@@ -224,7 +224,7 @@ fn is_list(value: &Value) -> bool {
 }
 
 /// Appends the newline and separator, if any, that the next document needs.
-fn separate(text: &mut String, next_has_separator: bool) {
+fn append_separator(text: &mut String, next_has_separator: bool) {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }

@@ -6,7 +6,7 @@ use convene_kubernetes::pod::REACHABLE;
 use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 
-/// Labels every generated object with the name of its StatefulSet.
+/// The label on every generated object. Its value is the name of the StatefulSet.
 const LABEL: &str = "convene.dev/stateful-set";
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 

@@ -14,10 +14,10 @@ pub const PROBE_PORT_VAR: &str = "CONVENE_PROBE_PORT";
 /// The config file that `convene init` writes, relative to the data directory.
 pub const AGENT_CONFIG: &str = "convene/agent.json";
 /// The prefix for a container's command.
-const RUN: [&str; 3] = [CONVENE, "run", "--"];
+const RUN_PREFIX: [&str; 3] = [CONVENE, "run", "--"];
 /// The default command of Bitnami's image. This script starts Consul by absolute path and cannot be
 /// wrapped, so [`BITNAMI_SCRIPT`] replaces it.
-const BITNAMI_RUN: &str = "/opt/bitnami/scripts/consul/run.sh";
+const BITNAMI_DEFAULT_COMMAND: &str = "/opt/bitnami/scripts/consul/run.sh";
 const BITNAMI_SCRIPT: &str = r#". /opt/bitnami/scripts/consul-env.sh
 /opt/bitnami/scripts/consul/setup.sh
 [ "$CONSUL_AGENT_MODE" = client ] || set -- -server
@@ -86,14 +86,14 @@ impl Placement {
         if let Some(placement) = Self::in_script(container, script::exec_agent, Self::AddExec) {
             return Some(placement);
         }
-        // Even if the command is not recognized, the hook or convene's config file reveals an
-        // agent.
-        let is_agent = calls_convene(pre_stop(container), "leave")
+        // Even if the command is not recognized, a `convene leave` hook or a reference to convene's
+        // config file shows that the container runs an agent.
+        let runs_agent = calls_convene(pre_stop(container), "leave")
             || command.iter().any(|word| word.contains(AGENT_CONFIG));
         match Self::in_command(container, command) {
             Some(Self::NoArguments) => Some(Self::NoArguments),
             Some(_) => Some(Self::AlreadyUsesConvene),
-            None => is_agent.then_some(Self::AlreadyUsesConvene),
+            None => runs_agent.then_some(Self::AlreadyUsesConvene),
         }
     }
 
@@ -125,15 +125,17 @@ impl Placement {
             // explicitly.
             let entrypoint =
                 (uses_entrypoint && runs_consul_image(container)).then_some(ENTRYPOINT);
-            return Some(Self::Command(RUN.into_iter().chain(entrypoint).collect()));
+            return Some(Self::Command(
+                RUN_PREFIX.into_iter().chain(entrypoint).collect(),
+            ));
         }
         match command {
-            ["agent", ..] if uses_entrypoint => Some(Self::Command(RUN.to_vec())),
-            [] | [.., BITNAMI_RUN] if is_bitnami(container) => Some(Self::Bitnami),
+            ["agent", ..] if uses_entrypoint => Some(Self::Command(RUN_PREFIX.to_vec())),
+            [] | [.., BITNAMI_DEFAULT_COMMAND] if is_bitnami(container) => Some(Self::Bitnami),
             [] if runs_consul_image(container) => Some(Self::NoArguments),
             _ if runs_consul_image(container) => {
-                let program = command.iter().find(|word| word.ends_with(".sh"))?;
-                Some(Self::Unclear((*program).to_owned()))
+                let script_path = command.iter().find(|word| word.ends_with(".sh"))?;
+                Some(Self::Unclear((*script_path).to_owned()))
             }
             _ => None,
         }

@@ -109,6 +109,7 @@ impl Invocation {
                 let exec = if self.has_exec { "" } else { "exec " };
                 ScriptRewrite::Changed(format!("{before}{exec}{prefix}{command}"))
             }
+            // SIGTERM could reach the command, but the edit is not known to be safe.
             _ if self.flow == Flow::Last || self.replaces_shell() => ScriptRewrite::Unclear,
             _ => ScriptRewrite::NoSigterm,
         }

@@ -86,11 +86,11 @@ impl<'a> ServerSet<'a> {
                 "two containers run a Consul server: give each its own StatefulSet",
             ));
         }
-        server.check().map(|()| Some(server))
+        server.validate().map(|()| Some(server))
     }
 
     /// Rejects servers that convene cannot run safely.
-    fn check(&self) -> Result<(), Failure> {
+    fn validate(&self) -> Result<(), Failure> {
         if name(self.set).is_empty() {
             return Err(Failure::new(
                 Reason::InvalidConfiguration,
@@ -111,12 +111,12 @@ impl<'a> ServerSet<'a> {
                 ),
             ));
         }
-        if let Some(next) = version::next_upgrade(image) {
+        if let Some(next_version) = version::next_upgrade(image) {
             return Err(self.refuse(
                 Reason::ConsulTooOld,
                 &format!(
                     "convene needs Consul 1.15.5, or 1.16.1 or newer, but the image is {image}: \
-                     first upgrade to {next}"
+                     first upgrade to {next_version}"
                 ),
             ));
         }
@@ -145,6 +145,7 @@ impl<'a> ServerSet<'a> {
         Err(self.refuse(Reason::CommandUnclear, &problem))
     }
 
+    /// Builds the error with which `inject` rejects this StatefulSet.
     fn refuse(&self, reason: Reason, problem: &str) -> Failure {
         Failure::new(reason, format!("statefulset/{}: {problem}", name(self.set)))
     }

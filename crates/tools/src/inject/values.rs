@@ -87,7 +87,7 @@ pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     }
     let before = object.clone();
     for part in ["roleRef", "rules", "subjects"] {
-        set(object, part, &wanted[part]);
+        set_unless_superset(object, part, &wanted[part]);
     }
     // An earlier version of convene emitted `rules: null` on objects other than Roles.
     if wanted["rules"].is_null() {
@@ -96,7 +96,7 @@ pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     if wanted["kind"] == "Service" {
         let spec = object_at(object, &["spec"]);
         for field in ["ipFamilyPolicy", "publishNotReadyAddresses", "selector"] {
-            set(spec, field, &wanted["spec"][field]);
+            set_unless_superset(spec, field, &wanted["spec"][field]);
         }
         // Keep the existing ports: the user may have added some whose configuration is not in the
         // manifest.
@@ -104,13 +104,13 @@ pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
         for port in items(&spec["ports"]) {
             add_port(&mut ports, port.clone());
         }
-        set(spec, "ports", &ports.into());
+        set_unless_superset(spec, "ports", &ports.into());
     }
     before != *object
 }
 
 /// Sets a field unless it is already a superset of `wanted`.
-fn set(object: &mut Value, field: &str, wanted: &Value) {
+fn set_unless_superset(object: &mut Value, field: &str, wanted: &Value) {
     if !wanted.is_null() && !is_superset(&object[field], wanted) {
         object[field] = wanted.clone();
     }

@@ -44,9 +44,9 @@ fn version(image: &str) -> Option<Version> {
         .split(['.', '-', '+', '_'])
         .map(str::parse);
     let major = numbers.next()?.ok()?;
-    let mut next = || numbers.next().and_then(Result::ok);
-    let minor = next();
-    let patch = minor.and_then(|_| next());
+    let mut next_number = || numbers.next().and_then(Result::ok);
+    let minor = next_number();
+    let patch = minor.and_then(|_| next_number());
     Some((major, minor.unwrap_or(u32::MAX), patch.unwrap_or(u32::MAX)))
 }
 

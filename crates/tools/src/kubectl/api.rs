@@ -39,7 +39,7 @@ pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result
         context: context.map(str::to_owned),
         ..Kubectl::default()
     };
-    let proxy_result = match through_kubectl(&kubectl).await {
+    let proxy_result = match connect_through_proxy(&kubectl).await {
         Ok(kube) if kube.is_reachable().await => return Ok(kube),
         result => result,
     };
@@ -55,7 +55,7 @@ pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result
     }
 }
 
-async fn through_kubectl(kubectl: &Kubectl) -> io::Result<Kube> {
+async fn connect_through_proxy(kubectl: &Kubectl) -> io::Result<Kube> {
     // This prints only the selected context, cluster and user, with secrets redacted.
     let view_arguments = arguments(kubectl, &["config", "view", "--minify", "--output=json"]);
     let output = run_with_timeout(&mut command(&view_arguments), CONNECT_TIMEOUT).await?;
@@ -83,9 +83,9 @@ async fn through_kubectl(kubectl: &Kubectl) -> io::Result<Kube> {
 /// for a password. The plugin then caches the credentials for background requests.
 async fn log_in(kubectl: &Kubectl) -> io::Result<()> {
     // The timeout does not apply to the plugin, so the user has time to log in.
-    let call = ["get", "--raw=/version", "--request-timeout=10s"];
+    let request = ["get", "--raw=/version", "--request-timeout=10s"];
     Command::new("kubectl")
-        .args(arguments(kubectl, &call))
+        .args(arguments(kubectl, &request))
         .stdout(Stdio::null())
         .status()
         .await

@@ -15,12 +15,12 @@ struct Preferences {
 /// Whether convene itself may run credential plugins. Only `kubectl` evaluates the allowlist, so
 /// any restriction, or an unreadable kuberc, forbids all of them.
 pub fn credential_plugins() -> CredentialPlugins {
-    let allows_all = match file().map(std::fs::read_to_string) {
+    let allows_all_plugins = match kuberc_path().map(std::fs::read_to_string) {
         None => true,
-        Some(Ok(text)) => allows_all(&text),
+        Some(Ok(text)) => allows_all_plugins(&text),
         Some(Err(error)) => error.kind() == ErrorKind::NotFound,
     };
-    if allows_all {
+    if allows_all_plugins {
         CredentialPlugins::Allowed
     } else {
         CredentialPlugins::Restricted
@@ -28,7 +28,7 @@ pub fn credential_plugins() -> CredentialPlugins {
 }
 
 /// Returns the path of the kuberc file, unless the user has disabled it.
-fn file() -> Option<PathBuf> {
+fn kuberc_path() -> Option<PathBuf> {
     if env_var("KUBECTL_KUBERC").as_deref() == Some("false") {
         return None;
     }
@@ -38,7 +38,7 @@ fn file() -> Option<PathBuf> {
     }
 }
 
-fn allows_all(text: &str) -> bool {
+fn allows_all_plugins(text: &str) -> bool {
     serde_saphyr::from_multiple::<Preferences>(text).is_ok_and(|documents| {
         documents.iter().all(|preferences| {
             let policy = preferences.credential_plugin_policy.as_deref();

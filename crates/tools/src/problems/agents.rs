@@ -18,7 +18,7 @@ const IDLE_CONNECTION_BUG_VERSIONS: [&str; 2] = ["2.0.4", "2.1.0"];
 const DEFAULT_SUSPICION_MULT: u64 = 4;
 
 pub fn two_clusters(view: &ClusterState) -> Option<Finding> {
-    let clusters = view.clusters().ok().filter(|all| all.len() > 1)?;
+    let clusters = view.clusters().ok().filter(|clusters| clusters.len() > 1)?;
     let details: Vec<_> = clusters.into_iter().map(names).collect();
     Some(view.finding(details.join(" | "), view.rescue_command()))
 }
@@ -27,7 +27,7 @@ pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
     view.most_current()
         .filter(|(server, _)| !server.reports_leader())?;
     let (reachable, voters) = (view.with_data().count(), view.voters().len());
-    // An unreachable server may still be running.
+    // An unreachable server may still be running, so count it toward the quorum.
     let maybe_running =
         view.server_names_where(|server| server.agent.get().is_none() && !server.is_down());
     if is_majority(reachable + maybe_running.len(), voters) {
@@ -36,9 +36,12 @@ pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
     let needed = quorum_size(voters);
     let mut details =
         format!("{reachable} of {voters} voters are reachable, but an election needs {needed}");
-    let empty = view.server_names_where(Server::is_empty);
-    if !empty.is_empty() {
-        details += &format!(". These servers have no data: {}", empty.join(" and "));
+    let empty_servers = view.server_names_where(Server::is_empty);
+    if !empty_servers.is_empty() {
+        details += &format!(
+            ". These servers have no data: {}",
+            empty_servers.join(" and ")
+        );
     }
     Some(view.finding(details, view.wait_or_rescue()))
 }
@@ -65,7 +68,7 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
     {
         return None;
     }
-    // `NotStoring` is more specific if there is a leader whose disk is hung.
+    // Leave a leader with a hung disk to the more specific `NotStoring` check.
     let is_hung_leader =
         |server: &Server| view.role(server) == RaftRole::Leader && server.is_disk_hung();
     if view.servers.iter().any(is_hung_leader) {
@@ -130,7 +133,7 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
         return None;
     }
     let replicas = view.servers.len();
-    // convene's flag takes precedence over Consul's.
+    // Check convene's `--expect` first, since it overrides Consul's `-bootstrap-expect`.
     let expect = setup::convene_option(&view.objects, "expect").pop();
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
@@ -175,19 +178,22 @@ pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
     let (_, agent) = view
         .most_current()
         .filter(|(server, _)| server.reports_leader())?;
-    let alive: Vec<_> = agent
+    let alive_members: Vec<_> = agent
         .members
         .as_ref()?
         .iter()
         .filter(|member| member.is_alive())
         .collect();
-    let stopped = view
-        .server_names_where(|server| alive.iter().all(|member| member.name != server.node_name));
-    let dead: Vec<Voter> = view
+    let stopped_servers = view.server_names_where(|server| {
+        alive_members
+            .iter()
+            .all(|member| member.name != server.node_name)
+    });
+    let dead_voters: Vec<Voter> = view
         .voters()
         .into_iter()
         .filter(|voter| {
-            alive
+            alive_members
                 .iter()
                 .all(|member| member.tags.get("id") != voter.id.as_ref())
         })
@@ -197,18 +203,20 @@ pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
             voter
                 .name
                 .as_deref()
-                .map_or(stopped.is_empty(), |name| !stopped.contains(&name))
+                .map_or(stopped_servers.is_empty(), |name| {
+                    !stopped_servers.contains(&name)
+                })
         })
         .collect();
     let (mut details, mut fix) = (Vec::new(), Vec::new());
-    for Voter { id, address, name } in dead {
+    for Voter { id, address, name } in dead_voters {
         details.push(format!(
             "{} at {address}",
             name.as_deref().unwrap_or("a server")
         ));
         fix.push(view.consul_cli(&match name {
-            // With `remove-peer` alone, the leader could re-add the server, which is still a gossip
-            // member.
+            // Prefer `force-leave`: after `remove-peer` alone, the leader could re-add the server,
+            // which is still a gossip member.
             Some(name) => format!("force-leave {name}"),
             None => format!("operator raft remove-peer -id={}", id?),
         }));
@@ -224,10 +232,13 @@ pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
         .most_current()
         .filter(|(server, _)| server.reports_leader())?;
     let members = agent.members.as_ref()?;
-    let alive: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
-    let down = view
-        .server_names_where(|server| alive.iter().all(|member| member.name != server.node_name));
-    if !down.is_empty() {
+    let alive_members: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
+    let stopped_servers = view.server_names_where(|server| {
+        alive_members
+            .iter()
+            .all(|member| member.name != server.node_name)
+    });
+    if !stopped_servers.is_empty() {
         return None;
     }
     let (addresses, fix): (Vec<_>, Vec<_>) = agent
@@ -236,7 +247,7 @@ pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
         .flatten()
         .filter(|peer| !peer.voter)
         .filter(|peer| {
-            alive
+            alive_members
                 .iter()
                 .all(|member| member.tags.get("id") != Some(&peer.id))
         })
@@ -252,7 +263,7 @@ pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
     view.most_current()
         .filter(|(server, _)| server.reports_leader())?;
     let voters = view.voters().len();
-    let slow = view.slow();
+    let slow = view.slow_servers();
     let fix = if voters + slow.len() >= view.servers.len() {
         view.wait_for_pods_fix(&slow)
     } else {

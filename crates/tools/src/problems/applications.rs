@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// Finds Pods with Consul service annotations on nodes that run neither `sync` nor katalog-sync.
 pub fn not_synced(view: &ClusterState) -> Option<Finding> {
-    let node = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
+    let node_of = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
     let pods = || {
         view.objects
             .all_pods
@@ -20,18 +20,18 @@ pub fn not_synced(view: &ClusterState) -> Option<Finding> {
     };
     let nodes_with_sync: BTreeSet<_> = pods()
         .filter(|pod| runs_sync(pod))
-        .filter_map(node)
+        .filter_map(node_of)
         .collect();
     let unsynced_pods: Vec<_> = pods()
         .filter(|pod| {
             has_service_annotation(pod)
-                && node(pod).is_some_and(|node| !nodes_with_sync.contains(&node))
+                && node_of(pod).is_some_and(|node| !nodes_with_sync.contains(&node))
         })
         .collect();
     let example = unsynced_pods.first()?;
     let nodes: BTreeSet<_> = unsynced_pods
         .iter()
-        .filter_map(|pod| Some(format!("node/{}", node(pod)?)))
+        .filter_map(|pod| Some(format!("node/{}", node_of(pod)?)))
         .collect();
     let (count, namespace, name) = (
         unsynced_pods.len(),
@@ -68,13 +68,13 @@ pub(super) mod tests {
 
     pub const CASES: &[CheckCase] = &[(
         "NotSynced",
-        |view| applications(view, "node2"),
-        |view| applications(view, "node1"),
+        |view| set_application_pods(view, "node2"),
+        |view| set_application_pods(view, "node1"),
     )];
 
-    /// Two Pods with annotations for Consul, `web-1` on node1 and `web-2` on `other_node`. `convene
-    /// sync` runs only on node1.
-    fn applications(view: &mut ClusterState, other_node: &str) {
+    /// Sets up two Pods with annotations for Consul, `web-1` on node1 and `web-2` on `other_node`.
+    /// `convene sync` runs only on node1.
+    fn set_application_pods(view: &mut ClusterState, other_node: &str) {
         let pod = |name: &str, node: &str, change: Value| {
             let mut pod = typed::<Pod>(json!({
                 "metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": node, "containers": []}

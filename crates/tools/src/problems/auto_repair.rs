@@ -12,10 +12,13 @@ pub fn disabled(view: &ClusterState) -> Option<Finding> {
         return None;
     }
     let flag = convene_option(&view.objects, "auto-repair").pop();
-    let flag = flag.and_then(|value| parse(&value).ok());
+    let is_enabled_by_flag = flag.and_then(|value| parse(&value).ok());
     view.per_server_finding("pod", |server| {
         let pod_setting = annotation(server.pod.as_ref()?, ANNOTATION);
-        match (pod_setting.and_then(|value| parse(value).ok()), flag) {
+        match (
+            pod_setting.and_then(|value| parse(value).ok()),
+            is_enabled_by_flag,
+        ) {
             (Some(false), _) => Some((
                 format!("disabled by the annotation {ANNOTATION}"),
                 view.kubectl(&format!("annotate pod {} {ANNOTATION}-", server.name)),
@@ -38,8 +41,8 @@ pub(super) mod tests {
     pub const CASES: &[CheckCase] = &[
         (
             "AutoRepairDisabled",
-            |view| annotate(view, 1, "false"),
-            |view| annotate(view, 1, "paused"),
+            |view| annotate_auto_repair(view, 1, "false"),
+            |view| annotate_auto_repair(view, 1, "paused"),
         ),
         (
             "AutoRepairDisabled",
@@ -48,11 +51,11 @@ pub(super) mod tests {
         ),
         ("AutoRepairDisabled", disable_by_flag, |view| {
             disable_by_flag(view);
-            (0..3).for_each(|number| annotate(view, number, "true"));
+            (0..3).for_each(|number| annotate_auto_repair(view, number, "true"));
         }),
     ];
 
-    fn annotate(view: &mut ClusterState, number: usize, value: &str) {
+    fn annotate_auto_repair(view: &mut ClusterState, number: usize, value: &str) {
         let annotations = json!({"convene.dev/auto-repair": value});
         patch_pod(
             view,

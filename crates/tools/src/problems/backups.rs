@@ -15,13 +15,13 @@ pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
         .backups
         .items_or_empty()
         .iter()
-        .find_map(|backup| {
-            let object = format!("cronjob/{}", backup.name_any());
-            if backup.spec.as_ref()?.suspend == Some(true) {
+        .find_map(|cron_job| {
+            let object = format!("cronjob/{}", cron_job.name_any());
+            if cron_job.spec.as_ref()?.suspend == Some(true) {
                 let resume = view.patch(&object, &json!({"spec": {"suspend": false}}));
                 return Some(Finding::new(object, "the CronJob is suspended", resume));
             }
-            let status = backup.status.as_ref()?;
+            let status = cron_job.status.as_ref()?;
             let last_scheduled_at = status.last_schedule_time.as_ref()?.0;
             let last_success_at = status.last_successful_time.as_ref().map(|time| time.0);
             let is_running = status.active.iter().flatten().next().is_some()
@@ -29,7 +29,7 @@ pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
             if is_running || last_success_at >= Some(last_scheduled_at) {
                 return None;
             }
-            // The message names this CronJob, because backups from an earlier one may still exist.
+            // The message refers to "this CronJob", because an earlier one may have saved backups.
             let last_backup = last_success_at
                 .map_or("this CronJob has saved no backup yet".to_owned(), |time| {
                     format!("the last backup is from {time}")
@@ -67,19 +67,19 @@ pub(super) mod tests {
     pub const CASES: &[CheckCase] = &[
         (
             "BackupOverdue",
-            |view| add_backup(view, json!({"lastSuccessfulTime": LONG_AGO})),
-            |view| add_backup(view, json!({"lastSuccessfulTime": NOW})),
+            |view| add_backup_cron_job(view, json!({"lastSuccessfulTime": LONG_AGO})),
+            |view| add_backup_cron_job(view, json!({"lastSuccessfulTime": NOW})),
         ),
         (
             "BackupOverdue",
-            |view| add_backup(view, json!({})),
+            |view| add_backup_cron_job(view, json!({})),
             // The Job is still running.
-            |view| add_backup(view, json!({"active": [{"name": "consul-backup-1"}]})),
+            |view| add_backup_cron_job(view, json!({"active": [{"name": "consul-backup-1"}]})),
         ),
         (
             "BackupOverdue",
             |view| {
-                add_backup(view, json!({"lastSuccessfulTime": NOW}));
+                add_backup_cron_job(view, json!({"lastSuccessfulTime": NOW}));
                 known(&mut view.objects.backups)[0]
                     .spec
                     .as_mut()
@@ -87,12 +87,12 @@ pub(super) mod tests {
                     .suspend = Some(true);
             },
             // The first run has not been scheduled yet.
-            |view| add_backup(view, json!({"lastScheduleTime": null})),
+            |view| add_backup_cron_job(view, json!({"lastScheduleTime": null})),
         ),
     ];
 
     /// Adds a backup CronJob whose last run has just started.
-    fn add_backup(view: &mut ClusterState, status: Value) {
+    fn add_backup_cron_job(view: &mut ClusterState, status: Value) {
         let mut backup = typed(json!({
             "metadata": {"name": "consul-backup"},
             "spec": {"schedule": "@hourly", "jobTemplate": {}},

@@ -64,7 +64,6 @@ pub(super) enum CheckInput {
     Ingresses,
     /// The environment variables that `envFrom` sets.
     Variables,
-    /// PodDisruptionBudgets.
     DisruptionBudgets,
     Roles,
     /// PVCs.
@@ -88,6 +87,7 @@ pub struct Check {
     pub kind: OutageRelevance,
     /// The problem and its consequence, as shown in every finding and in the docs.
     pub description: &'static str,
+    /// The inputs without which the outcome is unknown rather than `No`.
     pub(super) needs: &'static [CheckInput],
     pub(super) find: fn(&ClusterState) -> Option<Finding>,
 }
@@ -116,22 +116,22 @@ impl CheckInput {
     /// Returns why this input is unavailable, or `None` if it is available.
     fn why_unavailable(self, view: &ClusterState) -> Option<String> {
         let objects = &view.objects;
-        let mut running = view
+        let mut running_servers = view
             .servers
             .iter()
             .filter(|server| server.state == PodState::Running);
         let why = match self {
             Self::Agents => {
-                let server =
-                    running.find(|server| server.agent.get().is_none() && !server.is_down())?;
+                let server = running_servers
+                    .find(|server| server.agent.get().is_none() && !server.is_down())?;
                 return Some(format!("{} {}", server.name, view.role_text(server)));
             }
             Self::ContainerFiles => {
-                let why = running.find_map(|server| server.disk.why_unknown())?;
+                let why = running_servers.find_map(|server| server.disk.why_unknown())?;
                 return Some(format!("the files in the servers' containers: {why}"));
             }
             Self::Token => view.most_current()?.1.why_incomplete.as_deref(),
-            Self::Logs => running.find_map(|server| server.log.why_unknown()),
+            Self::Logs => running_servers.find_map(|server| server.log.why_unknown()),
             Self::Events => objects.events.why_unknown(),
             Self::Services => objects
                 .services

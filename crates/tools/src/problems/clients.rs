@@ -12,7 +12,7 @@ use kube::ResourceExt;
 const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
 
 pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
-    let crashing: Vec<_> = (view.objects.all_pods.items_or_empty().iter())
+    let crashing_clients: Vec<_> = (view.objects.all_pods.items_or_empty().iter())
         .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
             let container = client_container(view, pod)?;
@@ -22,11 +22,11 @@ pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
                 .then_some((pod, container))
         })
         .collect();
-    let (example, container) = crashing.first()?;
+    let (example, container) = crashing_clients.first()?;
     let (name, namespace) = (example.name_any(), example.namespace().unwrap_or_default());
     let details = format!(
         "crashing clients: {}, such as {namespace}/{name}",
-        crashing.len()
+        crashing_clients.len()
     );
     let fix = format!(
         "# the last log lines show the cause\n\

@@ -147,21 +147,22 @@ pub(super) fn exit_message(log: &str) -> String {
     let last_error = lines.iter().rposition(|line| {
         LogPattern::Error.matches(line) || LogPattern::InvalidConfig.matches(line)
     });
-    let Some((first, rest)) = last_error.and_then(|at| lines.get(at..)?.split_first()) else {
+    let Some((error_line, later_lines)) = last_error.and_then(|at| lines.get(at..)?.split_first())
+    else {
         // Without a recognizable error, quote the last three lines.
         return lines.rchunks(3).next().unwrap_or_default().join(" ");
     };
     // An error's continuation lines start with `|`, `*` or `error=`.
-    let rest = rest
+    let continuation_lines = later_lines
         .iter()
         .take_while(|line| line.starts_with(['|', '*']) || line.starts_with("error="));
-    let quoted: Vec<_> = [first]
+    let quoted_lines: Vec<_> = [error_line]
         .into_iter()
-        .chain(rest)
+        .chain(continuation_lines)
         .take(MAX_QUOTED_LINES)
         .copied()
         .collect();
-    quoted.join(" ")
+    quoted_lines.join(" ")
 }
 
 #[cfg(test)]
@@ -171,6 +172,7 @@ pub(super) mod tests {
     pub const CASES: &[CheckCase] = &[(
         "OutOfMemory",
         |view| set_oom_killed(view, TWO_MINUTES_AGO),
+        // This OOM kill is older than `OOM_REPORT_WINDOW`.
         |view| set_oom_killed(view, "2026-01-01T11:40:00Z"),
     )];
 

@@ -25,21 +25,25 @@ const ENABLE_ACLS_HINT: &str =
 
 /// Finds a Service or Ingress that exposes the API without any restriction.
 pub fn open_api(view: &ClusterState) -> Option<Finding> {
-    open_service(view, |spec| !limits_networks(spec)).or_else(|| open_ingress(view))
+    find_open_service(view, |spec| !restricts_source_ranges(spec))
+        .or_else(|| find_open_ingress(view))
 }
 
 /// Finds a load balancer that exposes the API, but only to its `loadBalancerSourceRanges`.
 pub fn open_to_some_networks(view: &ClusterState) -> Option<Finding> {
-    open_service(view, limits_networks).filter(|_| open_api(view).is_none())
+    find_open_service(view, restricts_source_ranges).filter(|_| open_api(view).is_none())
 }
 
-fn limits_networks(spec: &ServiceSpec) -> bool {
+fn restricts_source_ranges(spec: &ServiceSpec) -> bool {
     let ranges = spec.load_balancer_source_ranges.as_deref();
     let ranges = ranges.unwrap_or_default();
     !ranges.is_empty() && !ranges.iter().any(|range| range.trim().ends_with("/0"))
 }
 
-fn open_service(view: &ClusterState, is_relevant: fn(&ServiceSpec) -> bool) -> Option<Finding> {
+fn find_open_service(
+    view: &ClusterState,
+    is_relevant: fn(&ServiceSpec) -> bool,
+) -> Option<Finding> {
     let service = view
         .objects
         .services
@@ -70,7 +74,7 @@ fn open_service(view: &ClusterState, is_relevant: fn(&ServiceSpec) -> bool) -> O
     ))
 }
 
-fn open_ingress(view: &ClusterState) -> Option<Finding> {
+fn find_open_ingress(view: &ClusterState) -> Option<Finding> {
     let ingress = view
         .objects
         .ingresses

@@ -141,15 +141,15 @@ pub fn disk_nearly_full(view: &ClusterState) -> Option<Finding> {
 /// Returns the fix for a full disk. It backs up with a KV export, because a snapshot would need
 /// space on the same disk.
 fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
-    let (name, data) = (view.reachable_server(), view.objects.data_path());
-    let save = format!(
+    let (name, data_dir) = (view.reachable_server(), view.objects.data_path());
+    let backup_commands = format!(
         "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
          is full. Once there is space, the agent may need a restart: \
          docs/runbook.md#the-disk-is-full\n\
          {} >{name}-keys.json\n\
          {} >{name}.tar && tar tf {name}.tar >/dev/null",
         view.exec_with_token(name, "consul kv export -stale"),
-        view.exec(name, &format!("tar c -h -C {data} raft")),
+        view.exec(name, &format!("tar c -h -C {data_dir} raft")),
     );
     let mut claims = view.objects.claims.items_or_empty().iter();
     let claim = claims.find(|pvc| {
@@ -167,18 +167,18 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
             .as_ref()?
             .get("storage")
     });
-    let Some((claim, size)) = claim.zip(size.and_then(|size| doubled(&size.0))) else {
+    let Some((claim, doubled_size)) = claim.zip(size.and_then(|size| doubled(&size.0))) else {
         let next_step = if server.keeps_data() {
             "then free space on this volume"
         } else {
             "then give the StatefulSet a larger volume. The new Pods start empty, so import the \
              KV entries: consul kv import @FILE"
         };
-        return format!("{save}\n# {next_step}");
+        return format!("{backup_commands}\n# {next_step}");
     };
-    let larger = json!({"spec": {"resources": {"requests": {"storage": size}}}});
-    let enlarge = view.kubectl(&format!("patch pvc {} -p '{larger}'", claim.name_any()));
-    format!("{save}\n# then expand the PVCs: docs/operate.md#larger-disks\n{enlarge}")
+    let change = json!({"spec": {"resources": {"requests": {"storage": doubled_size}}}});
+    let enlarge = view.kubectl(&format!("patch pvc {} -p '{change}'", claim.name_any()));
+    format!("{backup_commands}\n# then expand the PVCs: docs/operate.md#larger-disks\n{enlarge}")
 }
 
 pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
@@ -201,7 +201,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
             )
         }),
     };
-    let expired = view.servers.iter().find_map(|server| {
+    let expiry_message = view.servers.iter().find_map(|server| {
         let expiry = server
             .disk
             .get()?
@@ -212,7 +212,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
             server.name
         ))
     });
-    let details: Vec<_> = expired.as_deref().into_iter().chain(line).collect();
+    let details: Vec<_> = expiry_message.as_deref().into_iter().chain(line).collect();
     details.first()?;
     let fix = if view.objects.secure_pod.is_some() {
         let delete = view.kubectl(
@@ -332,7 +332,8 @@ pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
     if view.accepts_writes() {
         return None;
     }
-    // Consider only errors about the current address of a running server.
+    // Consider only errors about the current address of a server whose port should already have
+    // been open when the error was logged.
     let (line, port) = (view.servers.iter().flat_map(Server::unresolved_log).rev())
         .filter(|line| {
             view.is_recent(line.time) && LogPattern::VoteNotDelivered.matches(&line.text)
@@ -365,7 +366,7 @@ pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
                 .and_then(|spec| spec.pod_selector.as_ref());
             selector.is_none_or(|selector| selects(&selector.match_labels, &labels))
         })
-        .map(|policy| allow_servers(view, policy))
+        .map(|policy| allow_servers_command(view, policy))
         .collect();
     let fix = match view.objects.policies.why_unknown() {
         Some(why) => {
@@ -383,7 +384,7 @@ pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the command that patches a NetworkPolicy to allow traffic between the servers.
-fn allow_servers(view: &ClusterState, policy: &NetworkPolicy) -> String {
+fn allow_servers_command(view: &ClusterState, policy: &NetworkPolicy) -> String {
     let spec = json!(policy.spec);
     let mut change = serde_json::Map::new();
     // Add a rule for both directions. That is harmless, because rules for a direction that is not
@@ -404,12 +405,13 @@ fn allow_servers(view: &ClusterState, policy: &NetworkPolicy) -> String {
 
 /// Returns the log line showing that an agent lacks permission to open its data.
 pub fn data_permission_error<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
-    let data = view.objects.data_path();
+    let data_dir = view.objects.data_path();
     let mut lines = server
         .unresolved_log()
         .iter()
         .map(|line| line.text.as_str());
-    let line = lines.rfind(|line| LogPattern::FileForbidden.matches(line) && line.contains(&data));
+    let line =
+        lines.rfind(|line| LogPattern::FileForbidden.matches(line) && line.contains(&data_dir));
     line.filter(|_| server.agent.get().is_none())
 }
 
@@ -517,8 +519,8 @@ pub fn conflicting_volume_affinity<'a>(
         return None;
     };
     let affinity = server.claim()?.nodes.get()?.as_ref()?;
-    let mut others = view.servers.iter().filter(|other| other.node.is_some());
-    let is_shared = others
+    let mut scheduled_servers = view.servers.iter().filter(|other| other.node.is_some());
+    let is_shared = scheduled_servers
         .any(|other| other.claim().and_then(|claim| claim.nodes.get()?.as_ref()) == Some(affinity));
     (is_shared && why.contains("anti-affinity")).then_some(affinity)
 }

@@ -38,7 +38,7 @@ pub fn doubled(quantity: &str) -> Option<String> {
 
 /// Returns the command that the user invokes convene with. Inside a Pod this is plain `convene`:
 /// the container has no `kubectl`, so the command must be run on the user's workstation.
-fn program() -> String {
+fn convene_invocation() -> String {
     let argv0 = std::env::args().next().unwrap_or_default();
     if Path::new(&argv0).ends_with("kubectl-convene") {
         "kubectl convene".to_owned()
@@ -55,17 +55,17 @@ impl ClusterState {
         Finding::new(self.stateful_set_ref(), details, fix)
     }
 
-    /// Runs `problem` for each server, and merges the `(details, fix)` pairs that it returns into
-    /// one finding. The finding's objects are `{kind}/{server name}`, such as
+    /// Runs `find_problem` for each server, and merges the `(details, fix)` pairs that it returns
+    /// into one finding. The finding's objects are `{kind}/{server name}`, such as
     /// `pod/consul-server-0`.
     pub(super) fn per_server_finding(
         &self,
         kind: &str,
-        problem: impl Fn(&Server) -> Option<(String, String)>,
+        find_problem: impl Fn(&Server) -> Option<(String, String)>,
     ) -> Option<Finding> {
         let (mut objects, mut details, mut fixes) = (Vec::new(), Vec::new(), Vec::<String>::new());
         for server in &self.servers {
-            let Some((detail, fix)) = problem(server) else {
+            let Some((detail, fix)) = find_problem(server) else {
                 continue;
             };
             objects.push(format!("{kind}/{}", server.name));
@@ -132,11 +132,11 @@ impl ClusterState {
         if self.objects.secure_pod.is_none() {
             return self.exec(server, command);
         }
-        let read = "get secret consul-management-acl -o jsonpath='{.data.token}'";
+        let read_token = "get secret consul-management-acl -o jsonpath='{.data.token}'";
         let with_token = format!("env CONSUL_HTTP_TOKEN_FILE=/dev/stdin {command}");
         format!(
             "{} | base64 -d | {}",
-            self.kubectl(read),
+            self.kubectl(read_token),
             self.exec(&format!("-i {server}"), &with_token)
         )
     }
@@ -146,7 +146,8 @@ impl ClusterState {
         self.exec_with_token(self.reachable_server(), &format!("consul {arguments}"))
     }
 
-    /// Returns the name of the most up-to-date server, or else of any reachable one.
+    /// Returns the name of the most up-to-date server, or else of any reachable one, or else the
+    /// placeholder `POD`.
     pub(super) fn reachable_server(&self) -> &str {
         let server = self.most_current().or(self.agents().next());
         server.map_or("POD", |(server, _)| &server.name)
@@ -157,7 +158,7 @@ impl ClusterState {
         let (flags, namespace) = (self.cluster_flags(), &self.kubectl.namespace);
         format!(
             "{} rescue{flags} --namespace={namespace} {}",
-            program(),
+            convene_invocation(),
             self.name
         )
     }
@@ -175,7 +176,7 @@ impl ClusterState {
 
     /// Returns the fix for servers that have no leader.
     pub(super) fn wait_or_rescue(&self) -> String {
-        let slow = self.slow();
+        let slow = self.slow_servers();
         let possibly_running = self.servers.iter().filter(|server| !server.is_down());
         if !slow.is_empty() && !is_majority(possibly_running.count(), self.servers.len()) {
             return self.wait_for_pods_fix(&slow);
@@ -236,6 +237,7 @@ impl ClusterState {
         format!("# {UPDATE_MANIFEST_HINT}\n{patch}")
     }
 
+    /// Returns the command that sets `publishNotReadyAddresses` on a Service.
     pub(super) fn publish_not_ready(&self, service: &str) -> String {
         self.patch(
             &format!("service/{service}"),
@@ -243,8 +245,8 @@ impl ClusterState {
         )
     }
 
-    /// Returns the commands that take a snapshot on a server and download it. Without `-stale`, the
-    /// request would go to the leader, which may belong to another cluster.
+    /// Returns the commands that take a snapshot on a server and download it. They use `-stale`,
+    /// because the request would otherwise go to the leader, which may belong to another cluster.
     pub(super) fn snapshot_commands(&self, server: &str) -> String {
         let (file, container) = (format!("{server}.snap"), &self.objects.container.name);
         format!(
@@ -281,6 +283,7 @@ impl ClusterState {
         )
     }
 
+    /// Like [`Self::delete_pods_of`], for all servers.
     pub(super) fn delete_pods(&self) -> String {
         self.delete_pods_of(&Vec::from_iter(&self.servers))
     }
@@ -354,7 +357,7 @@ impl ClusterState {
     }
 
     /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
-    /// upgrade` would undo a patch.
+    /// upgrade` would undo a patch. Returns `otherwise` for any other installation.
     pub(super) fn chart_value_or(&self, value: &str, otherwise: String) -> String {
         let release = self.objects.label("release");
         match release.filter(|_| self.is_hashicorps_chart()) {

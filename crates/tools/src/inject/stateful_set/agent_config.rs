@@ -30,8 +30,8 @@ impl ServerSet<'_> {
             return AgentRole::Server;
         }
         let config = self.normalized_config();
-        let has = |setting: &str| config.contains(setting);
-        if has("bootstrap_expect") || has("server=true") {
+        let config_has = |setting: &str| config.contains(setting);
+        if config_has("bootstrap_expect") || config_has("server=true") {
             return AgentRole::Server;
         }
         // Without a ConfigMap, `PROBE_PORT_VAR` suggests that a script file starts and configures
@@ -44,7 +44,7 @@ impl ServerSet<'_> {
             AgentRole::Client
         } else if self.is_main_container() {
             AgentRole::AssumedServer
-        } else if has("retry-join") || has("retry_join") {
+        } else if config_has("retry-join") || config_has("retry_join") {
             AgentRole::Client
         } else {
             AgentRole::Unclear
@@ -80,7 +80,7 @@ impl ServerSet<'_> {
     pub fn lacks_token(&self) -> bool {
         let config = self.normalized_config();
         // `convene init` and the preStop hook run in different containers, and both need the token.
-        // A container with `envFrom` may get it from there.
+        // A container with `envFrom` may get the token from there, so it is not reported.
         let has_token = |container: &Value| container.to_string().contains("CONSUL_HTTP_TOKEN");
         let only_one_has_token = self.init_container().is_some_and(|init| {
             [(init, self.container()), (self.container(), init)]
@@ -113,12 +113,12 @@ impl ServerSet<'_> {
     /// one that the StatefulSet is named after, or else the first one.
     pub(super) fn is_main_container(&self) -> bool {
         let containers = self.set["spec"]["template"]["spec"]["containers"].as_array();
-        let namesake_index = containers.and_then(|containers| {
+        let main_index = containers.and_then(|containers| {
             containers
                 .iter()
                 .position(|container| is_named_after(self.set, container))
         });
-        namesake_index.unwrap_or(0) == self.container_index
+        main_index.unwrap_or(0) == self.container_index
     }
 
     /// Returns every piece of the visible configuration that may set ports: each ConfigMap entry,
@@ -170,8 +170,8 @@ impl ServerSet<'_> {
         let init = self.init_container().unwrap_or(&Value::Null);
         let references = format!("{}{init}{volumes}", self.container());
         self.input.iter().filter(move |object| {
-            let name = format!("\"name\":{}", object["metadata"]["name"]);
-            object["kind"] == "ConfigMap" && references.contains(&name)
+            let name_field = format!("\"name\":{}", object["metadata"]["name"]);
+            object["kind"] == "ConfigMap" && references.contains(&name_field)
         })
     }
 }
@@ -185,5 +185,5 @@ fn implies_server(flag: &str) -> bool {
 fn is_named_after(set: &Value, container: &Value) -> bool {
     let text = |field: &str| container[field].as_str().unwrap_or_default();
     let mut names = [text("name"), version::image_name(text("image"))].into_iter();
-    names.any(|program| !program.is_empty() && name(set).contains(program))
+    names.any(|candidate| !candidate.is_empty() && name(set).contains(candidate))
 }

@@ -46,13 +46,13 @@ impl ServerSet<'_> {
     fn path_installed_by_init(&self) -> Option<String> {
         let init = init_container(self.pod())?;
         let directory = flag(init, "--install").or(variable(init, "CONVENE_INSTALL"))?;
-        items(&init["volumeMounts"]).find_map(|source| {
+        items(&init["volumeMounts"]).find_map(|init_mount| {
             let relative = Path::new(directory)
-                .strip_prefix(source["mountPath"].as_str()?)
+                .strip_prefix(init_mount["mountPath"].as_str()?)
                 .ok()?;
-            let target = items(&self.container()["volumeMounts"])
-                .find(|mount| mount["name"] == source["name"])?;
-            let path = Path::new(target["mountPath"].as_str()?).join(relative);
+            let agent_mount = items(&self.container()["volumeMounts"])
+                .find(|mount| mount["name"] == init_mount["name"])?;
+            let path = Path::new(agent_mount["mountPath"].as_str()?).join(relative);
             Some(path.join("convene").display().to_string())
         })
     }

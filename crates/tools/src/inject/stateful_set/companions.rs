@@ -23,7 +23,7 @@ impl ServerSet<'_> {
             claims: self.claims(&pods),
             pods,
             account: &account,
-            lists_pods: self.grants_list(),
+            lists_pods: self.grants_pod_list(),
             ports: service_ports(&self.port_settings()),
         };
         let mut objects = Vec::new();
@@ -44,12 +44,14 @@ impl ServerSet<'_> {
                 object["metadata"]["namespace"] = namespace.clone();
             }
         }
-        // A Service that does not select on `REACHABLE` is the user's own, and must not be
-        // modified.
+        // A Service that does not select on `REACHABLE` is the user's own and must not be modified,
+        // so fail if it has the name of a per-Pod Service.
         let conflict = self.input.iter().find(|object| {
             object["kind"] == "Service"
                 && object["spec"]["selector"][REACHABLE].is_null()
-                && objects.iter().any(|wanted| is_same_object(object, wanted))
+                && objects
+                    .iter()
+                    .any(|companion| is_same_object(object, companion))
         });
         match conflict {
             Some(service) => Err(self.refuse(
@@ -66,7 +68,7 @@ impl ServerSet<'_> {
 
     fn needs_disruption_budget(&self) -> bool {
         // With one server, a budget protects nothing, and blocks the drain if that server crashes.
-        // An existing budget rules out another, since a Pod that matches two cannot be evicted.
+        // Never add a second budget, since a Pod that matches two cannot be evicted.
         self.set["spec"]["replicas"] != 1
             && !self.input.iter().any(|object| {
                 object["kind"] == "PodDisruptionBudget"

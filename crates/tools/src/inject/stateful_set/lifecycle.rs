@@ -47,7 +47,7 @@ impl ServerSet<'_> {
             Some(port) => use_http_probes(container, port),
             None => self.use_exec_probes(container, &binary),
         }
-        // `convene run` may wait for its peers, and a startup probe would kill it meanwhile.
+        // Remove any startup probe, which would kill `convene run` while it waits for its peers.
         if self.form != Form::Init {
             remove(container, "startupProbe");
         }
@@ -67,7 +67,7 @@ impl ServerSet<'_> {
     }
 
     fn use_exec_probes(&self, container: &mut Value, binary: &str) {
-        // `check ready` also releases the restart lock, so no other probe will do.
+        // Replace any other readiness probe, because `check ready` also releases the restart lock.
         let readiness = &container["readinessProbe"]["exec"];
         if !calls_convene(readiness, "check") || !words(readiness).contains(&"ready") {
             container["readinessProbe"] = json!({

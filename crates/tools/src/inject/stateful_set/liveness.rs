@@ -8,9 +8,9 @@
 use crate::inject::form::calls_convene;
 use serde_json::{Value, json};
 
-/// The timing of a replaced probe. The timeout and the failure threshold are minimums.
+/// The timing of a replaced probe.
 const PERIOD_S: u64 = 10;
-const TIMEOUT_S: u64 = 5;
+const MIN_TIMEOUT_S: u64 = 5;
 const MIN_FAILURE_THRESHOLD: u64 = 6;
 /// Kubernetes' defaults for `periodSeconds` and `failureThreshold`.
 const DEFAULT_PERIOD_S: u64 = 10;
@@ -49,7 +49,7 @@ fn replace(probe: &mut Value, mut new_probe: Value) {
     let tolerated_failure_s = old_setting("periodSeconds", DEFAULT_PERIOD_S)
         .saturating_mul(old_setting("failureThreshold", DEFAULT_FAILURE_THRESHOLD));
     new_probe["periodSeconds"] = json!(PERIOD_S);
-    new_probe["timeoutSeconds"] = json!(old_setting("timeoutSeconds", 0).max(TIMEOUT_S));
+    new_probe["timeoutSeconds"] = json!(old_setting("timeoutSeconds", 0).max(MIN_TIMEOUT_S));
     new_probe["failureThreshold"] = json!(
         tolerated_failure_s
             .div_ceil(PERIOD_S)

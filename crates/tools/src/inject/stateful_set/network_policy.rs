@@ -23,7 +23,7 @@ impl ServerSet<'_> {
     pub(super) fn blocked_api_warning(&self) -> Option<String> {
         let policies = self.blocking_policies(Direction::Egress, |rule| {
             // The API server is not a Pod, so only an `ipBlock` can match it.
-            allows(&rule["to"], |peer| !peer["ipBlock"].is_null())
+            is_empty_or_any(&rule["to"], |peer| !peer["ipBlock"].is_null())
                 && API_PORTS.iter().any(|port| allows_port(rule, *port, None))
         })?;
         Some(format!(
@@ -48,7 +48,7 @@ impl ServerSet<'_> {
         .filter_map(|(direction, peers_field, label)| {
             let policies = self.blocking_policies(direction, |rule| {
                 allows_port(rule, port, Some(port_name))
-                    && allows(&rule[peers_field], |peer| {
+                    && is_empty_or_any(&rule[peers_field], |peer| {
                         peer["podSelector"].is_null()
                             || selects(&peer["podSelector"], self.pod_labels())
                     })
@@ -65,11 +65,12 @@ impl ServerSet<'_> {
         })
     }
 
-    /// Returns the names of the policies that isolate the Pods, unless one has a matching rule.
+    /// Returns the comma-separated names of the policies that isolate the Pods. `None` if there are
+    /// no such policies, or if one of their rules allows the traffic.
     fn blocking_policies(
         &self,
         direction: Direction,
-        matches: impl Fn(&Value) -> bool,
+        allows_traffic: impl Fn(&Value) -> bool,
     ) -> Option<String> {
         let field = match direction {
             Direction::Ingress => "ingress",
@@ -85,7 +86,7 @@ impl ServerSet<'_> {
         let is_allowed = policies
             .iter()
             .flat_map(|policy| items(&policy["spec"][field]))
-            .any(matches);
+            .any(allows_traffic);
         let names: Vec<&str> = policies.into_iter().map(name).collect();
         (!names.is_empty() && !is_allowed).then(|| names.join(", "))
     }
@@ -103,19 +104,18 @@ fn isolates(spec: &Value, direction: Direction, labels: &Value) -> bool {
 }
 
 /// Whether a rule's list of peers or ports has a matching entry. An empty list matches everything.
-fn allows(list: &Value, matches: impl Fn(&Value) -> bool) -> bool {
+fn is_empty_or_any(list: &Value, matches: impl Fn(&Value) -> bool) -> bool {
     items(list).next().is_none() || items(list).any(matches)
 }
 
 fn allows_port(rule: &Value, port: u16, port_name: Option<&str>) -> bool {
-    allows(&rule["ports"], |entry| {
+    is_empty_or_any(&rule["ports"], |entry| {
         let is_tcp = entry["protocol"].is_null() || entry["protocol"] == "TCP";
-        let is_port = match entry["port"].as_u64() {
-            Some(first) => {
-                (first..=entry["endPort"].as_u64().unwrap_or(first)).contains(&port.into())
-            }
+        let matches_port = match entry["port"].as_u64() {
+            Some(first_port) => (first_port..=entry["endPort"].as_u64().unwrap_or(first_port))
+                .contains(&port.into()),
             None => entry["port"].is_null() || entry["port"].as_str() == port_name,
         };
-        is_tcp && is_port
+        is_tcp && matches_port
     })
 }

@@ -39,7 +39,7 @@ impl ServerSet<'_> {
     }
 
     fn list_permission_note(&self) -> Option<String> {
-        self.grants_list().then(|| {
+        self.grants_pod_list().then(|| {
             "the Role may `list` all Pods in the namespace, because discovery uses a label selector"
                 .to_owned()
         })
@@ -156,10 +156,12 @@ impl ServerSet<'_> {
     /// Warns that the image may no longer be pullable: Pods without `imagePullSecrets` inherit
     /// those of their ServiceAccount, which has just changed.
     fn lost_pull_secrets_warning(&self, changes: &Changes) -> Option<String> {
-        if !changes.has("serviceAccountName") || !self.pod()["imagePullSecrets"].is_null() {
+        if !changes.includes_field("serviceAccountName")
+            || !self.pod()["imagePullSecrets"].is_null()
+        {
             return None;
         }
-        let default_has_secrets = self.input.iter().any(|object| {
+        let default_account_has_secrets = self.input.iter().any(|object| {
             object["kind"] == "ServiceAccount"
                 && name(object) == "default"
                 && !object["imagePullSecrets"].is_null()
@@ -167,7 +169,7 @@ impl ServerSet<'_> {
         let image = self
             .containers()
             .filter_map(|container| container["image"].as_str())
-            .find(|image| default_has_secrets || has_custom_registry(image))?;
+            .find(|image| default_account_has_secrets || has_custom_registry(image))?;
         let account = self.account();
         Some(format!(
             "the Pods now use the ServiceAccount {account}: if {image} needs the imagePullSecrets \
@@ -249,7 +251,7 @@ impl ServerSet<'_> {
 
     fn next_steps(&self, changes: &Changes) -> Vec<String> {
         let mut steps = Vec::new();
-        if !self.already_uses_convene() || changes.has("podManagementPolicy") {
+        if !self.already_uses_convene() || changes.includes_field("podManagementPolicy") {
             let namespace = self.set["metadata"]["namespace"]
                 .as_str()
                 .map(|name| format!(" -n {name}"))

@@ -71,7 +71,7 @@ impl<'a> ServerSet<'a> {
     }
 
     /// Whether the Role that `inject` generates will grant `list` on Pods.
-    pub(super) fn grants_list(&self) -> bool {
+    pub(super) fn grants_pod_list(&self) -> bool {
         self.discovers_by_selector() && self.custom_role().is_none()
     }
 

@@ -22,10 +22,10 @@ impl ServerSet<'_> {
 
     /// Returns the first server's per-Pod Service if the manifest already has it.
     pub(super) fn first_per_pod_service(&self) -> Option<&Value> {
-        let server = self.pod_names().next()?;
+        let first_pod_name = self.pod_names().next()?;
         self.input
             .iter()
-            .find(|object| object["kind"] == "Service" && name(object) == server)
+            .find(|object| object["kind"] == "Service" && name(object) == first_pod_name)
     }
 
     /// Returns the input's `terminationGracePeriodSeconds`.

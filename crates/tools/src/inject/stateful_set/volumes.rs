@@ -33,7 +33,7 @@ impl ServerSet<'_> {
     /// counts.
     pub fn has_persistent_data(&self) -> bool {
         let directory = self.data_directory();
-        let has_data = |volume: &str| {
+        let holds_data_directory = |volume: &str| {
             self.mount_paths(volume).any(|path| {
                 directory.is_none_or(|directory| Path::new(directory).starts_with(path))
             })
@@ -45,8 +45,8 @@ impl ServerSet<'_> {
                     .all(|kind| volume[*kind].is_null())
             })
             .filter_map(|volume| volume["name"].as_str())
-            .any(has_data)
-            || self.claim_templates().into_iter().any(has_data)
+            .any(holds_data_directory)
+            || self.claim_templates().into_iter().any(holds_data_directory)
     }
 
     fn mounted_volumes(&self) -> impl Iterator<Item = &Value> {

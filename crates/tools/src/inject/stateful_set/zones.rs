@@ -13,7 +13,7 @@ pub fn spread_across_zones(pod: &mut Value, selector: &Value) {
     let Some(rules) = rules.and_then(Value::as_array_mut) else {
         return;
     };
-    let mentions_zone = |rules: &str| rules.contains("/zone\"");
+    let mentions_zone = |json: &str| json.contains("/zone\"");
     if rules.is_empty() || mentions_zone(&affinity) || mentions_zone(&json!(rules).to_string()) {
         return;
     }

@@ -37,13 +37,13 @@ pub const CASES: &[CheckCase] = &[
     (
         "NoLeader",
         // All servers have just started.
-        |view| all_waiting(view, Reason::PeerUnknown),
+        |view| set_all_waiting(view, Reason::PeerUnknown),
         |view| view.servers.clear(),
     ),
     (
         "NoLeader",
         |view| {
-            never_bootstrapped(view, 3);
+            set_never_bootstrapped(view, 3);
             for server in &mut view.servers {
                 let agent = std::mem::take(&mut server.agent);
                 set_waiting(server, JUST_NOW, Reason::PeerUnknown);
@@ -60,7 +60,7 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "NotBootstrapped",
-        |view| never_bootstrapped(view, 3),
+        |view| set_never_bootstrapped(view, 3),
         |view| *agent(view, 2) = AgentState::default(),
     ),
     (
@@ -153,7 +153,7 @@ pub const FIXES: &[FixCase] = &[
     ),
 ];
 
-fn never_bootstrapped(view: &mut ClusterState, expect: u32) {
+fn set_never_bootstrapped(view: &mut ClusterState, expect: u32) {
     agents(view).for_each(|agent| *agent = AgentState::default());
     view.objects.container.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")]);
 }
@@ -169,10 +169,11 @@ fn add_dead_non_voter(view: &mut ClusterState) {
     agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[3].voter = false);
 }
 
-fn add_dead_voter(view: &mut ClusterState, node: &str) {
+/// Adds a voter whose node ID no gossip member has.
+fn add_dead_voter(view: &mut ClusterState, node_name: &str) {
     agents(view).for_each(|agent| {
         let mut voter = agent.raft.as_ref().unwrap()[0].clone();
-        (voter.id, voter.node) = ("gone".to_owned(), node.to_owned());
+        (voter.id, voter.node) = ("gone".to_owned(), node_name.to_owned());
         agent.raft.as_mut().unwrap().push(voter);
     });
 }
@@ -190,9 +191,9 @@ fn lose_quorum(view: &mut ClusterState) {
 }
 
 #[test]
-fn reports_unreachable_bootstrap_expect() {
+fn reports_bootstrap_expect_above_replica_count() {
     let mut view = deploy_server(3);
-    never_bootstrapped(&mut view, 5);
+    set_never_bootstrapped(&mut view, 5);
     let findings = findings(&view);
     assert!(
         findings[0].1.message.contains("-bootstrap-expect"),

@@ -15,7 +15,7 @@ fn expose_by_load_balancer(view: &mut ClusterState) {
 }
 
 /// Builds a cluster without ACLs whose API is on port 9501, plus a Service with this spec.
-fn with_service(mut spec: Value) -> ClusterState {
+fn cluster_with_service(mut spec: Value) -> ClusterState {
     let mut view = deploy_server(3);
     for agent in agents(&mut view) {
         agent
@@ -36,14 +36,14 @@ fn with_service(mut spec: Value) -> ClusterState {
 
 #[test]
 fn service_exposure_depends_on_target_port() {
-    let api = json!([{"port": 9501}]);
+    let api_ports = json!([{"port": 9501}]);
     let (balancer, ranges) = ("LoadBalancer", "loadBalancerSourceRanges");
-    let web = json!({"app": "web"});
+    let web_selector = json!({"app": "web"});
     let cases: [(Value, &[Severity]); 11] = [
-        (json!({"type": balancer, "ports": api}), &[Error]),
-        (json!({"type": "NodePort", "ports": api}), &[Error]),
+        (json!({"type": balancer, "ports": api_ports}), &[Error]),
+        (json!({"type": "NodePort", "ports": api_ports}), &[Error]),
         (
-            json!({"externalIPs": ["192.0.2.1"], "ports": api}),
+            json!({"externalIPs": ["192.0.2.1"], "ports": api_ports}),
             &[Error],
         ),
         (
@@ -55,46 +55,46 @@ fn service_exposure_depends_on_target_port() {
             &[Error],
         ),
         (
-            json!({"type": balancer, "ports": api, ranges: ["0.0.0.0/0"]}),
+            json!({"type": balancer, "ports": api_ports, ranges: ["0.0.0.0/0"]}),
             &[Error],
         ),
         (
-            json!({"type": balancer, "ports": api, ranges: ["10.0.0.0/8"]}),
+            json!({"type": balancer, "ports": api_ports, ranges: ["10.0.0.0/8"]}),
             &[Warning],
         ),
-        // This Service selects client agents.
+        // A Service that does not select the servers may select clients, on the default port.
         (
-            json!({"type": balancer, "ports": [{"port": 8500}], "selector": web}),
+            json!({"type": balancer, "ports": [{"port": 8500}], "selector": web_selector}),
             &[Error],
         ),
         (
-            json!({"type": balancer, "ports": api, "selector": web}),
+            json!({"type": balancer, "ports": api_ports, "selector": web_selector}),
             &[],
         ),
         (
             json!({"type": balancer, "ports": [{"port": 8500}, {"port": 8600}]}),
             &[],
         ),
-        (json!({"ports": api}), &[]),
+        (json!({"ports": api_ports}), &[]),
     ];
     for (spec, expected) in cases {
-        let view = with_service(spec.clone());
+        let view = cluster_with_service(spec.clone());
         assert_eq!(severities(&view, "OpenApi"), expected, "{spec}");
     }
 }
 
 #[test]
 fn ingress_is_open_unless_it_requires_authentication() {
-    let login = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
+    let auth_annotation = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
     let cases: [(Value, Value, &[Severity]); 4] = [
         (json!({"name": "ui"}), json!({}), &[Error]),
         (json!({"number": 80}), json!({}), &[Error]),
         (json!({"number": 53}), json!({}), &[]),
-        (json!({"name": "ui"}), login, &[]),
+        (json!({"name": "ui"}), auth_annotation, &[]),
     ];
     for (port, annotations, expected) in cases {
         let ports = json!([{"name": "ui", "port": 80, "targetPort": "api"}, {"port": 53}]);
-        let mut view = with_service(json!({ "ports": ports }));
+        let mut view = cluster_with_service(json!({ "ports": ports }));
         let backend = json!({"service": {"name": "outside", "port": port}});
         let rules = json!([{"http": {"paths": [{"pathType": "Prefix", "backend": backend}]}}]);
         let ingress = json!({"metadata": {"annotations": annotations}, "spec": {"rules": rules}});

@@ -103,20 +103,20 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "ProbeKillsServers",
-        |view| probe_fails(view, JUST_NOW),
+        |view| record_probe_failures(view, JUST_NOW),
         // The server hung, and has been healthy since its restart.
-        |view| probe_fails(view, "2026-01-01T11:57:50Z"),
+        |view| record_probe_failures(view, "2026-01-01T11:57:50Z"),
     ),
     (
         "ProbeKillsServers",
-        |view| probe_fails(view, JUST_NOW),
+        |view| record_probe_failures(view, JUST_NOW),
         // One probe has failed during a restart.
         |view| {
-            probe_fails(view, JUST_NOW);
+            record_probe_failures(view, JUST_NOW);
             known(&mut view.servers[1].events)[0].count = Some(1);
         },
     ),
-    ("VolumesOnOneNode", |view| volume_on(view, "node0"), |_| ()),
+    ("VolumesOnOneNode", |view| bind_volume_to(view, "node0"), |_| ()),
     (
         "DataDiverged",
         |view| agent(view, 1).last_log = Some((2, 145)),
@@ -159,7 +159,7 @@ pub const FIXES: &[FixCase] = &[
 ];
 
 /// Logs a failed vote request to `dialed_ip`, in a cluster whose servers all started long ago.
-fn vote_fails(view: &mut ClusterState, dialed_ip: &str) {
+fn log_failed_vote_request(view: &mut ClusterState, dialed_ip: &str) {
     lose_leader(view);
     view.servers
         .iter_mut()
@@ -173,7 +173,7 @@ fn vote_fails(view: &mut ClusterState, dialed_ip: &str) {
 }
 
 /// Records repeated liveness probe failures for server 1, the last one at `time`.
-fn probe_fails(view: &mut ClusterState, time: &str) {
+fn record_probe_failures(view: &mut ClusterState, time: &str) {
     let server = &mut view.servers[1];
     (server.starts, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
     let mut event = warning("Liveness probe failed: connection refused");
@@ -222,10 +222,11 @@ fn server_that_is_not_persisting_reduces_failure_tolerance() {
 #[test]
 fn closed_port_is_reported_only_for_a_current_address() {
     let mut view = deploy_server(3);
-    vote_fails(&mut view, "10.244.0.22");
+    // No server has this address, although it starts with that of server 2.
+    log_failed_vote_request(&mut view, "10.244.0.22");
     assert_eq!(reasons(&view), ["NoLeader"]);
     assert!(findings(&view)[0].1.message.contains("10.244.0.22:8300"));
-    vote_fails(&mut view, "10.244.0.2");
+    log_failed_vote_request(&mut view, "10.244.0.2");
     assert_eq!(reasons(&view), ["ServerPortClosed", "NoLeader"]);
     for (name, selector) in [
         ("all", json!({})),
@@ -252,7 +253,7 @@ fn closed_port_is_reported_only_for_a_current_address() {
 fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
     let mut view = deploy_server(3);
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
-    probe_fails(&mut view, JUST_NOW);
+    record_probe_failures(&mut view, JUST_NOW);
     assert_eq!(reasons(&view), ["LivenessProbe"]);
     let message = "Liveness probe failed: Unexpected response code: 403 (Permission denied)";
     known(&mut view.servers[1].events)[0].message = Some(message.to_owned());
