@@ -122,6 +122,7 @@ pub fn healthy_cluster(
     view
 }
 
+/// Returns the Raft address of server `number`.
 pub fn address(number: usize) -> SocketAddr {
     format!("10.244.0.{number}:8300").parse().unwrap()
 }
@@ -178,6 +179,7 @@ pub fn patch_pod(view: &mut ClusterState, number: usize, change: Value) {
     change_pod(&mut view.servers[number], &change);
 }
 
+/// Applies a merge patch to the Pod, and updates the fields of `server` that are derived from it.
 pub fn change_pod(server: &mut Server, change: &Value) {
     merge(server.pod.as_mut().unwrap(), change);
     collect::pod::read(server, "consul", None, NOW.parse().unwrap());
@@ -237,6 +239,7 @@ pub fn set_args(view: &mut ClusterState, args: &[&str]) {
         (None, Some(args.iter().map(ToString::to_string).collect()));
 }
 
+/// Returns a Kubernetes Event that has only a message.
 pub fn warning(message: &str) -> Event {
     typed(json!({"metadata": {}, "involvedObject": {}, "message": message}))
 }
@@ -275,13 +278,14 @@ pub fn log(view: &mut ClusterState, message: &str) {
     log_at(view, &["2026-01-01T11:58:40Z", JUST_NOW], message);
 }
 
+/// Replaces the log of server 1 with the lines of `message`, repeated at each of `times`.
 pub fn log_at(view: &mut ClusterState, times: &[&str], message: &str) {
-    let at = |time: &&str| {
+    let lines_at = |time: &&str| {
         let time = time.parse().unwrap();
         let lines = message.lines().map(str::to_owned);
         lines.map(move |text| LogLine { time, text })
     };
-    view.servers[1].log = Known::Is(times.iter().flat_map(at).collect());
+    view.servers[1].log = Known::Is(times.iter().flat_map(lines_at).collect());
 }
 
 /// Enables autopilot's dead server cleanup.
@@ -309,8 +313,9 @@ pub fn set_pvc_retention(view: &mut ClusterState, policy: &str) {
         .persistent_volume_claim_retention_policy = Some(typed(json!({ "whenScaled": policy })));
 }
 
-/// Makes server 1 unschedulable, with its volume bound to `node` and that of server 0 to node0.
-pub fn volume_on(view: &mut ClusterState, node: &str) {
+/// Makes server 1 unschedulable, and binds its volume to `node`. The volume of server 0 is bound to
+/// `node0`.
+pub fn bind_volume_to(view: &mut ClusterState, node: &str) {
     for (server, node) in view.servers.iter_mut().zip(["node0", node]) {
         let nodes = Known::Is(Some(format!("kubernetes.io/hostname in ({node})")));
         server.storage = Storage::Claim(Claim {
@@ -328,7 +333,7 @@ pub fn make_all_unreachable(view: &mut ClusterState) {
     }
 }
 
-pub fn all_waiting(view: &mut ClusterState, reason: Reason) {
+pub fn set_all_waiting(view: &mut ClusterState, reason: Reason) {
     for server in &mut view.servers {
         set_waiting(server, JUST_NOW, reason);
     }
@@ -343,7 +348,8 @@ pub fn severities(view: &ClusterState, reason: &str) -> Vec<Severity> {
         .collect()
 }
 
-/// Replaces a server's Pod with one created at `created`, whose container is waiting.
+/// Replaces a server's Pod with one created at `created`, whose container is waiting for `reason`.
+/// `message` is the text of the Pod's only Event.
 pub fn replace_pod(
     view: &mut ClusterState,
     number: usize,
@@ -365,6 +371,6 @@ pub fn replace_pod(
 }
 
 /// Whether any finding's fix contains `words`.
-pub fn advises(view: &ClusterState, words: &str) -> bool {
-    (findings(view).iter()).any(|(_, finding)| finding.fix.contains(words))
+pub fn advises(view: &ClusterState, text: &str) -> bool {
+    (findings(view).iter()).any(|(_, finding)| finding.fix.contains(text))
 }

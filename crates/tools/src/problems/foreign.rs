@@ -44,6 +44,7 @@ pub fn foreign_servers(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(details.join("\n"), fix))
 }
 
+/// Whether a Pod runs in another namespace, and looks for servers only in that namespace.
 fn is_foreign(view: &ClusterState, pod: &Pod) -> bool {
     let namespace = pod.namespace().unwrap_or_default();
     let pod_spec = pod.spec.clone().unwrap_or_default();
@@ -66,6 +67,7 @@ fn stays_in_namespace(objects: &Objects, namespace: &str, service: Option<&str>)
             .all(|source| is_local(source, namespace, service))
 }
 
+/// Whether a discovery source is known to find only servers in `namespace`.
 fn is_local(source: &str, namespace: &str, service: Option<&str>) -> bool {
     // A variable or a cloud auto-join provider can resolve to anything.
     if source.contains('$') || source.contains("provider=") {

@@ -49,6 +49,7 @@ pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
         );
         return Some(view.finding(details, fix.join("\n")));
     }
+    // No two servers have the same configured ID, but the logs may still show a conflict.
     let (name, line) = rejected_server(view, LogPattern::NodeIdConflict)?;
     let fix = remove_flag_fix.unwrap_or_else(|| {
         commented_out(&format!(
@@ -65,9 +66,10 @@ pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
 /// Returns the command that deletes a server's `node-id` file, if the server has never been part of
 /// a cluster. convene persists a configured ID there, so removing the flag is not enough.
 fn remove_id_command(view: &ClusterState, server: &Server) -> Option<String> {
-    let is_saved = server.disk.get()?.node_id == server.settings.node_id;
+    let stores_configured_id = server.disk.get()?.node_id == server.settings.node_id;
     let file = quoted(&format!("{}/node-id", server.settings.data_dir));
-    (is_saved && server.is_empty()).then(|| view.exec(&server.name, &format!("rm {file}")))
+    (stores_configured_id && server.is_empty())
+        .then(|| view.exec(&server.name, &format!("rm {file}")))
 }
 
 pub fn same_node_name(view: &ClusterState) -> Option<Finding> {
@@ -113,7 +115,7 @@ pub(super) mod tests {
         ),
         (
             "NodeIdChanged",
-            |view| all_waiting(view, Reason::NodeIdChanged),
+            |view| set_all_waiting(view, Reason::NodeIdChanged),
             // The server has since started.
             |view| view.servers[0].events = Known::Is(vec![convene_warning(Reason::NodeIdChanged)]),
         ),
@@ -139,7 +141,7 @@ pub(super) mod tests {
     #[test]
     fn changed_node_id_is_a_known_cause() {
         let mut view = deploy_server(3);
-        all_waiting(&mut view, Reason::NodeIdChanged);
+        set_all_waiting(&mut view, Reason::NodeIdChanged);
         assert!(known_cause(&view, &view.servers[0]).is_some());
     }
 

@@ -1,5 +1,6 @@
 //! Helpers for finding ongoing problems in the servers' logs, and for telling how long they have
-//! lasted.
+//! lasted. A log line is *unresolved* if the agent has not completed an anti-entropy sync since
+//! logging it.
 
 use crate::cluster::{ClusterState, Server};
 use convene_consul::log::LogPattern;
@@ -64,17 +65,17 @@ impl ClusterState {
         servers.map(|server| server.name.as_str()).collect()
     }
 
-    /// Returns a server's latest log line of this kind, if it is unresolved and from the last
-    /// minute.
+    /// Returns a server's latest log line that matches `pattern`, if the line is unresolved and
+    /// from the last minute.
     pub(super) fn recent_log_line<'a>(
         &self,
         server: &'a Server,
-        kind: LogPattern,
+        pattern: LogPattern,
     ) -> Option<&'a LogLine> {
         let line = server
             .unresolved_log()
             .iter()
-            .rfind(|line| kind.matches(&line.text))?;
+            .rfind(|line| pattern.matches(&line.text))?;
         self.is_recent(line.time).then_some(line)
     }
 
@@ -104,18 +105,19 @@ impl ClusterState {
         predicate: impl Fn(&str) -> bool,
     ) -> Option<&str> {
         self.repeated_log_line(&predicate).or_else(|| {
-            let since = agents.into_iter().filter_map(not_ready_since).min()?;
+            let unready_since = agents.into_iter().filter_map(not_ready_since).min()?;
             let mut lines = self
                 .servers
                 .iter()
                 .flat_map(|server| server.log.items_or_empty());
-            let line = lines.find(|line| since <= line.time && predicate(&line.text))?;
-            (!self.is_recent(since)).then_some(line.text.as_str())
+            let line = lines.find(|line| unready_since <= line.time && predicate(&line.text))?;
+            (!self.is_recent(unready_since)).then_some(line.text.as_str())
         })
     }
 
-    /// Like [`Self::ongoing_join_error`], for the servers. A Pod without a readiness probe is
-    /// always ready, so while any server reports no leader, every unresolved line counts.
+    /// Like [`Self::ongoing_join_error`], for the servers. While any server reports no leader,
+    /// every unresolved line counts, regardless of readiness: a Pod without a readiness probe
+    /// never becomes unready.
     pub(super) fn server_join_error(&self, predicate: impl Fn(&str) -> bool) -> Option<&str> {
         if self.agents().all(|(server, _)| server.reports_leader()) {
             return self.ongoing_join_error(

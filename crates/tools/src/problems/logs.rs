@@ -41,7 +41,7 @@ fn is_server(view: &ClusterState, address: IpAddr) -> bool {
 }
 
 pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
-    // Report nothing if this more specific check has a finding.
+    // Report nothing if `stale_key_blocks_join`, which is more specific, has a finding.
     if stale_key_blocks_join(view).is_some() {
         return None;
     }
@@ -130,6 +130,7 @@ fn has_no_secret(view: &ClusterState, client: &Pod) -> bool {
     mounts_gossip_secret(&view.objects.pod_spec) && !spec.contains("\"secret")
 }
 
+/// Returns the Pod that has `address` and runs a Consul agent.
 fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
     view.objects.all_pods.items_or_empty().iter().find(|pod| {
         // A sidecar can be an init container.
@@ -145,14 +146,15 @@ fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
     })
 }
 
+/// Returns the command that copies the servers' gossip Secret into `namespace`.
 fn copy_gossip_secret(view: &ClusterState, namespace: &str) -> String {
-    let read = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
+    let get_secret = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
     // The API server would reject a copy that has these three fields.
     let strip_fields = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
     let kubectl = view.plain_kubectl();
     format!(
-        "{read} | {strip_fields} | {kubectl} -n {namespace} apply --server-side --force-conflicts \
-         -f -"
+        "{get_secret} | {strip_fields} | {kubectl} -n {namespace} apply --server-side \
+         --force-conflicts -f -"
     )
 }
 
@@ -164,7 +166,7 @@ pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
     }
     let line = view.repeated_log_line(|line| LogPattern::TokenUnknown.matches(line))?;
     let mut variables = view.objects.container.env.iter().flatten();
-    let file = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
+    let token_file_variable = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
     let fix = if view.objects.secure_pod.is_some() {
         let restart = view.kubectl(&format!("rollout restart {}", view.stateful_set_ref()));
         format!(
@@ -174,7 +176,7 @@ pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
              {restart}",
             view.secure_log_command()
         )
-    } else if let Some(file) = file.and_then(|variable| variable.value.as_ref()) {
+    } else if let Some(file) = token_file_variable.and_then(|variable| variable.value.as_ref()) {
         let create = format!(
             "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; unset \
              CONSUL_HTTP_TOKEN_FILE; consul acl token create -policy-name=consul-server \

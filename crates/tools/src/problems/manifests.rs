@@ -117,7 +117,8 @@ pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
     // per-Pod Services, because the server then remains a voter across restarts.
     let is_ready_too_early = lacks_token(view) && !has_stable_addresses(view);
     // With convene, an early restart is safe regardless of the probe: the next server waits until
-    // the previous one is a voter again.
+    // the previous one is a voter again. A cluster marker shows that the servers use convene, and
+    // if its existence is unknown, assume that they do.
     let is_rollout_safe = checks_voter || view.has_marker != Some(false);
     if has_min_ready_delay || is_rollout_safe && !is_ready_too_early || !has_multiple_servers(view)
     {
@@ -178,7 +179,7 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
         .any(|setting| manifest.contains(setting));
     let fix = view.patch_container(
         "env",
-        &json!([{"name": port_settings[0], "value": port.to_string()}]),
+        &json!([{"name": "CONVENE_PROBE_PORT", "value": port.to_string()}]),
     );
     (targets_convene && !is_port_configured).then(|| view.finding("", fix))
 }
@@ -241,26 +242,28 @@ pub fn even_servers(view: &ClusterState) -> Option<Finding> {
 /// persistent.
 pub fn data_outside_volume(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
-    let data = objects
+    let data_dir = objects
         .data_directory()
-        .filter(|data| data.starts_with('/') && !objects.is_in_memory())?;
-    let (pod, raft) = (objects.pod_spec_of(""), Path::new(&data).join("raft"));
+        .filter(|data_dir| data_dir.starts_with('/') && !objects.is_in_memory())?;
+    let (pod, raft_dir) = (objects.pod_spec_of(""), Path::new(&data_dir).join("raft"));
     let mounts = || objects.container.volume_mounts.iter().flatten();
-    let claim = mounts().find(|mount| objects.claim_templates().any(|name| name == mount.name))?;
+    let pvc_mount =
+        mounts().find(|mount| objects.claim_templates().any(|name| name == mount.name))?;
     let mut volumes = pod.volumes.iter().flatten();
     let is_persistent = mounts()
-        .filter(|mount| raft.starts_with(&mount.mount_path))
+        .filter(|mount| raft_dir.starts_with(&mount.mount_path))
         .max_by_key(|mount| mount.mount_path.len())
         .and_then(|mount| volumes.find(|volume| volume.name == mount.name))
         .is_some_and(|volume| !is_temporary(volume));
-    let (raft, volume, path) = (raft.display(), &claim.name, &claim.mount_path);
+    let (raft_dir, volume, path) = (raft_dir.display(), &pvc_mount.name, &pvc_mount.mount_path);
     let fix = format!(
         "back up the data with consul snapshot save\n\
          set data_dir or -data-dir to {path}, and do not mount another volume below it. With the \
          Helm chart of convene, remove data_dir from extraConfig and extraArgs\n\
          restore the data with consul snapshot restore"
     );
-    let details = format!("the data is in {raft}, but the volume {volume} is mounted at {path}");
+    let details =
+        format!("the data is in {raft_dir}, but the volume {volume} is mounted at {path}");
     (!is_persistent).then(|| view.finding(details, fix))
 }
 
@@ -271,15 +274,20 @@ pub fn data_not_persistent(view: &ClusterState) -> Option<Finding> {
     if view.objects.is_in_memory() {
         return Some(in_memory_finding(view));
     }
-    let data = view.objects.data_directory();
-    let data = data.as_deref().unwrap_or("the data directory of Consul");
+    let data_dir = view.objects.data_directory();
+    let data_dir = data_dir
+        .as_deref()
+        .unwrap_or("the data directory of Consul");
     let fix = format!(
         "back up the data with consul snapshot save\n\
-         mount a persistent volume at {data}. If you have none, recreate the StatefulSet with \
+         mount a persistent volume at {data_dir}. If you have none, recreate the StatefulSet with \
          volumeClaimTemplates, as in deploy/server/statefulset.yaml\n\
          restore the data with consul snapshot restore"
     );
-    Some(view.finding(format!("no persistent volume is mounted at {data}"), fix))
+    Some(view.finding(
+        format!("no persistent volume is mounted at {data_dir}"),
+        fix,
+    ))
 }
 
 fn in_memory_finding(view: &ClusterState) -> Finding {
@@ -376,6 +384,7 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
         .filter(|status| status.expected_pods > 0)?;
     let (servers, must_stay) = (status.expected_pods, status.desired_healthy);
     let evictable = servers - must_stay;
+    // The budget must allow an eviction. It may allow several only if a majority remains.
     if evictable == 1
         || evictable > 1
             && is_majority(

@@ -181,8 +181,8 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
             .to_owned();
     }
     // deploy/components/one-node lets servers share nodes, but the live StatefulSet still has a
-    // required anti-affinity. It comes from an earlier patch, so `kubectl apply` does not remove
-    // it.
+    // required anti-affinity. That rule comes from an earlier patch, so `kubectl apply` leaves it
+    // in place, and the fix removes it with another patch.
     let affinity =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     // The anti-affinity of running Pods also repels new Pods, so replace the running ones first.
@@ -233,14 +233,15 @@ fn missing_class(view: &ClusterState) -> Option<(String, String)> {
         .flatten();
     let mut requested_classes =
         claims.map(|claim| claim.spec.as_ref()?.storage_class_name.as_deref());
-    let missing_name = requested_classes.find(|class_name| match class_name {
+    // `None` stands for a PVC that requests the default class.
+    let missing_class_name = requested_classes.find(|class_name| match class_name {
         // An empty name requests a statically provisioned volume.
         Some(name) => !name.is_empty() && classes.iter().all(|class| class.name_any() != *name),
         None => !has_default,
     })?;
     let names: Vec<_> = classes.iter().map(ResourceExt::name_any).collect();
     let class_list = format!("Existing StorageClasses: {}", names.join(", "));
-    if let Some(name) = missing_name {
+    if let Some(name) = missing_class_name {
         return Some((
             format!("StorageClass {name} does not exist. {class_list}"),
             "create this StorageClass, because the class of a PersistentVolumeClaim cannot be \
@@ -272,13 +273,13 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
             return Some(format!("the Pod cannot be created: {cause}"));
         }
         // While other servers are starting, the StatefulSet may not have reached this Pod yet.
-        let is_missing = view.settling_servers().is_empty();
-        return is_missing.then(|| "the Pod does not exist".to_owned());
+        let should_exist = view.settling_servers().is_empty();
+        return should_exist.then(|| "the Pod does not exist".to_owned());
     }
     // Don't report a new Pod that is still waiting for its volume, or for a Secret that another Pod
     // creates.
-    let is_new = view.has_changed_recently(server);
-    if matches!(server.state, PodState::Unscheduled(_)) && !is_new {
+    let has_changed_recently = view.has_changed_recently(server);
+    if matches!(server.state, PodState::Unscheduled(_)) && !has_changed_recently {
         return Some(server.state.text().to_owned());
     }
     let status = server.pod.as_ref()?.status.as_ref()?;
@@ -287,16 +288,16 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
         .iter()
         .chain(&status.container_statuses)
         .flatten();
-    containers.find_map(|container| why_waiting(view, container, server, is_new))
+    containers.find_map(|container| why_waiting(view, container, server, has_changed_recently))
 }
 
-/// Explains why a container is not running. If `is_new`, the Pod has changed so recently that a
-/// missing Secret or ConfigMap is not reported yet.
+/// Explains why a container is not running. If the Pod `has_changed_recently`, a missing Secret or
+/// ConfigMap is not reported yet.
 fn why_waiting(
     view: &ClusterState,
     container: &ContainerStatus,
     server: &Server,
-    is_new: bool,
+    has_changed_recently: bool,
 ) -> Option<String> {
     let state = container.state.as_ref()?;
     // Between restarts, a crashing container can also be reported as terminated.
@@ -316,7 +317,7 @@ fn why_waiting(
         // Other "not found" errors, such as for a disk that is not attached yet, may be transient.
         let is_missing = missing_object(event).is_some()
             || message.contains("\" not found") && !view.is_slow(server);
-        return (is_missing && !is_new).then(|| message.to_owned());
+        return (is_missing && !has_changed_recently).then(|| message.to_owned());
     }
     // Quote the previous exit only for a crash loop. It does not explain other failures, such as an
     // image that cannot be pulled.
@@ -355,8 +356,8 @@ pub fn not_deleted(view: &ClusterState) -> Option<Finding> {
             .now
             .duration_since(server.pod.as_ref()?.metadata.deletion_timestamp.as_ref()?.0);
         let node = server.node.as_deref()?;
-        // With this taint, Kubernetes detaches the node's volumes immediately. After `kubectl
-        // delete --force`, that takes six minutes.
+        // Suggest this taint, because Kubernetes then detaches the node's volumes immediately.
+        // After `kubectl delete --force`, detaching takes six minutes.
         let taint = format!(
             "{} taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
             view.plain_kubectl()
@@ -484,7 +485,7 @@ pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
 pub fn same_node(view: &ClusterState) -> Option<Finding> {
     let (node, servers) = zones::single_point_of_failure(view, |server| server.node.as_ref())?;
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOST) {
-        move_server(view, &servers)
+        move_server_command(view, &servers)
     } else {
         view.patch_pods(&json!({"spec": {"affinity": prefer_other_hosts(view)}}))
     };
@@ -518,7 +519,7 @@ fn prefer_other_hosts(view: &ClusterState) -> Value {
 
 /// Returns the command that reschedules one follower among `servers`. The manifest already spreads
 /// the servers, but that does not move running Pods.
-fn move_server(view: &ClusterState, servers: &[&str]) -> String {
+fn move_server_command(view: &ClusterState, servers: &[&str]) -> String {
     let follower = servers.iter().rfind(|name| {
         view.server(name)
             .is_some_and(|server| view.role(server) != RaftRole::Leader)

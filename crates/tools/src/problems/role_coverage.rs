@@ -11,7 +11,7 @@ pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
     let roles = view.objects.roles.items_or_empty();
     let (marker, first_server) = (marker_name(&view.name), view.servers.first()?);
     // convene's Role is the one that names both the cluster marker and the first Pod. A Role that
-    // names no Pod covers all of them, so there is nothing to report for it.
+    // names no Pod covers all Pods, so there is nothing to report for it.
     let role = roles.iter().find(|role| {
         lists_resource(role, "configmaps", &marker)
             && lists_resource(role, "pods", &first_server.name)
@@ -88,6 +88,7 @@ pub(super) mod tests {
         ),
     ];
 
+    /// Returns a Role that names the StatefulSet's cluster marker and its Pods with these ordinals.
     fn role(stateful_set: &str, ordinals: Range<u32>) -> Value {
         let pods: Vec<_> = ordinals
             .map(|ordinal| format!("{stateful_set}-{ordinal}"))

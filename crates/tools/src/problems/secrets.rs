@@ -16,8 +16,8 @@ pub(super) const GOSSIP_SECRET: &str = "consul-gossip";
 const WARNING_REPEAT_WINDOW: SignedDuration = SignedDuration::from_secs(150);
 
 /// Reports the latest `SecretUnusable` line in the log of `consul-secure`, if the line is recent or
-/// that Pod is not ready. `consul-secure` exits with this reason, instead of repeating the warning,
-/// if the problem keeps the servers from starting.
+/// that Pod is not ready. In an unready Pod, an old line still counts: if the problem keeps the
+/// servers from starting, `consul-secure` exits instead of repeating the warning.
 pub fn secure_reports_unusable_secret(view: &ClusterState) -> Option<Finding> {
     let (pod, reason) = (
         view.objects.secure_pod.as_ref()?,
@@ -62,17 +62,17 @@ pub fn gossip_not_encrypted(view: &ClusterState) -> Option<Finding> {
 
 /// Finds a configured key that the servers ignore, because their volumes hold a different one.
 pub fn key_not_used(view: &ClusterState) -> Option<Finding> {
-    stale_key_finding(view).filter(|_| !is_locked_out(view))
+    stale_key_finding(view).filter(|_| !is_any_server_locked_out(view))
 }
 
 /// Finds a server that cannot join because its new volume uses the configured gossip key, while
 /// other servers still use a different key from their volumes.
 pub fn stale_key_blocks_join(view: &ClusterState) -> Option<Finding> {
-    stale_key_finding(view).filter(|_| is_locked_out(view))
+    stale_key_finding(view).filter(|_| is_any_server_locked_out(view))
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.
-fn is_locked_out(view: &ClusterState) -> bool {
+fn is_any_server_locked_out(view: &ClusterState) -> bool {
     let disks = || view.servers.iter().filter_map(|server| server.disk.get());
     (view.servers.iter())
         .filter(|server| !server.reports_leader())

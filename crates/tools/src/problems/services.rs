@@ -32,8 +32,8 @@ enum DiscoveryService {
     /// The manifest names this Service.
     Named(String),
     /// The discovery source comes from a default, an environment variable or a config file, and is
-    /// probably the StatefulSet's own Service.
-    Likely,
+    /// probably the Service in the StatefulSet's `serviceName`.
+    ProbablyGoverning,
     /// The servers use the Kubernetes API, a cloud provider, or names that belong to no Service.
     NoService,
 }
@@ -42,6 +42,7 @@ fn discovery_service(view: &ClusterState) -> DiscoveryService {
     let sources = setup::sources(&view.objects);
     let governing_service = view.objects.stateful_set.service_name.as_deref();
 
+    // Skip cloud auto-join strings (`provider=…`) and Pod selectors, which contain no hostnames.
     let hostnames = sources
         .iter()
         .filter(|source| !source.contains('=') && !matches!(source.parse(), Ok(Source::Pods(_))))
@@ -68,7 +69,7 @@ fn discovery_service(view: &ClusterState) -> DiscoveryService {
             .iter()
             .any(|source| source == "statefulset" || source.contains('$'))
     {
-        DiscoveryService::Likely
+        DiscoveryService::ProbablyGoverning
     } else {
         DiscoveryService::NoService
     }
@@ -94,7 +95,7 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
     let name = match &discovery {
         _ if !has_multiple_servers(view) => return None,
         DiscoveryService::Named(name) => name,
-        DiscoveryService::Likely => governing_service?,
+        DiscoveryService::ProbablyGoverning => governing_service?,
         DiscoveryService::NoService => return None,
     };
     let service = if governing_service == Some(name) {
@@ -185,18 +186,20 @@ pub fn moved_port(view: &ClusterState) -> Option<Finding> {
             let targets: Vec<_> = ports
                 .filter_map(|port| Some((target_port(view, port)?, &port.protocol)))
                 .collect();
-            let (default_port, port) = targets.iter().find_map(|(default_port, protocol)| {
-                let port = overridden_ports.get(default_port)?;
-                let is_still_listened_on =
-                    overridden_ports.values().any(|other| other == default_port);
-                (!is_still_listened_on && !targets.contains(&(*port, protocol)))
-                    .then_some((default_port, port))
-            })?;
+            let (default_port, actual_port) =
+                targets.iter().find_map(|(default_port, protocol)| {
+                    let actual_port = overridden_ports.get(default_port)?;
+                    let is_still_listened_on =
+                        overridden_ports.values().any(|other| other == default_port);
+                    (!is_still_listened_on && !targets.contains(&(*actual_port, protocol)))
+                        .then_some((default_port, actual_port))
+                })?;
             let fix = format!(
-                "# set targetPort to {port}, here and in your manifest\n{}",
+                "# set targetPort to {actual_port}, here and in your manifest\n{}",
                 view.kubectl(&format!("edit service {name}"))
             );
-            let details = format!("the servers listen on port {port} instead of {default_port}");
+            let details =
+                format!("the servers listen on port {actual_port} instead of {default_port}");
             Some(Finding::new(format!("service/{name}"), details, fix))
         })
 }
@@ -210,7 +213,7 @@ pub fn server_address(view: &ClusterState) -> Option<Finding> {
         return None;
     }
     let fix = match LaunchMode::of(&view.objects) {
-        LaunchMode::Plain => add_convene(view),
+        LaunchMode::Plain => add_convene_advice(view),
         _ if view.is_hashicorps_chart() => {
             "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
         }
@@ -255,7 +258,7 @@ pub fn service_not_advertised(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the advice for servers that do not use convene yet.
-fn add_convene(view: &ClusterState) -> String {
+fn add_convene_advice(view: &ClusterState) -> String {
     // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
     // convene.
     let is_old_chart = joined_command(&view.objects.container).contains("exec /bin/consul agent");
@@ -353,8 +356,8 @@ pub(super) mod tests {
         ),
         (
             "PreStopLeave",
-            |view| pre_stop(view, "consul leave"),
-            |view| pre_stop(view, "sleep 5"),
+            |view| set_pre_stop_hook(view, "consul leave"),
+            |view| set_pre_stop_hook(view, "sleep 5"),
         ),
         (
             "ServerAddress",
@@ -369,7 +372,7 @@ pub(super) mod tests {
         patch_service(&mut view.servers[1].service, json!({ "spec": spec }));
     }
 
-    fn pre_stop(view: &mut ClusterState, command: &str) {
+    fn set_pre_stop_hook(view: &mut ClusterState, command: &str) {
         merge(
             &mut view.objects.container,
             &json!({"lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", command]}}}}),

@@ -252,8 +252,8 @@ checks! {
         "A low CPU limit can throttle the leader until it loses leadership.";
 }
 
-/// Generic findings that any mistake in a new StatefulSet causes. Until a cluster has formed, they
-/// are listed last.
+/// Generic problems that result from any mistake in a new StatefulSet. Until a cluster has formed,
+/// they are listed last.
 const SYMPTOMS: [Problem; 3] = [
     Problem::NoLeader,
     Problem::NotBootstrapped,

@@ -110,9 +110,10 @@ fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
         );
     }
     let mut covered_checks: BTreeSet<_> = CASES.concat().iter().map(|case| case.0).collect();
-    // This check always accompanies an outage, so it has its own test.
+    // `ServerPortClosed` always comes with an outage finding, so it cannot be a `CheckCase`, which
+    // allows only one finding. It has its own test.
     covered_checks.insert("ServerPortClosed");
-    covered_checks.extend(wiring::tests::REPORTED);
+    covered_checks.extend(wiring::tests::DIAGNOSED_IN_POD);
     assert_eq!(
         covered_checks,
         CHECKS.iter().map(|check| check.reason).collect()
@@ -121,6 +122,7 @@ fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
 
 #[test]
 fn secondary_symptoms_are_not_reported() {
+    // The certificate error is only a consequence of the wrong datacenter.
     let mut view = deploy_server(3);
     log(
         &mut view,
@@ -156,7 +158,7 @@ fn secondary_symptoms_are_not_reported() {
 fn new_failure_is_reported_immediately() {
     let mut view = deploy_server(3);
     assert_eq!(examine(&view).not_checked, [""; 0]);
-    all_waiting(&mut view, Reason::PeerUnknown);
+    set_all_waiting(&mut view, Reason::PeerUnknown);
     assert_eq!(reasons(&view), ["NoLeader"]);
     assert!(
         examine(&view).not_checked[0].contains("consul-server-0, consul-server-1, consul-server-2")
@@ -241,7 +243,7 @@ fn the_output_in_the_runbook_is_up_to_date() {
 
 #[test]
 fn check_with_missing_inputs_is_unknown() {
-    let verdict = |view: &ClusterState, reason: &str| {
+    let run_check = |view: &ClusterState, reason: &str| {
         CHECKS
             .iter()
             .find(|check| check.reason == reason)
@@ -264,10 +266,10 @@ fn check_with_missing_inputs_is_unknown() {
     ];
     for (reason, hide_input) in cases {
         let mut view = deploy_server(3);
-        assert!(matches!(verdict(&view, reason), CheckOutcome::No));
+        assert!(matches!(run_check(&view, reason), CheckOutcome::No));
         hide_input(&mut view);
         assert!(
-            matches!(verdict(&view, reason), CheckOutcome::Unknown(_)),
+            matches!(run_check(&view, reason), CheckOutcome::Unknown(_)),
             "{reason}"
         );
         assert_eq!(examine(&view).not_checked.len(), 1, "{reason}");
@@ -297,9 +299,9 @@ fn wiping_a_server_deletes_only_its_data_pvc() {
     let deleted_pvc = |command: &str, data_mount_path: &str| {
         let mut view = deploy_server(3);
         set_args(&mut view, &[command]);
-        let set = &mut view.objects.stateful_set;
+        let stateful_set = &mut view.objects.stateful_set;
         // Add a PVC for the `config` volume, which is the container's first mount.
-        let claims = set.volume_claim_templates.as_mut().unwrap();
+        let claims = stateful_set.volume_claim_templates.as_mut().unwrap();
         claims.push(typed(json!({"metadata": {"name": "config"}})));
         let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
         let mount = mounts.iter_mut().find(|mount| mount.name == "data");

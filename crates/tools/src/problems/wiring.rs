@@ -19,7 +19,7 @@ const MAX_LOG_AGE: SignedDuration = SignedDuration::from_secs(30);
 const STARTUP_GRACE: SignedDuration = SignedDuration::from_secs(15);
 
 /// The checks that explain why the servers have no leader.
-const CAUSES: [fn(&ClusterState) -> Option<Finding>; 11] = [
+const WIRING_CHECKS: [fn(&ClusterState) -> Option<Finding>; 11] = [
     not_a_server,
     config_not_loaded,
     init_mismatch,
@@ -47,20 +47,21 @@ pub fn init_mismatch(view: &ClusterState) -> Option<Finding> {
         .or_else(|| found_in_manifest(view, Reason::InitMismatch))
 }
 
-/// Reports an unavailable Kubernetes API while a server is waiting for it.
+/// Reports an unavailable Kubernetes API while some server has no leader, and so may be waiting for
+/// the API.
 pub fn api_unavailable(view: &ClusterState) -> Option<Finding> {
-    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| !all_have_leader(view))
+    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| !all_report_leader(view))
 }
 
 /// Reports an unavailable Kubernetes API in a cluster that works without it.
 pub fn api_unavailable_while_healthy(view: &ClusterState) -> Option<Finding> {
-    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| all_have_leader(view))
+    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| all_report_leader(view))
 }
 
 /// Reports `OrderedReady` while it keeps Kubernetes from creating the remaining Pods.
 pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
     let (first_server, others) = view.servers.split_first()?;
-    let is_deadlocked = !has_leader(view)
+    let is_deadlocked = !any_reports_leader(view)
         && !first_server.is_ready
         && is_past_startup_grace(view, first_server.created)
         && others.iter().any(|server| server.pod.is_none());
@@ -73,7 +74,7 @@ pub fn ordered_start_risk(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn discovery_failed(view: &ClusterState) -> Option<Finding> {
-    reported_by_servers(view, Reason::DiscoveryFailed).filter(|_| !all_have_leader(view))
+    reported_by_servers(view, Reason::DiscoveryFailed).filter(|_| !all_report_leader(view))
 }
 
 pub fn no_server_found(view: &ClusterState) -> Option<Finding> {
@@ -94,7 +95,7 @@ pub fn too_few_servers(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn expect_unknown(view: &ClusterState) -> Option<Finding> {
-    reported_with_all_pods_up(view, Reason::ExpectUnknown).filter(|_| !has_leader(view))
+    reported_with_all_pods_up(view, Reason::ExpectUnknown).filter(|_| !any_reports_leader(view))
 }
 
 /// Whether the cluster has not formed yet, so that `convene rescue` has nothing to repair. No agent
@@ -107,10 +108,11 @@ pub fn has_not_formed(view: &ClusterState) -> bool {
     // previous revision may have worked.
     let is_rolling_out = view.rollout.current != view.rollout.newest;
     view.all().all(never_had_data)
-        || !is_rolling_out && CAUSES.iter().any(|cause| cause(view).is_some())
+        || !is_rolling_out && WIRING_CHECKS.iter().any(|cause| cause(view).is_some())
 }
 
-/// Whether the volume is empty, or was created for a Pod that has never been ready.
+/// Whether a server's volume is empty, or was created blank for a Pod that has never been ready.
+/// For a server without a Pod, whether its PVC is gone.
 fn never_had_data(server: &Server) -> bool {
     if server.is_empty() {
         return true;
@@ -124,11 +126,11 @@ fn never_had_data(server: &Server) -> bool {
     was_never_ready && claim.is_some_and(|claim| !claim.has_source && is_at_creation(claim.created))
 }
 
-fn has_leader(view: &ClusterState) -> bool {
+fn any_reports_leader(view: &ClusterState) -> bool {
     view.servers.iter().any(Server::reports_leader)
 }
 
-fn all_have_leader(view: &ClusterState) -> bool {
+fn all_report_leader(view: &ClusterState) -> bool {
     view.servers.iter().all(Server::reports_leader)
 }
 
@@ -195,14 +197,14 @@ fn reported_with_all_pods_up(view: &ClusterState, reason: Reason) -> Option<Find
 fn found_in_manifest(view: &ClusterState, reason: Reason) -> Option<Finding> {
     let failure = check_pod(&view.objects.pod_spec).filter(|failure| failure.reason == reason)?;
     let servers = Vec::from_iter(&view.servers);
-    (!has_leader(view) && !servers.is_empty())
+    (!any_reports_leader(view) && !servers.is_empty())
         .then(|| view.finding(failure.message, fix(view, &servers)))
 }
 
 /// Returns the fix for a wiring mistake that affects `servers`.
 fn fix(view: &ClusterState, servers: &[&Server]) -> String {
     const APPLY: &str = "# correct the manifest as described above, and apply it";
-    if has_leader(view) {
+    if any_reports_leader(view) {
         return APPLY.to_owned();
     }
     format!(

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 
 /// The topology key for spreading Pods across nodes.
 pub const HOST: &str = "kubernetes.io/hostname";
-/// With fewer zones, one of them always holds at least half of the servers.
+/// The number of zones needed to survive a zone failure. With fewer zones, one of them always holds
+/// at least half of the servers.
 const ENOUGH_ZONES: usize = 3;
 
 /// Whether the Pods have a topology spread constraint or a preferred anti-affinity for this
@@ -46,7 +47,8 @@ pub fn spreads(pod: &PodSpec, topology_key: &str) -> bool {
         || required.is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == topology_key))
 }
 
-/// Returns a node or zone whose failure would lose quorum, and the servers in it.
+/// Returns a node or zone whose failure would lose quorum, and the servers in it. `place_of`
+/// returns a server's node or zone.
 pub fn single_point_of_failure(
     view: &ClusterState,
     place_of: fn(&Server) -> Option<&String>,

@@ -12,9 +12,9 @@ use std::net::IpAddr;
 pub enum Consent {
     /// Allows losing writes that only some of the servers have stored.
     LoseWrites,
-    /// Allows discarding one side of a split cluster if it is smaller. It must have fewer objects
-    /// of at least one kind (such as KV entries, services or tokens) than the side that is kept,
-    /// and must not exceed that side in any other kind.
+    /// Allows discarding the smaller side of a split cluster. The discarded side must have fewer
+    /// objects of at least one kind (such as KV entries, services or tokens) than the side that is
+    /// kept, and no more of any other kind.
     LoseSmallerCluster,
     /// Allows creating a new management token by resetting the ACL bootstrap.
     ResetAcl,
@@ -107,6 +107,7 @@ pub enum Action {
 /// that they do not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Milestone {
+    /// Merging a split cluster.
     Adopt,
     /// Creating or binding a Pod, or scaling the StatefulSet.
     Start,
@@ -343,7 +344,7 @@ impl Loss {
                                      copy that the rescue saves first will still contain them: \
                                      docs/runbook.md#intentions-are-missing-after-a-recovery"
                 .to_owned(),
-            Self::MinorityEntries(writes) => format!("{writes}. The data is saved first"),
+            Self::MinorityEntries(description) => format!("{description}. The data is saved first"),
             Self::Unverified(why) => format!(
                 "nothing, unless a disk was restored from an older copy, in which case newer \
                  writes can be lost. That cannot be ruled out: {why}"

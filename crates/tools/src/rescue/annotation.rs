@@ -54,6 +54,7 @@ async fn try_write(
     (record.by, record.at) = (current_operator(), view.now);
     record.done.extend(milestone.map(Milestone::stored_name));
     let version = &view.objects.metadata.resource_version;
+    // Annotation values are strings, so the record is stored as JSON text.
     patch(
         kube,
         &view,
@@ -64,8 +65,8 @@ async fn try_write(
     Ok(None)
 }
 
-/// Restores the annotation to its `earlier` value, or removes it. Does nothing if it belongs to
-/// another operator.
+/// Restores the annotation to its `earlier` value, or removes it if `earlier` is `None`. Does
+/// nothing if the current annotation belongs to another operator.
 pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> Result<(), Error> {
     let Some(view) = kube.get(name).await?.map(view_of) else {
         return Ok(());

@@ -36,8 +36,9 @@ const SAVE_DEADLINE_SECS: u32 = 3600;
 /// `kubectl exec` can drop output that is still in flight when the command exits
 /// (kubernetes/kubernetes#124571), so `cat` keeps the command running until stdin is closed.
 const TAR: &str = "{ tar c -h raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; } && cat";
-/// Writes `$0` to `raft/peers.new`. Also creates `peers.info`, because without that file Consul
-/// deletes `peers.json` unread. The `rm` keeps both writes from following a symlink.
+/// Writes the script's argument (`$0`), which is the content of `peers.json`, to `raft/peers.new`.
+/// Also creates `peers.info`, because without that file Consul deletes `peers.json` unread. The
+/// `rm` keeps both writes from following a symlink.
 const STAGE_PEERS: &str =
     r#"rm -f raft/peers.info raft/peers.new && touch raft/peers.info && echo "$0" >raft/peers.new"#;
 /// A script that writes a snapshot of the whole log to `raft.snapshot`, tagged with
@@ -65,6 +66,7 @@ pub enum StepCommand {
     /// Writes a file for the next command.
     Write {
         file: PathBuf,
+        /// Describes the file in the plan. A phrase that starts with a verb, such as `contains …`.
         description: String,
         content: Value,
     },
@@ -133,8 +135,8 @@ impl CommandBuilder<'_> {
     pub fn of(&self, action: &Action) -> Option<Vec<StepCommand>> {
         let view = self.view;
         let stateful_set = &format!("statefulset/{}", view.name);
-        let suffix = format!("before-rescue-{}", view.now.as_second());
-        let aside_name = format!("raft.{suffix}");
+        let aside_suffix = format!("before-rescue-{}", view.now.as_second());
+        let old_raft_dir = format!("raft.{aside_suffix}");
         let leader = view.leader().map(|leader| leader.name.as_str());
         Some(match action {
             Action::Save(servers) => vec![StepCommand::Save(
@@ -143,10 +145,11 @@ impl CommandBuilder<'_> {
             Action::SaveStopped(server) => self.save_stopped(server)?,
             Action::Restart(servers) => servers
                 .iter()
-                .map(|server| run(self.script(server, &[&quit_agent()])))
+                .map(|server| run_kubectl(self.script(server, &[&quit_agent()])))
                 .collect(),
             Action::MoveKeyringAside(server) => {
-                let rename = format!(r#"for f in serf/*.keyring; do mv "$f" "$f.{suffix}"; done"#);
+                let rename =
+                    format!(r#"for f in serf/*.keyring; do mv "$f" "$f.{aside_suffix}"; done"#);
                 self.change_disk_and_restart(server, &rename)?
             }
             Action::CheckRecovery { server, lost } => {
@@ -156,7 +159,7 @@ impl CommandBuilder<'_> {
                 servers,
                 to_suspend,
                 source,
-            } => self.adopt(servers, to_suspend, source, &aside_name),
+            } => self.adopt(servers, to_suspend, source, &old_raft_dir),
             Action::RemoveFile { server, file } => {
                 self.change_disk_and_restart(server, &format!("rm -f {file}"))?
             }
@@ -202,12 +205,12 @@ impl CommandBuilder<'_> {
                         stateful_set,
                         &format!("--to-revision={revision}"),
                     ]),
-                    run(self.delete(&delete)),
+                    run_kubectl(self.delete(&delete)),
                 ])
             }
             Action::MoveDataAside(server) => self.change_disk_and_restart(
                 server,
-                &format!("{{ [ ! -e raft ] || mv raft {aside_name}; }}"),
+                &format!("{{ [ ! -e raft ] || mv raft {old_raft_dir}; }}"),
             )?,
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::SnapshotLog(server) => self.snapshot_log(view.server(server)?)?,
@@ -222,7 +225,9 @@ impl CommandBuilder<'_> {
                 uses_snapshot,
             } => vec![self.force_leader(view.server(server)?, lost, *uses_snapshot)?],
             Action::RemoveMarker => {
-                vec![run(self.delete(&["configmap", &marker_name(&view.name)]))]
+                vec![run_kubectl(
+                    self.delete(&["configmap", &marker_name(&view.name)]),
+                )]
             }
             Action::FixBootstrapExpect => {
                 // Pause rollouts first: a rolling update would replace the leader even if the other
@@ -240,13 +245,13 @@ impl CommandBuilder<'_> {
                 };
                 self.with_gitops_pause([vec![pause], fix_template].concat())
             }
-            Action::RecreatePod(server) => vec![run(self.delete(&["pod", server]))],
+            Action::RecreatePod(server) => vec![run_kubectl(self.delete(&["pod", server]))],
             Action::ResumeRollouts => vec![self.set_update_strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
                 let remove_snapshots = format!(
                     r#"for f in raft/snapshots/*/{RECOVERY_SNAPSHOT_FLAG_FILE}; do [ ! -e "$f" ] || rm -r "${{f%/*}}"; done"#
                 );
-                vec![run(self.script(
+                vec![run_kubectl(self.script(
                     server,
                     &[&remove_snapshots, "rm -f raft/peers.json"],
                 ))]
@@ -274,7 +279,7 @@ impl CommandBuilder<'_> {
     }
 
     fn kubectl(&self, words: &[&str]) -> StepCommand {
-        run(self.view.kubectl.arguments(words))
+        run_kubectl(self.view.kubectl.arguments(words))
     }
 
     /// Returns the arguments for a non-interactive `kubectl delete`. A kuberc file can enable a
@@ -305,7 +310,8 @@ impl CommandBuilder<'_> {
         format!("cd {}{AND}{}", quoted(&data_dir), commands.join(AND))
     }
 
-    /// Writes `content` to a file, and runs `kubectl` with `words` followed by its path.
+    /// Returns the commands that write `content` to `<name>.json`, and run `kubectl` with `words`
+    /// followed by that file's path.
     fn kubectl_with_file(
         &self,
         words: &[&str],
@@ -392,7 +398,7 @@ impl CommandBuilder<'_> {
         servers: &[String],
         to_suspend: &[String],
         source: &String,
-        aside_name: &str,
+        old_raft_dir: &str,
     ) -> Vec<StepCommand> {
         let unpack = "tar x -C raft.new raft";
         let container = &self.view.objects.container.name;
@@ -408,27 +414,27 @@ impl CommandBuilder<'_> {
         });
         let suspend = to_suspend
             .iter()
-            .map(|server| run(self.script(server, &[&format!("kill -STOP {AGENT_PID}")])));
+            .map(|server| run_kubectl(self.script(server, &[&format!("kill -STOP {AGENT_PID}")])));
         let replace = servers.iter().map(|server| {
-            let swap = format!("mv raft {aside_name} && mv raft.new/raft . && rmdir raft.new");
+            let swap = format!("mv raft {old_raft_dir} && mv raft.new/raft . && rmdir raft.new");
             // A suspended process only reacts to SIGKILL.
             let kill = if to_suspend.contains(server) {
                 format!("kill -KILL {AGENT_PID}")
             } else {
                 quit_agent()
             };
-            run(self.script(server, &[&swap, &kill]))
+            run_kubectl(self.script(server, &[&swap, &kill]))
         });
         copy.chain(suspend).chain(replace).collect()
     }
 
-    /// Returns the `convene recover` command, with the lost voters in `--stopped`. `convene
-    /// recover` cannot always match a voter to a server name as `convene rescue` can, so such
-    /// voters are also listed by their Raft address, which every version of the command accepts.
+    /// Returns the `convene recover` command, with the lost voters in `--stopped`. A voter that
+    /// `convene recover` could not match to a server name is also listed by its Raft address,
+    /// which every version of that command accepts.
     fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> StepCommand {
         let (view, container) = (self.view, &self.view.objects.container);
-        let addresses = view.voters_of(server).into_iter().filter_map(|voter| {
-            let needs_no_address = view.server_of(&voter).is_some_and(|server| {
+        let unmatched_addresses = view.voters_of(server).into_iter().filter_map(|voter| {
+            let is_matched_by_name = view.server_of(&voter).is_some_and(|server| {
                 if lost.contains(&server.name) {
                     server.addresses.contains(&voter.address)
                 } else {
@@ -436,9 +442,9 @@ impl CommandBuilder<'_> {
                 }
             });
             Some(voter.address.to_string())
-                .filter(|address| !needs_no_address && !lost.contains(address))
+                .filter(|address| !is_matched_by_name && !lost.contains(address))
         });
-        let names: Vec<_> = lost.iter().cloned().chain(addresses).collect();
+        let names: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
         let stopped_flag = format!("--stopped={}", names.join(","));
         let exec = ["exec", &server.name, "-c", &container.name, "--"];
         self.kubectl(
@@ -463,7 +469,7 @@ impl CommandBuilder<'_> {
         // Check that the snapshot exists, because an OOM kill can terminate the container while
         // `kubectl` appears to succeed.
         let check = self.script(&server.name, &["ls raft.snapshot"]);
-        Some(vec![run(take_snapshot), run(check)])
+        Some(vec![run_kubectl(take_snapshot), run_kubectl(check)])
     }
 
     fn force_leader(
@@ -484,7 +490,7 @@ impl CommandBuilder<'_> {
         script.extend(["mv raft/peers.new raft/peers.json", &quit]);
         let mut arguments = self.script(&server.name, &script);
         arguments.push(single_peer_json(server)?);
-        Some(run(arguments))
+        Some(run_kubectl(arguments))
     }
 
     /// Runs a command in a server's data directory and restarts the server. If its container is not
@@ -498,7 +504,7 @@ impl CommandBuilder<'_> {
             } else {
                 &[command, &quit_agent()]
             };
-            return Some(vec![run(self.script(name, script))]);
+            return Some(vec![run_kubectl(self.script(name, script))]);
         }
         let pod = server.pod.as_ref()?;
         let helper = format!("rescue-{}-{}", server.ordinal, self.view.now.as_second());
@@ -523,7 +529,7 @@ impl CommandBuilder<'_> {
                 "--for=jsonpath={.status.phase}=Succeeded",
                 "--timeout=60s",
             ]),
-            run(self.delete(&["pod", name, "--grace-period=1"])),
+            run_kubectl(self.delete(&["pod", name, "--grace-period=1"])),
         ]);
         Some(commands)
     }
@@ -572,15 +578,15 @@ impl CommandBuilder<'_> {
         ])
     }
 
-    /// Returns a Pod that mounts the data volume of `spec` and runs `script` for at most `seconds`.
-    /// It has no labels, so that no Service or StatefulSet selects it.
+    /// Returns a Pod that mounts the data volume of `spec` and runs `script` for at most
+    /// `deadline_secs`. The Pod has no labels, so that no Service or StatefulSet selects it.
     fn helper_pod(
         &self,
         name: &str,
         owner: &Value,
         spec: &PodSpec,
         script: &str,
-        seconds: u32,
+        deadline_secs: u32,
     ) -> Option<Value> {
         let container = &self.view.objects.container;
         let (mount, volume) = self.view.objects.data_volume(spec)?;
@@ -607,7 +613,7 @@ impl CommandBuilder<'_> {
                 // The ServiceAccount may provide additional image pull secrets.
                 "imagePullSecrets": spec.image_pull_secrets,
                 "serviceAccountName": spec.service_account_name,
-                "restartPolicy": "Never", "activeDeadlineSeconds": seconds,
+                "restartPolicy": "Never", "activeDeadlineSeconds": deadline_secs,
                 "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
                 "containers": [{
                     "name": HELPER_CONTAINER, "image": container.image, "imagePullPolicy": "IfNotPresent",
@@ -628,10 +634,14 @@ impl CommandBuilder<'_> {
                 let retain = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
                 commands.push(self.kubectl(&["patch", "pv", volume, "-p", retain]));
             }
-            commands.push(run(self.delete(&["pvc", &claim.name, "--wait=false"])));
+            commands.push(run_kubectl(self.delete(&[
+                "pvc",
+                &claim.name,
+                "--wait=false",
+            ])));
         }
         let name = &server.name;
-        commands.push(run(self.delete(&[
+        commands.push(run_kubectl(self.delete(&[
             "pod",
             name,
             "--force",
@@ -691,7 +701,7 @@ fn quit_agent() -> String {
     format!("kill -QUIT {AGENT_PID}")
 }
 
-fn run(arguments: Vec<String>) -> StepCommand {
+fn run_kubectl(arguments: Vec<String>) -> StepCommand {
     StepCommand::Kubectl {
         arguments,
         input: None,

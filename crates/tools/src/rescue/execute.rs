@@ -28,7 +28,7 @@ const MAX_ATTEMPTS: usize = 5;
 /// kills the agent.
 const EXIT_KILLED: i32 = 137;
 /// The exit code of `snapshot-log.sh` when it could not start an additional agent, and so never
-/// tried to recover the copy of the log.
+/// tried to recover its copy of the server's Raft log.
 const EXIT_NO_SECOND_AGENT: i32 = 69;
 /// How long to wait for more data before ending a download. Without this limit, the rescue would
 /// keep waiting for the end marker of a corrupt archive.
@@ -65,15 +65,19 @@ impl From<consul::Error> for ActionError {
 pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result<(), ActionError> {
     match command {
         StepCommand::Save(archives) => save_all(archives).await?,
-        StepCommand::Kubectl { arguments, input } => run(arguments, input.as_deref()).await?,
+        StepCommand::Kubectl { arguments, input } => {
+            run_kubectl(arguments, input.as_deref()).await?
+        }
         StepCommand::PauseGitOps(arguments) | StepCommand::CleanUp(arguments) => {
-            run(arguments, None).await?
+            run_kubectl(arguments, None).await?
         }
         StepCommand::Mount(arguments) => {
-            run(arguments, None).await.map_err(|error| ActionError {
-                kind: ActionErrorKind::NotMounted,
-                ..error
-            })?
+            run_kubectl(arguments, None)
+                .await
+                .map_err(|error| ActionError {
+                    kind: ActionErrorKind::NotMounted,
+                    ..error
+                })?
         }
         StepCommand::Hint(_) => {}
         StepCommand::Write { file, content, .. } => write!(create_private(file)?, "{content:#}")?,
@@ -108,7 +112,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             let api = api(collector, server)?;
             let mut response = api.bootstrap_acls().await?;
             if let AclBootstrap::ResetIndex(index) = response {
-                run(&[reset.as_slice(), &[index.to_string()]].concat(), None).await?;
+                run_kubectl(&[reset.as_slice(), &[index.to_string()]].concat(), None).await?;
                 response = api.bootstrap_acls().await?;
             }
             let AclBootstrap::Token(token) = response else {
@@ -130,7 +134,7 @@ fn api(collector: &Collector, server: &str) -> io::Result<Remote> {
     })
 }
 
-async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), ActionError> {
+async fn run_kubectl(arguments: &[String], input: Option<&Path>) -> Result<(), ActionError> {
     let mut command = kubectl::command(arguments);
     if let Some(file) = input {
         command.stdin(File::open(file)?);
@@ -238,6 +242,7 @@ async fn save(archive: &Archive) -> io::Result<()> {
             }
             Ok(()) => {}
             Err(error) if error.kind() != io::ErrorKind::TimedOut && partial_file.has_data() => {
+                // The transfer broke off after it had started, so retry.
                 cause = format!(" ({error})");
             }
             Err(error) => return Err(error),

@@ -36,6 +36,7 @@ pub fn socket(number: usize) -> SocketAddr {
     SocketAddr::new(ip(number), 8300)
 }
 
+/// Returns the node ID of server `number`.
 pub fn id(number: usize) -> String {
     format!("00000000-0000-0000-0000-{number:012}")
 }
@@ -157,7 +158,7 @@ pub fn leaderless(size: usize) -> ClusterState {
 }
 
 /// Restarts a server in a new Pod, with an empty data directory on its old PVC.
-pub fn empty(view: &mut ClusterState, number: usize) {
+pub fn wipe_data(view: &mut ClusterState, number: usize) {
     let server = &mut view.servers[number];
     server.agent = Known::Is(AgentState {
         commits: Some(false),
@@ -168,13 +169,14 @@ pub fn empty(view: &mut ClusterState, number: usize) {
         first_start: Some(ago(90)),
         ..DiskState::default()
     });
+    // The offset gives the server a node ID and an address that no other server has.
     (server.node_id, server.addresses) = (Some(id(number + 10)), vec![ip(number + 10)]);
     (server.created, server.started) = (Some(ago(100)), Some(ago(90)));
 }
 
 /// Recreates a server's PVC and Pod.
-pub fn lose(view: &mut ClusterState, number: usize) {
-    empty(view, number);
+pub fn lose_disk(view: &mut ClusterState, number: usize) {
+    wipe_data(view, number);
     claim(&mut view.servers[number]).created = ago(100);
 }
 
@@ -194,7 +196,7 @@ pub fn stop(view: &mut ClusterState, number: usize, state: PodState) {
 pub fn crash(view: &mut ClusterState, number: usize, message: &str) {
     let state = PodState::Down("is in CrashLoopBackOff".into());
     stop(view, number, state);
-    logs(view, number, &[(5, message)]);
+    set_log(view, number, &[(5, message)]);
 }
 
 pub fn make_unresponsive(view: &mut ClusterState, number: usize) {
@@ -222,8 +224,8 @@ pub fn isolate(view: &mut ClusterState, numbers: &[usize]) {
 /// Three servers, of which only the first still has its data.
 pub fn two_disks_lost() -> ClusterState {
     let mut view = leaderless(3);
-    lose(&mut view, 1);
-    lose(&mut view, 2);
+    lose_disk(&mut view, 1);
+    lose_disk(&mut view, 2);
     view
 }
 
@@ -235,12 +237,12 @@ pub fn two_clusters() -> ClusterState {
     (first_agent.keys, first_agent.cluster_id) = (Some(0), Some("c2".into()));
     set_voters(first_agent, &[0]);
     view.servers[0].data_counts = Some(DataCounts::default());
-    view.servers[1].data_counts = stored(50, 0);
+    view.servers[1].data_counts = data_counts_of(50, 0);
     view
 }
 
 /// The data counts of a cluster with this many KV entries and services.
-pub fn stored(keys: usize, services: usize) -> Option<DataCounts> {
+pub fn data_counts_of(keys: usize, services: usize) -> Option<DataCounts> {
     Some(DataCounts {
         keys,
         services,
@@ -309,7 +311,7 @@ pub fn kubectl_calls(view: &ClusterState, action: &Action) -> Vec<String> {
 }
 
 /// Makes every responsive agent report Consul 1.22.6 for all gossip members.
-pub fn with_1_22(mut view: ClusterState) -> ClusterState {
+pub fn with_consul_1_22(mut view: ClusterState) -> ClusterState {
     for server in &mut view.servers {
         if let Known::Is(agent) = &mut server.agent {
             for member in agent.members.iter_mut().flatten() {
@@ -342,7 +344,7 @@ pub fn slow_states() -> [PodState; 3] {
 }
 
 /// Replaces a server's Pod with one that has been in `state` for `seconds`.
-pub fn replace(view: &mut ClusterState, number: usize, state: &PodState, seconds: i64) {
+pub fn replace_pod(view: &mut ClusterState, number: usize, state: &PodState, seconds: i64) {
     stop(view, number, state.clone());
     let server = &mut view.servers[number];
     (server.starts, server.created) = (0, Some(ago(seconds)));
@@ -350,7 +352,7 @@ pub fn replace(view: &mut ClusterState, number: usize, state: &PodState, seconds
 
 pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterState {
     changed(leaderless(3), |view| {
-        (1..3).for_each(|number| replace(view, number, state, seconds));
+        (1..3).for_each(|number| replace_pod(view, number, state, seconds));
     })
 }
 
@@ -374,11 +376,13 @@ impl TestRescue {
         }
     }
 
+    /// Records a successful attempt at `action`.
     pub fn succeeded(&mut self, action: Action) -> &mut Self {
         self.history.record_attempt(action, None, ago(0));
         self
     }
 
+    /// Records a failed attempt at `action`.
     pub fn failed(&mut self, action: Action, kind: ActionErrorKind) -> &mut Self {
         let message = String::new();
         self.history
@@ -422,7 +426,7 @@ pub fn actions(steps: Vec<RescueStep>) -> Vec<Action> {
     steps.into_iter().map(|step| step.action).collect()
 }
 
-/// Returns the plan's actions after a minute without changes.
+/// Returns the outcome of planning, a minute after the last action and the last reported leader.
 pub fn outcome_of(view: &ClusterState, request: &RescueRequest) -> PlanOutcome {
     let mut rescue = TestRescue::with(view, request);
     (rescue.history.leader_seen_at, rescue.history.last_action_at) = (ago(60), ago(60));
@@ -433,7 +437,7 @@ pub fn outcome(view: &ClusterState) -> PlanOutcome {
     outcome_of(view, &RescueRequest::default())
 }
 
-/// Returns the seconds until the rescue gives up without taking a step, and what it needs.
+/// Returns the seconds until the rescue gives up without taking a step, and its blocker's `Needs`.
 pub fn gives_up(view: ClusterState) -> (i64, Needs) {
     let (seconds, result) = TestRescue::of(&view).wait();
     (seconds, result.unwrap_err().needs)
@@ -470,7 +474,7 @@ pub fn created_pod(view: &ClusterState, action: &Action) -> Value {
 }
 
 /// Sets a server's log lines, each given with its age in seconds.
-pub fn logs(view: &mut ClusterState, number: usize, lines: &[(i64, &str)]) {
+pub fn set_log(view: &mut ClusterState, number: usize, lines: &[(i64, &str)]) {
     let lines = lines.iter().map(|(age, text)| LogLine {
         time: ago(*age),
         text: (*text).to_owned(),

@@ -3,6 +3,7 @@
 
 use crate::cluster::ClusterState;
 
+/// The annotation that, when set to `disabled`, stops Flux from reconciling an object.
 const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";
 
 pub enum GitOpsController<'a> {
@@ -48,8 +49,8 @@ impl<'a> GitOpsController<'a> {
                 &format!("{FLUX_RECONCILE}=disabled"),
                 "--overwrite",
             ])),
-            // `arguments` already adds Consul's namespace, but kubectl uses the last `--namespace`
-            // flag.
+            // `arguments` already adds Consul's namespace. The HelmRelease's namespace overrides
+            // it, because kubectl uses the last `--namespace` flag.
             Self::FluxHelmRelease { namespace, name } => Ok(view.kubectl.arguments(&[
                 "patch",
                 &format!("helmreleases.helm.toolkit.fluxcd.io/{name}"),

@@ -75,7 +75,8 @@ pub struct RescueHistory {
     pub(super) leader_seen_at: Timestamp,
     /// When the last action finished, or else when this run started.
     pub(super) last_action_at: Timestamp,
-    /// The kind of blocker being waited on, and when the wait started.
+    /// The blocker being waited on, identified by its `needs` and `timeout`, and when the wait
+    /// started.
     pub(super) waiting: Option<((Needs, SignedDuration), Timestamp)>,
 }
 
@@ -84,6 +85,7 @@ impl RescueHistory {
     pub(super) fn missing_consent(&self, loss: &Loss) -> Option<Consent> {
         let consent = loss.consent()?;
         let was_shown = match loss {
+            // An ACL reset always needs its flag, even if the plan showed it.
             Loss::Acl => false,
             Loss::Writes(servers) if !servers.iter().all(|name| self.was_disk_loss_shown(name)) => {
                 false
@@ -153,6 +155,7 @@ impl RescueHistory {
         ));
     }
 
+    /// Returns when the wait for this kind of blocker started, or `now` if the wait is new.
     pub(super) fn waiting_since(&self, blocker: &Blocker, now: Timestamp) -> Timestamp {
         match self.waiting {
             Some((kind, since)) if kind == (blocker.needs, blocker.timeout) => since,
@@ -189,7 +192,7 @@ impl RescueHistory {
     }
 
     /// Whether the last attempt at `action` succeeded, and no server has reported a leader since.
-    pub(super) fn is_done_since_leader(&self, action: &Action) -> bool {
+    pub(super) fn succeeded_since_last_leader(&self, action: &Action) -> bool {
         let last = self.attempts_at(action).next_back();
         last.is_some_and(|attempt| attempt.error.is_none() && attempt.at >= self.leader_seen_at)
     }

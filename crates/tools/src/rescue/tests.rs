@@ -49,7 +49,7 @@ fn loss_not_shown_in_initial_plan_requires_a_flag() {
     let scaled_down = changed(leaderless(3), |view| scale(view, 1));
     let [three_lost, four_lost] = [2..5, 1..5].map(|numbers| {
         changed(leaderless(5), |view| {
-            numbers.for_each(|number| lose(view, number))
+            numbers.for_each(|number| lose_disk(view, number))
         })
     });
     let flag = Some(Consent::LoseWrites);
@@ -123,7 +123,7 @@ fn shell_block_is_commented_out_after_first_non_shell_command() {
 /// The runbook shows the plan without its commands.
 #[test]
 fn the_plan_in_the_runbook_is_up_to_date() {
-    let view = with_1_22(two_disks_lost());
+    let view = with_consul_1_22(two_disks_lost());
     let mut lines = vec![show::status_with_header(&view)];
     for (number, step) in (1..).zip(TestRescue::of(&view).plan().unwrap()) {
         let text = text::step(number, &step, &commands(&view, &step.action));
@@ -139,7 +139,7 @@ fn the_plan_in_the_runbook_is_up_to_date() {
 #[test]
 fn slow_pod_in_a_working_cluster_suggests_a_retry() {
     let [.., creating] = slow_states();
-    let view = changed(healthy(3), |view| replace(view, 2, &creating, 200));
+    let view = changed(healthy(3), |view| replace_pod(view, 2, &creating, 200));
     assert_eq!(gives_up(view).1, Needs::Time);
 }
 

@@ -76,13 +76,13 @@ pub const CASES: &[CheckCase] = &[
 
 pub const FIXES: &[FixCase] = &[
     (
-        client_with_other_key,
+        add_client_with_wrong_key,
         "kubectl -n clients delete pod consul-client-1",
     ),
     (
         |view| {
             add_secure_component(view);
-            client_with_other_key(view);
+            add_client_with_wrong_key(view);
         },
         "| kubectl -n clients apply --server-side --force-conflicts -f -",
     ),
@@ -108,14 +108,14 @@ pub const FIXES: &[FixCase] = &[
         |view| {
             set_args(view, &["agent", "-node-id=a"]);
             log_id_conflict(view, "consul-server-2");
-            all_waiting(view, Reason::NoLeader);
+            set_all_waiting(view, Reason::NoLeader);
         },
         "delete pod consul-server-0 consul-server-1 consul-server-2",
     ),
 ];
 
-/// A client in the namespace `clients` that has another gossip key.
-fn client_with_other_key(view: &mut ClusterState) {
+/// Adds a client in the namespace `clients`, whose gossip messages server 1 cannot decrypt.
+fn add_client_with_wrong_key(view: &mut ClusterState) {
     let container = json!({"name": "consul", "args": ["consul", "agent"]});
     let pod = json!({
         "metadata": {"name": "consul-client-1", "namespace": "clients"},
@@ -161,7 +161,7 @@ fn join_error_explains_unready_server() {
     assert_eq!(
         reasons_with(JUST_NOW),
         [""; 0],
-        "another problem began later"
+        "the error was logged before the server became unready"
     );
 }
 
@@ -190,7 +190,7 @@ fn errors_resolved_before_leader_loss_are_ignored() {
 #[test]
 fn reports_crash_looping_client_with_wrong_key() {
     let mut view = deploy_server(3);
-    client_with_other_key(&mut view);
+    add_client_with_wrong_key(&mut view);
     log_at(
         &mut view,
         &[TWO_MINUTES_AGO],

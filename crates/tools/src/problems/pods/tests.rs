@@ -5,7 +5,7 @@ use crate::problems::fixtures::*;
 pub const CASES: &[CheckCase] = &[
     (
         "ClusterMarkerRefused",
-        |view| all_waiting(view, Reason::ClusterMarkerRefused),
+        |view| set_all_waiting(view, Reason::ClusterMarkerRefused),
         |view| {
             view.servers[0].events = Known::Is(vec![convene_warning(Reason::ClusterMarkerRefused)])
         },
@@ -26,13 +26,13 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "PodNotRunning",
-        |view| container_waits(view, "ImagePullBackOff"),
-        |view| container_waits(view, "ContainerCreating"),
+        |view| set_container_waiting(view, "ImagePullBackOff"),
+        |view| set_container_waiting(view, "ContainerCreating"),
     ),
     (
         "PodNotRunning",
-        |view| wait_for_mount(view, "secret \"consul-tls\" not found"),
-        |view| wait_for_mount(view, "failed to sync secret cache"),
+        |view| fail_volume_mount(view, "secret \"consul-tls\" not found"),
+        |view| fail_volume_mount(view, "failed to sync secret cache"),
     ),
     (
         "PodNotRunning",
@@ -58,8 +58,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "PodNotDeleted",
-        |view| terminate(view, LONG_AGO),
-        |view| terminate(view, JUST_NOW),
+        |view| set_deletion_timestamp(view, LONG_AGO),
+        |view| set_deletion_timestamp(view, JUST_NOW),
     ),
     (
         "PodNotReady",
@@ -70,7 +70,7 @@ pub const CASES: &[CheckCase] = &[
         "VolumesEmpty",
         |view| {
             view.has_marker = Some(true);
-            all_waiting(view, Reason::ClusterMarkerExists)
+            set_all_waiting(view, Reason::ClusterMarkerExists)
         },
         |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
     ),
@@ -93,7 +93,11 @@ pub const CASES: &[CheckCase] = &[
             patch_pod(view, 4, json!({"spec": {"nodeName": "node3"}}));
         },
     ),
-    ("PodNotRunning", |view| volume_on(view, "node1"), |_| ()),
+    (
+        "PodNotRunning",
+        |view| bind_volume_to(view, "node1"),
+        |_| (),
+    ),
 ];
 
 pub const FIXES: &[FixCase] = &[
@@ -140,7 +144,7 @@ pub const FIXES: &[FixCase] = &[
         "create the missing object",
     ),
     (
-        |view| wait_for_mount(view, "secret \"consul-tls\" not found"),
+        |view| fail_volume_mount(view, "secret \"consul-tls\" not found"),
         "create the missing object",
     ),
     (
@@ -163,8 +167,8 @@ pub const FIXES: &[FixCase] = &[
 ];
 
 /// Makes server 1 wait for a volume mount, with the kubelet's Event.
-fn wait_for_mount(view: &mut ClusterState, message: &str) {
-    container_waits(view, "ContainerCreating");
+fn fail_volume_mount(view: &mut ClusterState, message: &str) {
+    set_container_waiting(view, "ContainerCreating");
     let message = format!("MountVolume.SetUp failed for volume \"tls\" : {message}");
     view.servers[1].events = Known::Is(vec![warning(&message)]);
 }
@@ -193,11 +197,11 @@ fn allow_shared_nodes_by_spread_constraint(view: &mut ClusterState) {
     view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
 }
 
-fn container_waits(view: &mut ClusterState, reason: &str) {
+fn set_container_waiting(view: &mut ClusterState, reason: &str) {
     set_container_state(view, json!({"waiting": {"reason": reason}}), Value::Null);
 }
 
-fn terminate(view: &mut ClusterState, time: &str) {
+fn set_deletion_timestamp(view: &mut ClusterState, time: &str) {
     patch_pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
 }
 
@@ -231,7 +235,7 @@ fn unbound_pvc_fix_depends_on_storage_class() {
         );
         findings(&view).remove(0).1
     };
-    let class = |is_default: &str| {
+    let local_path_class = |is_default: &str| {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default});
         json!([{"metadata": {"name": "local-path", "annotations": annotations}, "provisioner": "any"}])
     };
@@ -239,17 +243,20 @@ fn unbound_pvc_fix_depends_on_storage_class() {
         let fix = finding(classes, requested_class).fix;
         fix.contains("annotate storageclass local-path")
     };
-    assert!(suggests_annotation(class("false"), json!(null)));
-    assert!(!suggests_annotation(class("false"), json!("fast")));
-    let message = finding(class("true"), json!("fast")).message;
+    assert!(suggests_annotation(local_path_class("false"), json!(null)));
+    assert!(!suggests_annotation(
+        local_path_class("false"),
+        json!("fast")
+    ));
+    let message = finding(local_path_class("true"), json!("fast")).message;
     assert!(
         message.contains("fast") && message.contains("local-path"),
         "{message}"
     );
     for (classes, requested_class) in [
-        (class("true"), json!(null)),
-        (class("false"), json!("local-path")),
-        (class("false"), json!("")),
+        (local_path_class("true"), json!(null)),
+        (local_path_class("false"), json!("local-path")),
+        (local_path_class("false"), json!("")),
         // RBAC forbids listing StorageClasses.
         (json!(null), json!(null)),
         (json!(null), json!("fast")),
@@ -337,7 +344,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
         {"type": "Initialized", "status": "False"},
         {"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO},
     ]);
-    let inits = [
+    let init_statuses = [
         init("proxy", json!("a")),
         init("convene", json!("b")),
         init("later", Value::Null),
@@ -345,7 +352,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
     patch_pod(
         &mut view,
         1,
-        json!({"status": {"conditions": conditions, "initContainerStatuses": inits}}),
+        json!({"status": {"conditions": conditions, "initContainerStatuses": init_statuses}}),
     );
     log(&mut view, "earlier\nCAUSE");
     let server = &mut view.servers[1];

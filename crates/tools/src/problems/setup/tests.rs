@@ -16,7 +16,7 @@ const ORDERED: (&str, &str) = ("Policy: Parallel", "Policy: OrderedReady");
 const NO_BUDGET: (&str, &str) = ("kind: PodDisruptionBudget", "kind: Other");
 const NO_SERVICE: (&str, &str) = ("kind: Service", "kind: Other");
 const NO_NOT_READY_ADDRESSES: (&str, &str) = ("Addresses: true", "Addresses: false");
-const EXEC: (&str, &str) = ("- --probe-port=8510", "- --exec");
+const USE_RUN_EXEC: (&str, &str) = ("- --probe-port=8510", "- --exec");
 
 /// Replaces the readiness probe. The original one moves to the unknown key `old`, which is ignored.
 const USE_EXEC_PROBE: (&str, &str) = (
@@ -33,8 +33,9 @@ const ADD_LEAVE_HOOK: (&str, &str) = (
           resources: {requests: {cpu",
 );
 
-const SELECTOR: &str = "k8s:app.kubernetes.io/name=consul,app.kubernetes.io/component=server";
-const LAST_FLAG: &str = "-config-file=/consul/data/convene/agent.json";
+const POD_SELECTOR_SOURCE: &str =
+    "k8s:app.kubernetes.io/name=consul,app.kubernetes.io/component=server";
+const CONFIG_FILE_FLAG: &str = "-config-file=/consul/data/convene/agent.json";
 
 const SHORT_GRACE_PERIOD: (&str, &str) = (
     "      initContainers:",
@@ -54,7 +55,12 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "GracePeriod",
-        |view| *view = example(INIT, &[SHORT_GRACE_PERIOD, (SELECTOR, "static:a,b,c")]),
+        |view| {
+            *view = example(
+                INIT,
+                &[SHORT_GRACE_PERIOD, (POD_SELECTOR_SOURCE, "static:a,b,c")],
+            )
+        },
         |view| *view = example(INIT, &[SHORT_GRACE_PERIOD]),
     ),
     ("TokenMissing", enable_acls, |view| {
@@ -151,7 +157,7 @@ fn harmless_edits_to_the_examples_are_not_reported() {
         }
     }
     let cases: [(&str, ManifestEdits<'_>); 6] = [
-        (RUN, &[EXEC, USE_EXEC_PROBE, ADD_LEAVE_HOOK]),
+        (RUN, &[USE_RUN_EXEC, USE_EXEC_PROBE, ADD_LEAVE_HOOK]),
         (RUN, &[("serviceName: consul", "serviceName: none")]),
         (
             RUN,
@@ -159,7 +165,7 @@ fn harmless_edits_to_the_examples_are_not_reported() {
         ),
         (RUN, &[ONE_REPLICA, NO_NOT_READY_ADDRESSES]),
         (INIT, &[NO_SERVICE]),
-        (INIT, &[(SELECTOR, "statefulset")]),
+        (INIT, &[(POD_SELECTOR_SOURCE, "statefulset")]),
     ];
     for (manifest, changes) in cases {
         let check_names = reasons(&example(manifest, changes));
@@ -169,6 +175,7 @@ fn harmless_edits_to_the_examples_are_not_reported() {
 
 #[test]
 fn harmful_edits_to_the_examples_are_reported() {
+    // The original spec moves to the unknown key `old`, which is ignored.
     let budget_for_other_pods = "spec:\n  maxUnavailable: 1\n  selector: {matchExpressions: [{key: app, \
                       operator: In, values: [web]}]}\nold:\n  maxUnavailable";
     let cases: [(&str, ManifestEdits<'_>, &str); 13] = [
@@ -198,10 +205,14 @@ fn harmful_edits_to_the_examples_are_reported() {
             ],
             "HeadlessService",
         ),
-        (INIT, &[(SELECTOR, "dns:consul")], "HeadlessService"),
-        (RUN, &[EXEC, ADD_LEAVE_HOOK], "ProbePort"),
+        (
+            INIT,
+            &[(POD_SELECTOR_SOURCE, "dns:consul")],
+            "HeadlessService",
+        ),
+        (RUN, &[USE_RUN_EXEC, ADD_LEAVE_HOOK], "ProbePort"),
         (INIT, &[(EXEC_PROBE, HTTP_PROBE)], "ProbePort"),
-        (RUN, &[EXEC, USE_EXEC_PROBE], "ServerAddress"),
+        (RUN, &[USE_RUN_EXEC, USE_EXEC_PROBE], "ServerAddress"),
         (
             INIT,
             &[("[/convene/convene, leave]", "[sleep, '5']")],
@@ -221,7 +232,10 @@ fn fix_never_publishes_not_ready_addresses_on_the_application_service() {
         fix.contains("patch service/consul ")
     };
     assert!(patches_service(RUN, &[NO_NOT_READY_ADDRESSES]));
-    assert!(!patches_service(INIT, &[(SELECTOR, "dns:consul")]));
+    assert!(!patches_service(
+        INIT,
+        &[(POD_SELECTOR_SOURCE, "dns:consul")]
+    ));
 }
 
 #[test]
@@ -251,8 +265,8 @@ fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
         ("-bootstrap=false", false),
         ("-bootstrap-expect=3", false),
     ] {
-        let with_flags = format!("{flags}, {LAST_FLAG}");
-        let change = (LAST_FLAG, with_flags.as_str());
+        let with_flags = format!("{flags}, {CONFIG_FILE_FLAG}");
+        let change = (CONFIG_FILE_FLAG, with_flags.as_str());
         let check_names = reasons(&example(INIT, &[change]));
         assert_eq!(
             check_names.contains(&"BootstrapForced"),
@@ -349,8 +363,8 @@ fn without_a_token_a_rollout_needs_min_ready_seconds() {
 
 #[test]
 fn token_fix_patches_each_container_and_suggests_run_in_init_and_exec_modes() {
-    let exec = [EXEC, USE_EXEC_PROBE, ADD_LEAVE_HOOK];
-    for (manifest, changes, containers, offers_run) in [
+    let exec = [USE_RUN_EXEC, USE_EXEC_PROBE, ADD_LEAVE_HOOK];
+    for (manifest, changes, container_count, offers_run) in [
         (RUN, &[][..], 1, false),
         (RUN, &exec, 1, true),
         (INIT, &[], 2, true),
@@ -359,7 +373,10 @@ fn token_fix_patches_each_container_and_suggests_run_in_init_and_exec_modes() {
         enable_acls(&mut view);
         let fix = findings(&view).remove(0).1.fix;
         let patch = fix.split('\'').nth(1).unwrap();
-        assert_eq!(patch.matches("CONSUL_HTTP_TOKEN_FILE").count(), containers);
+        assert_eq!(
+            patch.matches("CONSUL_HTTP_TOKEN_FILE").count(),
+            container_count
+        );
         assert_eq!(fix.contains("entrypoint-dns.yaml"), offers_run, "{fix}");
     }
 }

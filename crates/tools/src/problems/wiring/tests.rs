@@ -6,7 +6,7 @@ use crate::problems::setup::tests::{INIT, RUN, example};
 /// The reasons that `doctor` copies from the diagnosis that convene reports on a server. Each also
 /// causes an outage, and so further findings. They are therefore tested here instead of in the
 /// shared table of check cases.
-pub const REPORTED: [&str; 10] = [
+pub const DIAGNOSED_IN_POD: [&str; 10] = [
     "ConfigNotLoaded",
     "DiscoveryFailed",
     "ExpectUnknown",
@@ -22,7 +22,7 @@ const HALF_A_MINUTE_AGO: &str = "2026-01-01T11:59:30Z";
 
 /// Turns a healthy cluster into one whose Pods were created at `created`, and whose agents are
 /// running but have never bootstrapped.
-fn new_cluster(mut view: ClusterState, created: &str) -> ClusterState {
+fn never_bootstrapped(mut view: ClusterState, created: &str) -> ClusterState {
     let not_ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     for number in 0..view.servers.len() {
         let change = json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [not_ready]}});
@@ -62,9 +62,9 @@ fn assert_cause(view: &ClusterState, reason: &str, message: &str) {
 
 #[test]
 fn diagnosis_of_a_running_server_comes_first() {
-    for reason in REPORTED {
+    for reason in DIAGNOSED_IN_POD {
         for created in [HALF_A_MINUTE_AGO, LONG_AGO] {
-            let mut view = new_cluster(example(RUN, &[]), created);
+            let mut view = never_bootstrapped(example(RUN, &[]), created);
             set_diagnosis(&mut view, reason);
             assert_cause(&view, reason, "the fix");
         }
@@ -74,13 +74,13 @@ fn diagnosis_of_a_running_server_comes_first() {
 #[test]
 fn diagnosis_of_a_waiting_server_is_read_from_its_log() {
     for (time, is_current) in [(JUST_NOW, true), (TWO_MINUTES_AGO, false)] {
-        let mut run = new_cluster(example(RUN, &[]), LONG_AGO);
-        for server in &mut run.servers {
+        let mut run_view = never_bootstrapped(example(RUN, &[]), LONG_AGO);
+        for server in &mut run_view.servers {
             (server.agent, server.lacks_agent) = (Known::default(), true);
             server.log = Known::Is(warning_at(time, "NoServerFound"));
         }
-        let mut init = new_cluster(example(INIT, &[]), LONG_AGO);
-        for server in &mut init.servers {
+        let mut init_view = never_bootstrapped(example(INIT, &[]), LONG_AGO);
+        for server in &mut init_view.servers {
             (server.agent, server.state) = (Known::default(), PodState::Down(String::new()));
             server.init = Some(InitContainer {
                 name: "convene".to_owned(),
@@ -88,7 +88,10 @@ fn diagnosis_of_a_waiting_server_is_read_from_its_log() {
                 log: warning_at(time, "KubernetesUnavailable"),
             });
         }
-        for (view, reason) in [(run, "NoServerFound"), (init, "KubernetesUnavailable")] {
+        for (view, reason) in [
+            (run_view, "NoServerFound"),
+            (init_view, "KubernetesUnavailable"),
+        ] {
             if is_current {
                 assert_cause(&view, reason, "the fix");
             } else {
@@ -101,8 +104,8 @@ fn diagnosis_of_a_waiting_server_is_read_from_its_log() {
 #[test]
 fn starting_or_missing_pods_are_not_wiring_mistakes() {
     for reason in ["NoServerFound", "PeerUnreachable", "TooFewServers"] {
-        let starting = new_cluster(example(RUN, &[]), JUST_NOW);
-        let mut pending = new_cluster(example(RUN, &[]), LONG_AGO);
+        let starting = never_bootstrapped(example(RUN, &[]), JUST_NOW);
+        let mut pending = never_bootstrapped(example(RUN, &[]), LONG_AGO);
         replace_pod(
             &mut pending,
             1,
@@ -140,7 +143,7 @@ fn init_mode_mistakes_are_found_in_the_manifest() {
             "-server",
         ),
     ] {
-        let view = new_cluster(example(INIT, &[change]), JUST_NOW);
+        let view = never_bootstrapped(example(INIT, &[change]), JUST_NOW);
         assert_cause(&view, reason, message);
     }
 }
@@ -148,7 +151,7 @@ fn init_mode_mistakes_are_found_in_the_manifest() {
 #[test]
 fn ordered_ready_deadlock_comes_first_and_hides_too_few_servers() {
     let view = example(RUN, &[("Policy: Parallel", "Policy: OrderedReady")]);
-    let mut view = new_cluster(view, HALF_A_MINUTE_AGO);
+    let mut view = never_bootstrapped(view, HALF_A_MINUTE_AGO);
     set_diagnosis(&mut view, "TooFewServers");
     for server in &mut view.servers[1..] {
         *server = Server {
@@ -163,8 +166,8 @@ fn ordered_ready_deadlock_comes_first_and_hides_too_few_servers() {
 /// The config path does not exist, so all agents crash.
 #[test]
 fn crash_comes_first_unless_the_volumes_may_have_data() {
-    for (claim_created, is_new) in [(TWO_MINUTES_AGO, true), (LONG_AGO, false)] {
-        let mut view = new_cluster(example(RUN, &[]), TWO_MINUTES_AGO);
+    for (claim_created, are_volumes_new) in [(TWO_MINUTES_AGO, true), (LONG_AGO, false)] {
+        let mut view = never_bootstrapped(example(RUN, &[]), TWO_MINUTES_AGO);
         let status = json!({
             "name": "consul",
             "restartCount": 2,
@@ -179,7 +182,7 @@ fn crash_comes_first_unless_the_volumes_may_have_data() {
                 ..Claim::default()
             });
         }
-        if is_new {
+        if are_volumes_new {
             assert_cause(&view, "PodNotRunning", "/x");
             assert!(advises(&view, "mount"));
         } else {

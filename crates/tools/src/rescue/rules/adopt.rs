@@ -265,7 +265,7 @@ mod tests {
             |view| agent(view, 0).cluster_id = None,
             |view| view.servers[1].data_counts = None,
             // If both clusters are empty, the one with more servers is kept.
-            |view| view.servers[1].data_counts = stored(0, 0),
+            |view| view.servers[1].data_counts = data_counts_of(0, 0),
         ] {
             assert_eq!(
                 outcome(&changed(two_clusters(), change)),
@@ -284,13 +284,13 @@ mod tests {
     fn operator_chooses_between_two_clusters_with_data() {
         let allow_smaller = allowing(Some(Consent::LoseSmallerCluster));
         for (stray, main, is_stray_smaller) in [
-            (stored(1, 0), stored(50, 0), true),
-            (stored(0, 1), stored(50, 1), true),
-            (stored(3, 0), stored(2, 50), false),
-            (stored(0, 1), stored(50, 0), false),
-            (stored(50, 0), stored(50, 0), false),
-            (None, stored(50, 0), false),
-            (stored(1, 0), None, false),
+            (data_counts_of(1, 0), data_counts_of(50, 0), true),
+            (data_counts_of(0, 1), data_counts_of(50, 1), true),
+            (data_counts_of(3, 0), data_counts_of(2, 50), false),
+            (data_counts_of(0, 1), data_counts_of(50, 0), false),
+            (data_counts_of(50, 0), data_counts_of(50, 0), false),
+            (None, data_counts_of(50, 0), false),
+            (data_counts_of(1, 0), None, false),
         ] {
             let mut view = two_clusters();
             (view.servers[0].data_counts, view.servers[1].data_counts) = (stray, main);

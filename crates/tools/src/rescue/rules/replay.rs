@@ -62,7 +62,7 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         return Ok((None, ReplayOutcome::Kept));
     }
     let snapshot_log_action = Action::SnapshotLog(name.clone());
-    if situation.history.is_done_since_leader(&snapshot_log_action) {
+    if situation.history.succeeded_since_last_leader(&snapshot_log_action) {
         return Ok((None, ReplayOutcome::KeptInSnapshot));
     }
     require_copy_recoverable(situation, name)?;

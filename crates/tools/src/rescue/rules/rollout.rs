@@ -233,7 +233,7 @@ mod tests {
             changed(healthy(3), |view| {
                 view.rollout.current = Some("old".into());
                 (0..2).for_each(|number| view.servers[number].revision = Some("old".into()));
-                replace(view, 2, state, seconds);
+                replace_pod(view, 2, state, seconds);
             })
         };
         for state in slow_states() {

@@ -17,7 +17,7 @@ fn cluster_is_unhealthy_while_most_servers_with_data_are_unscheduled() {
 
 #[test]
 fn keeps_lost_voter_while_quorum_depends_on_its_replacement() {
-    let mut view = changed(healthy(3), |view| empty(view, 1));
+    let mut view = changed(healthy(3), |view| wipe_data(view, 1));
     view.servers[2].node_id = Some(id(7));
     agent(&mut view, 0).members = None;
     assert_eq!(outcome(&view), Ok(vec![]));

@@ -21,12 +21,12 @@ fn forces_leader_immediately_if_majority_is_provably_lost() {
 fn never_forces_leader_while_a_majority_may_exist() {
     assert_eq!(gives_up(leaderless(3)), (60, Needs::Operator));
     assert_eq!(
-        outcome(&changed(leaderless(3), |view| lose(view, 2))),
+        outcome(&changed(leaderless(3), |view| lose_disk(view, 2))),
         Ok(vec![save(&[0, 1]), join(&[2], 1)])
     );
     let may_have_majority = changed(leaderless(3), |view| {
         crash(view, 1, "");
-        lose(view, 2);
+        lose_disk(view, 2);
     });
     assert_eq!(gives_up(may_have_majority), (2, Needs::Operator));
 }
@@ -34,7 +34,7 @@ fn never_forces_leader_while_a_majority_may_exist() {
 #[test]
 fn forces_newest_log_after_fencing_older_ones() {
     let mut view = leaderless(5);
-    (2..5).for_each(|number| lose(&mut view, number));
+    (2..5).for_each(|number| lose_disk(&mut view, number));
     agent(&mut view, 1).last_log = Some((2, 101));
     let expected = vec![
         save(&[0, 1]),
@@ -67,7 +67,7 @@ fn forces_newest_log_after_fencing_older_ones() {
 #[test]
 fn data_declared_lost_is_fenced_first() {
     let fencing_calls = |state: PodState| {
-        let mut view = changed(leaderless(3), |view| lose(view, 2));
+        let mut view = changed(leaderless(3), |view| lose_disk(view, 2));
         stop(&mut view, 1, state);
         assert_eq!(outcome(&view), Err(Needs::Operator));
         let actions = outcome_of(&view, &lost(&[1])).unwrap();
@@ -92,12 +92,12 @@ fn data_declared_lost_is_fenced_first() {
 
 #[test]
 fn never_forces_leader_if_other_data_cannot_be_fenced() {
-    let mut view = changed(leaderless(3), |view| lose(view, 2));
+    let mut view = changed(leaderless(3), |view| lose_disk(view, 2));
     stop(&mut view, 1, PodState::NodeUnreachable);
     view.servers[1].storage = Storage::Volume;
     assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
     // The server's Pod has since started on another node.
-    empty(&mut view, 1);
+    wipe_data(&mut view, 1);
     view.servers[1].state = PodState::Running;
     let force_plan = vec![save(&[0]), force_leader(0, &[1, 2])];
     assert_eq!(outcome_of(&view, &lost(&[1])), Ok(force_plan));
@@ -153,7 +153,7 @@ fn never_empties_a_server_that_would_bootstrap_alone() {
 #[test]
 fn possibly_unmounted_disk_is_fenced_or_warned_about() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
-    (1..3).for_each(|number| empty(&mut view, number));
+    (1..3).for_each(|number| wipe_data(&mut view, number));
     let reason = |view: &ClusterState| {
         let steps = plan(view, &request, &RescueHistory::default());
         steps.unwrap().pop().unwrap().reason
@@ -177,7 +177,7 @@ fn deletes_marker_only_if_all_volumes_are_declared_lost() {
     let mut view = leaderless(3);
     view.has_marker = Some(true);
     for number in 0..3 {
-        empty(&mut view, number);
+        wipe_data(&mut view, number);
         make_unresponsive(&mut view, number);
         view.servers[number].lacks_agent = true;
         (
@@ -197,7 +197,7 @@ fn deletes_marker_only_if_all_volumes_are_declared_lost() {
 fn servers_on_pvcs_of_an_earlier_cluster_are_not_started() {
     let mut view = leaderless(5);
     scale(&mut view, 3);
-    (1..3).for_each(|number| lose(&mut view, number));
+    (1..3).for_each(|number| lose_disk(&mut view, number));
     set_voters(agent(&mut view, 0), &[0, 1, 2]);
     assert_eq!(
         outcome(&view),
@@ -243,7 +243,7 @@ fn insufficient_disk_space_blocks_the_plan() {
 #[test]
 fn dry_runs_recover_before_moving_intact_data_aside() {
     // Two servers have left, and the disk of the only voter is lost.
-    let mut view = changed(leaderless(3), |view| lose(view, 0));
+    let mut view = changed(leaderless(3), |view| lose_disk(view, 0));
     for number in 1..3 {
         set_voters(agent(&mut view, number), &[0]);
         disk(&mut view, number).has_convene = true;
@@ -282,11 +282,11 @@ fn log_copy_is_snapshotted_only_if_consul_without_convene_may_drop_entries() {
         force_leader_with_snapshot(),
     ]);
     let without_snapshot = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
-    assert_eq!(outcome(&with_1_22(two_disks_lost())), with_snapshot);
+    assert_eq!(outcome(&with_consul_1_22(two_disks_lost())), with_snapshot);
     assert_eq!(outcome(&two_disks_lost()), without_snapshot);
     let unknown_version = changed(two_disks_lost(), |view| agent(view, 0).members = None);
     assert_eq!(outcome(&unknown_version), with_snapshot);
-    let with_convene = changed(with_1_22(two_disks_lost()), |view| {
+    let with_convene = changed(with_consul_1_22(two_disks_lost()), |view| {
         disk(view, 0).has_convene = true;
     });
     assert_eq!(outcome(&with_convene), without_snapshot);
@@ -294,7 +294,7 @@ fn log_copy_is_snapshotted_only_if_consul_without_convene_may_drop_entries() {
 
 #[test]
 fn retakes_snapshot_that_predates_the_last_leader() {
-    let mut rescue = TestRescue::of(&with_1_22(two_disks_lost()));
+    let mut rescue = TestRescue::of(&with_consul_1_22(two_disks_lost()));
     rescue
         .succeeded(save(&[0]))
         .succeeded(snapshot_from_log_copy());
@@ -310,7 +310,7 @@ fn retakes_snapshot_that_predates_the_last_leader() {
 
 #[test]
 fn without_room_for_a_log_copy_the_first_plan_shows_the_loss_of_entries() {
-    let mut view = with_1_22(two_disks_lost());
+    let mut view = with_consul_1_22(two_disks_lost());
     disk(&mut view, 0).raft_size = Some(100 << 20);
     disk(&mut view, 0).free = Some((264 << 20) - 1);
     let force_step = (

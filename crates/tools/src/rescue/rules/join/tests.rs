@@ -70,7 +70,7 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
 fn servers_with_data_of_one_cluster_are_joined() {
     let mut view = changed(leaderless(3), |view| isolate(view, &[0, 1, 2]));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[0, 1], 2)]));
-    lose(&mut view, 0);
+    lose_disk(&mut view, 0);
     isolate(&mut view, &[0]);
     assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[0, 1], 2)]));
     // With its old node ID, the empty server would vote for any candidate, so it is not joined.
@@ -86,7 +86,7 @@ fn servers_with_data_of_one_cluster_are_joined() {
 #[test]
 fn empty_servers_form_a_new_cluster_only_if_all_data_is_lost() {
     let mut view = leaderless(3);
-    (0..3).for_each(|number| lose(&mut view, number));
+    (0..3).for_each(|number| lose_disk(&mut view, number));
     isolate(&mut view, &[0, 1, 2]);
     // A recreated server's address is its number plus 10, so this joins server 0.
     assert_eq!(outcome(&view), Ok(vec![join(&[1, 2], 10)]));
@@ -116,7 +116,7 @@ fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     disk(&mut view, 2).keyring = vec![KeyId::of("a")];
     (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
     let refusal = "Encryption is configured but remote state is not encrypted";
-    logs(&mut view, 2, &[(5, refusal)]);
+    set_log(&mut view, 2, &[(5, refusal)]);
     let move_aside = Action::MoveKeyringAside(name(2));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), move_aside]));
     // No keyring is moved aside if the key is configured, or if most servers use it.

@@ -36,7 +36,7 @@ fn rescue_after_save(view: &ClusterState, last_chunk_index: u64) -> TestRescue {
 #[test]
 fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
     let with_convene = changed(two_disks_lost(), |view| disk(view, 0).has_convene = true);
-    for view in [two_disks_lost(), with_1_22(two_disks_lost()), with_convene] {
+    for view in [two_disks_lost(), with_consul_1_22(two_disks_lost()), with_convene] {
         let mut rescue = rescue_after_save(&view, 95);
         for _ in 0..2 {
             assert_eq!(
@@ -57,7 +57,7 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
 
 #[test]
 fn snapshots_a_copy_of_the_raft_log_if_the_agent_snapshot_misses_entries() {
-    let mut rescue = rescue_after_save(&with_1_22(two_disks_lost()), 50);
+    let mut rescue = rescue_after_save(&with_consul_1_22(two_disks_lost()), 50);
     disk(&mut rescue.succeeded(snapshot_running_agent()).view, 0).snapshot_index = Some(89);
     assert_eq!(
         rescue.outcome(),
@@ -67,7 +67,7 @@ fn snapshots_a_copy_of_the_raft_log_if_the_agent_snapshot_misses_entries() {
 
 #[test]
 fn starts_no_extra_agent_when_memory_is_short() {
-    let mut view = with_1_22(two_disks_lost());
+    let mut view = with_consul_1_22(two_disks_lost());
     (disk(&mut view, 0).memory, disk(&mut view, 0).snapshot_index) = (LOW_MEMORY, Some(10));
     assert_eq!(
         outcome(&view),
@@ -102,7 +102,7 @@ fn does_not_force_a_leader_if_recovering_a_copy_of_its_raft_log_failed() {
             Ok((snapshot_running_agent(), Loss::DroppedAtStart)),
         ),
     ] {
-        let mut rescue = rescue_after_save(&with_1_22(two_disks_lost()), 0);
+        let mut rescue = rescue_after_save(&with_consul_1_22(two_disks_lost()), 0);
         assert_eq!(
             rescue.failed(snapshot_from_log_copy(), kind).next_step(),
             expected

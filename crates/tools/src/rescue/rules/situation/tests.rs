@@ -27,7 +27,7 @@ fn record_termination(
 fn unresponsive_server_is_neither_present_nor_lost() {
     let unresponsive = changed(leaderless(3), |view| {
         make_unresponsive(view, 1);
-        lose(view, 2);
+        lose_disk(view, 2);
     });
     assert_eq!(gives_up(unresponsive.clone()), (60, Needs::Operator));
     let disk_forbidden = changed(unresponsive, |view| {
@@ -98,7 +98,7 @@ fn unused_new_pvc_counts_as_lost_unless_restored_from_a_source() {
 #[test]
 fn lost_flag_does_not_apply_to_data_received_later() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
-    (1..3).for_each(|number| empty(&mut view, number));
+    (1..3).for_each(|number| wipe_data(&mut view, number));
     let mut rescue = TestRescue::with(&view, &request);
     (rescue.view, rescue.history.leader_seen_at) = (leaderless(3), ago(60));
     assert_eq!(rescue.outcome(), Ok(vec![]));

@@ -118,7 +118,7 @@ fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
         ),
         ("3 Insufficient cpu", Known::Is(None), false),
     ] {
-        let mut view = changed(leaderless(3), |view| lose(view, 1));
+        let mut view = changed(leaderless(3), |view| lose_disk(view, 1));
         stop(&mut view, 2, PodState::Unscheduled(why.into()));
         (
             claim(&mut view.servers[0]).nodes,
@@ -167,7 +167,7 @@ fn agents_restart_when_their_full_disks_have_space_again() {
     ] {
         let mut view = leaderless(3);
         for number in 0..2 {
-            logs(&mut view, number, lines);
+            set_log(&mut view, number, lines);
             disk(&mut view, number).free = Some(free);
         }
         assert_eq!(outcome(&view), *expected, "{lines:?} {free}");
@@ -175,7 +175,7 @@ fn agents_restart_when_their_full_disks_have_space_again() {
     // Neither agent is restarted: server 0 would lose its data, and server 1 would apply its
     // `peers.json`.
     let mut view = leaderless(3);
-    (0..2).for_each(|number| logs(&mut view, number, &[(5, sealed_error)]));
+    (0..2).for_each(|number| set_log(&mut view, number, &[(5, sealed_error)]));
     view.servers[0].storage = Storage::Container;
     disk(&mut view, 1).has_peers_json = true;
     assert_eq!(gives_up(view), (10, Needs::Operator));
