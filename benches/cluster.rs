@@ -18,7 +18,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use support::bench::locks::{self, LostSessions};
 use support::bench::setups::{self, BenchSetup};
-use support::bench::{Spread, choose, conclude, setting};
+use support::bench::{Spread, env_or, env_subset, finish_report};
 use support::command::variable;
 use support::namespace::TestNamespace;
 use support::wait::in_parallel;
@@ -155,10 +155,10 @@ struct Summary {
 }
 
 fn main() -> ExitCode {
-    let rounds: usize = setting("CONVENE_BENCH_RUNS", 5);
-    let concurrency: usize = setting("CONVENE_BENCH_AT_ONCE", 1);
-    let setups = setups::chosen(&SETUPS.map(|(name, _)| name));
-    let names = choose("CONVENE_BENCH_ROWS", &ROWS.map(ClusterScenario::name));
+    let rounds: usize = env_or("CONVENE_BENCH_RUNS", 5);
+    let concurrency: usize = env_or("CONVENE_BENCH_AT_ONCE", 1);
+    let setups = setups::selected(&SETUPS.map(|(name, _)| name));
+    let names = env_subset("CONVENE_BENCH_ROWS", &ROWS.map(ClusterScenario::name));
     // The formation always runs, since every other measurement needs its cluster.
     let rows: Vec<ClusterScenario> = ROWS
         .into_iter()
@@ -180,7 +180,7 @@ fn main() -> ExitCode {
         print_table(title, figure, &runs, &setups);
     }
     println!("Medians and ranges of {rounds} runs, {concurrency} at a time.");
-    conclude(&missed_targets(&runs))
+    finish_report(&missed_targets(&runs))
 }
 
 /// Creates a cluster, and runs the measurements until one fails.

@@ -9,7 +9,7 @@
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::bench::{Spread, conclude, setting, setups};
+use support::bench::{Spread, env_or, finish_report, setups};
 use support::namespace::TestNamespace;
 
 const SERVERS: usize = 3;
@@ -26,9 +26,9 @@ struct Usage {
 }
 
 fn main() -> ExitCode {
-    let duration = Duration::from_secs(setting("CONVENE_BENCH_SECONDS", 60));
+    let duration = Duration::from_secs(env_or("CONVENE_BENCH_SECONDS", 60));
     println!("| setup | process | CPU (millicores) | resident memory (MB) |\n|---|---|--:|--:|");
-    for setup in setups::chosen(&["convene", "plain-services"]) {
+    for setup in setups::selected(&["convene", "plain-services"]) {
         let servers = setup.create_namespace();
         servers.apply_manifest(&setup.manifest(&servers, &[]));
         servers.wait_for_cluster(SERVERS);
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
         }
         servers.remove();
     }
-    conclude(&[])
+    finish_report(&[])
 }
 
 impl Usage {

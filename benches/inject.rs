@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::bench::{conclude, setting};
+use support::bench::{env_or, finish_report};
 use support::command::variable;
 use support::namespace::{TestNamespace, items, recycle_volumes};
 
@@ -32,7 +32,7 @@ kubectl create secret generic consul --from-file=ca.pem=cluster.local-agent-ca.p
 "#;
 
 fn main() -> ExitCode {
-    let files = setting("CONVENE_BENCH_MANIFESTS", String::new());
+    let files = env_or("CONVENE_BENCH_MANIFESTS", String::new());
     assert!(!files.is_empty(), "CONVENE_BENCH_MANIFESTS names no file");
     println!(
         "| manifest | forms | taken over | rolling restart | all Pods deleted | applied afresh |"
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
             Err(_) => missed.push(format!("{name}: a cluster, and no lost write")),
         }
     }
-    conclude(&missed)
+    finish_report(&missed)
 }
 
 fn take_over(file: &Path) -> String {

@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::Duration;
-use support::bench::{conclude, setting, setups};
+use support::bench::{env_or, finish_report, setups};
 use support::namespace::{SERVERS, TestNamespace, address, is_ready};
 use support::wait::{in_parallel, repeat_during, runtime};
 
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     );
     println!("|---|--:|--:|--:|--:|");
     let mut missed = Vec::new();
-    for setup in setups::chosen(&["convene", "plain-services"]) {
+    for setup in setups::selected(&["convene", "plain-services"]) {
         let servers = setup.create_namespace();
         servers.apply_manifest(&setup.manifest(&servers, &[]));
         servers.wait_for_cluster(3);
@@ -68,12 +68,12 @@ fn main() -> ExitCode {
         }
         servers.remove();
     }
-    conclude(&missed)
+    finish_report(&missed)
 }
 
 fn write_long_log(servers: &TestNamespace) {
     let value = "x".repeat(VALUE_KB * 1000);
-    for number in 0..setting("CONVENE_BENCH_MB", 1000) * 1000 / VALUE_KB {
+    for number in 0..env_or("CONVENE_BENCH_MB", 1000) * 1000 / VALUE_KB {
         servers.request_any(
             Method::PUT,
             &format!("/v1/kv/large/{}", number % 20),

@@ -13,7 +13,7 @@
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::bench::{Spread, choose, conclude, setting, setups};
+use support::bench::{Spread, env_or, env_subset, finish_report, setups};
 use support::command::cluster;
 use support::namespace::{
     NODES, SERVERS, TestNamespace, address, is_ready, partition_nodes, power_off_node,
@@ -66,9 +66,9 @@ struct NodeRun {
 }
 
 fn main() -> ExitCode {
-    let rounds: usize = setting("CONVENE_BENCH_RUNS", 3);
-    let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(NodeFailure::name));
-    let clusters = in_parallel(setups::chosen(&SETUPS), |setup| {
+    let rounds: usize = env_or("CONVENE_BENCH_RUNS", 3);
+    let rows = env_subset("CONVENE_BENCH_ROWS", &ROWS.map(NodeFailure::name));
+    let clusters = in_parallel(setups::selected(&SETUPS), |setup| {
         let mut servers = setup.create_namespace();
         let own_disks = servers.use_loop_disks();
         servers.provide_volumes(REPLICAS);
@@ -84,7 +84,7 @@ fn main() -> ExitCode {
         }
     }
     in_parallel(clusters, |(_, servers)| servers.remove());
-    conclude(&print_table(&runs))
+    finish_report(&print_table(&runs))
 }
 
 /// Injects a failure on one node for all setups, and then repairs it.

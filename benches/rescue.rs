@@ -14,7 +14,7 @@ use std::iter::repeat_with;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use support::agent::AgentApi;
-use support::bench::{Spread, conclude, setting};
+use support::bench::{Spread, env_or, finish_report};
 use support::namespace::TestNamespace;
 use support::wait::within;
 
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         ("`convene rescue --yes`", by_rescue),
         ("HashiCorp's steps", by_hand),
     ];
-    let rounds: Vec<_> = (0..setting("CONVENE_BENCH_RUNS", 3))
+    let rounds: Vec<_> = (0..env_or("CONVENE_BENCH_RUNS", 3))
         .map(|_| repairs.map(|(_, repair)| measure(repair)))
         .collect();
     println!("| method | first write (s) | all voters (s) |\n|---|--:|--:|");
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
             [0, 1].map(|column| Spread::of(rounds.iter().map(|round| round[row][column])).unwrap());
         println!("| {name} | {wrote} | {voted} |");
     }
-    conclude(&[])
+    finish_report(&[])
 }
 
 fn by_rescue(servers: &TestNamespace) {
@@ -93,7 +93,7 @@ fn lose_two_disks(servers: &TestNamespace) -> AgentApi {
     let value: String = repeat_with(fastrand::alphanumeric)
         .take(VALUE_BYTES)
         .collect();
-    for key in 0..setting("CONVENE_BENCH_MB", 0) * 1_000_000 / VALUE_BYTES {
+    for key in 0..env_or("CONVENE_BENCH_MB", 0) * 1_000_000 / VALUE_BYTES {
         servers.wait_for("a write", || first.put(&format!("large/{key}"), &value));
     }
     servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");

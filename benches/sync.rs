@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::process::{Command, ExitCode};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::bench::conclude;
+use support::bench::finish_report;
 use support::command::{cluster, run};
 use support::namespace::{TestNamespace, items};
 use support::wait::{in_parallel, repeat_during};
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
     // All nodes share this host, so only one client could bind host port 8500.
     let clients = servers.render("deploy/client", &["sync"], json!([]));
     servers.apply_manifest(&clients.replace("hostPort: 8500", ""));
-    servers.rolled_out("daemonset/consul-client");
+    servers.wait_for_rollout("daemonset/consul-client");
     let katalog = WEB
         .replace("convene.dev/", "katalog-sync.wish.com/")
         .replace(
@@ -101,18 +101,18 @@ fn main() -> ExitCode {
     }
     servers.kubectl("delete clusterrole,clusterrolebinding consul-sync");
     servers.remove();
-    conclude(&missed)
+    finish_report(&missed)
 }
 
 fn apply(servers: &TestNamespace, manifest: &str) {
     servers.apply_manifest(manifest);
-    servers.rolled_out("deployment/web");
+    servers.wait_for_rollout("deployment/web");
     sleep(SETTLE);
 }
 
 fn roll(servers: &TestNamespace, workload: &str) {
     servers.kubectl(&format!("rollout restart {workload}"));
-    servers.rolled_out(workload);
+    servers.wait_for_rollout(workload);
 }
 
 fn roll_without_clients(servers: &TestNamespace, name: &str, manifest: &str) {
@@ -125,14 +125,14 @@ fn roll_without_clients(servers: &TestNamespace, name: &str, manifest: &str) {
         Err(_) => println!("- A rollout without clients, {name}: waited for {ROLLOUT_S} s."),
     }
     select_nodes(servers, Value::Null);
-    servers.rolled_out("deployment/web");
+    servers.wait_for_rollout("deployment/web");
 }
 
 /// Restricts the clients to the nodes with these labels, and waits until that is done.
 fn select_nodes(servers: &TestNamespace, selector: Value) {
     let change = json!({"spec": {"template": {"spec": {"nodeSelector": selector}}}});
     servers.kubectl(&format!("patch daemonset consul-client -p {change}"));
-    servers.rolled_out("daemonset/consul-client");
+    servers.wait_for_rollout("daemonset/consul-client");
     sleep(SETTLE);
 }
 
@@ -140,7 +140,7 @@ fn kill_node(servers: &TestNamespace) {
     cluster(&["kill-node", "3"]);
     sleep(NODE_LOST);
     cluster(&["up"]);
-    servers.rolled_out("daemonset/consul-client");
+    servers.wait_for_rollout("daemonset/consul-client");
 }
 
 /// Kills the `convene sync` processes in this bench's Pods. The kubelet restarts them.

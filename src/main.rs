@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(failure) => {
             let _ = writeln!(anstream::stderr(), "{failure}");
-            return exit_code_for(&failure, Audience::Container);
+            return finish_with_failure(&failure, Audience::Container);
         }
     };
     let audience = Audience::of(&arguments);
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
                 LogFormat::Auto => print_error(&failure),
                 LogFormat::Json | LogFormat::Plain => error!(reason = %failure.reason, "{failure}"),
             }
-            exit_code_for(&failure, audience)
+            finish_with_failure(&failure, audience)
         }
     }
 }
@@ -107,7 +107,7 @@ fn handle_parse_error(error: clap::Error, arguments: &[OsString], audience: Audi
                 "json" | "plain" => print_error(&failure),
                 _ => drop(writeln!(anstream::stderr(), "{}", usage_error.text())),
             }
-            exit_code_for(&failure, audience)
+            finish_with_failure(&failure, audience)
         }
     }
 }
@@ -118,7 +118,7 @@ fn print_error(failure: &Failure) {
 
 /// Returns the failure's exit code. A container command also writes the failure to the termination
 /// log, so that `kubectl describe pod` shows it.
-fn exit_code_for(failure: &Failure, audience: Audience) -> ExitCode {
+fn finish_with_failure(failure: &Failure, audience: Audience) -> ExitCode {
     if audience == Audience::Container
         && let Ok(mut file) = std::fs::OpenOptions::new()
             .write(true)

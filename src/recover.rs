@@ -107,6 +107,8 @@ pub async fn recover(
     if !all_met(&results) {
         return Ok(print_preconditions(&results, &print));
     }
+    // Refuse if the log has changed since it was read, and either the staged snapshot now misses
+    // entries or a new entry would crash the replay.
     let needs_snapshot = matches!(protection, ReplayProtection::SnapshotBy(_));
     if fresh_facts.this_server.last_log != this_server.last_log
         && (needs_snapshot || replay::read(context)?.would_crash())

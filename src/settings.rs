@@ -12,7 +12,7 @@ pub use address::Advertise;
 
 use crate::volume::SavedDiscovery;
 use access::{agent_client, http_addr};
-use address::{advertise, bound_ips, pod_ips, route_ips};
+use address::{advertise, bound_ips, pod_ips_from_env, route_ips};
 use args::{AdoptVolume, DiscoveryArgs, StartArgs};
 use convene_consul::access::AgentClient;
 use convene_consul::agent_command::AgentCommand;
@@ -71,6 +71,7 @@ pub struct Config {
     pub pod_name: String,
     /// The Pod's namespace; `None` outside of Kubernetes.
     pub namespace: Option<String>,
+    /// The StatefulSet name and ordinal in the Pod name. `None` outside a StatefulSet.
     pub ordinal: Option<Ordinal>,
     /// The IP addresses that the agent may use. They also select its IP family: see
     /// [`Config::uses_ipv6`].
@@ -170,7 +171,7 @@ impl Config {
         // Outside Kubernetes, a hostname such as `ip-10-0-1-23` only looks like it has an ordinal.
         let ordinal =
             Ordinal::of_pod(&pod_name).filter(|_| is_pod_name_known && namespace.is_some());
-        let ips_from_env = pod_ips(&mut warnings);
+        let ips_from_env = pod_ips_from_env(&mut warnings);
         // Outside of Kubernetes, Consul chooses among this host's addresses.
         let consul_selects_address = ips_from_env.is_none() && namespace.is_none();
         let (pod_ips, dual_stack_ipv6) = match ips_from_env {

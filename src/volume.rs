@@ -151,7 +151,8 @@ impl DataDir {
 
     /// Whether the state file was written or touched within the last `max_age`.
     pub fn state_is_recent(&self, max_age: Duration) -> bool {
-        let modified_at = fs::metadata(self.path.join(STATE)).and_then(|file| file.modified());
+        let modified_at =
+            fs::metadata(self.path.join(STATE)).and_then(|metadata| metadata.modified());
         modified_at.is_ok_and(|modified_at| modified_at.elapsed().is_ok_and(|age| age < max_age))
     }
 
@@ -162,7 +163,7 @@ impl DataDir {
 
     /// Updates the state file's modification time for [`DataDir::state_is_recent`].
     pub fn touch_state(&self) {
-        let file = self.entry(STATE).and_then(|entry| entry.open_existing());
+        let file = self.resolve(STATE).and_then(|entry| entry.open_existing());
         let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
     }
 
@@ -210,9 +211,9 @@ impl DataDir {
 
     /// Writes and fsyncs one byte. It overwrites in place, so it also works on a full disk.
     pub fn check_disk(&self) -> io::Result<()> {
-        let is_new =
-            !fs::symlink_metadata(self.path.join(DISK_CHECK)).is_ok_and(|file| file.is_file());
-        let mut file = self.entry(DISK_CHECK)?.open_or_create()?;
+        let is_new = !fs::symlink_metadata(self.path.join(DISK_CHECK))
+            .is_ok_and(|metadata| metadata.is_file());
+        let mut file = self.resolve(DISK_CHECK)?.open_or_create()?;
         if is_new {
             self.inherit_permissions(&file);
         }
@@ -240,6 +241,7 @@ impl DataDir {
             .max()
     }
 
+    /// The `state.bin` of each snapshot, which holds the snapshot's data.
     fn snapshot_state_files(&self) -> impl Iterator<Item = PathBuf> {
         self.paths("raft/snapshots")
             .map(|directory| directory.join("state.bin"))
@@ -298,7 +300,7 @@ impl DataDir {
 
     fn copy_file(&self, from: &str, to: &str) -> io::Result<()> {
         let mut original = File::open(self.path.join(from))?;
-        let mut copy = self.entry(to)?.create()?;
+        let mut copy = self.resolve(to)?.create()?;
         io::copy(&mut original, &mut copy)?;
         copy.set_permissions(original.metadata()?.permissions())?;
         copy.sync_all()
@@ -318,9 +320,9 @@ impl DataDir {
 
     /// Deletes a directory below the data directory, if it exists.
     pub fn delete_directory(&self, name: &str) -> Result<(), Error> {
-        // `remove_dir_all` follows no symlink at or below its path. `entry` checks the parents.
+        // `remove_dir_all` follows no symlink at or below its path. `resolve` checks the parents.
         if_exists(
-            self.entry(name)
+            self.resolve(name)
                 .and_then(|_| fs::remove_dir_all(self.path.join(name))),
         )
         .map_err(self.error("delete", name))
@@ -329,7 +331,7 @@ impl DataDir {
 
     /// Deletes a file below the data directory. Returns whether the file existed.
     pub fn delete_file(&self, name: &str) -> Result<bool, Error> {
-        if_exists(self.entry(name).and_then(|entry| entry.remove_file()))
+        if_exists(self.resolve(name).and_then(|entry| entry.remove_file()))
             .map_err(self.error("delete", name))
             .map(|deleted| deleted.is_some())
     }
@@ -337,8 +339,8 @@ impl DataDir {
     /// Renames a file or directory below the data directory, if it exists.
     pub fn rename(&self, name: &str, new_name: &str) -> Result<(), Error> {
         if_exists(
-            self.entry(name)
-                .and_then(|entry| entry.rename(&self.entry(new_name)?)),
+            self.resolve(name)
+                .and_then(|entry| entry.rename(&self.resolve(new_name)?)),
         )
         .map_err(self.error("rename", name))
         .map(drop)
@@ -349,7 +351,7 @@ impl DataDir {
     pub fn try_lock(&self) -> Result<Option<File>, Error> {
         self.create_directory(DIRECTORY)?;
         let file = self
-            .entry(LOCK)
+            .resolve(LOCK)
             .and_then(|entry| entry.open_or_create())
             .map_err(self.error("open", LOCK))?;
         self.inherit_permissions(&file);
@@ -373,7 +375,7 @@ impl DataDir {
         }
         let temporary = format!("{name}.new");
         let write = || {
-            let (entry, temporary) = (self.entry(name)?, self.entry(&temporary)?);
+            let (entry, temporary) = (self.resolve(name)?, self.resolve(&temporary)?);
             let mut file = temporary.create()?;
             self.inherit_permissions(&file);
             file.write_all(text.as_bytes())?;
@@ -396,7 +398,7 @@ impl DataDir {
 
     /// Creates or truncates a file below the data directory. Only its owner can read a new one.
     pub fn create_private(&self, name: &str) -> Result<File, Error> {
-        self.entry(name)
+        self.resolve(name)
             .and_then(|entry| entry.create())
             .map_err(self.error("write", name))
     }
@@ -416,7 +418,7 @@ impl DataDir {
             return Ok(());
         }
         let create = || {
-            let entry = self.entry(name)?;
+            let entry = self.resolve(name)?;
             if !path.is_dir() {
                 entry.create_directory()?;
             }
@@ -429,7 +431,7 @@ impl DataDir {
     }
 
     /// Resolves a path below the data directory for a write or a delete.
-    fn entry<'a>(&self, name: &'a str) -> io::Result<PathAt<'a>> {
+    fn resolve<'a>(&self, name: &'a str) -> io::Result<PathAt<'a>> {
         PathAt::resolve(&self.path, name)
     }
 
@@ -442,7 +444,7 @@ impl DataDir {
         };
         // Everyone may read, and may enter a directory. The write bits, and for a directory the
         // setgid bit, come from the data directory.
-        let mode = if file.metadata().is_ok_and(|file| file.is_dir()) {
+        let mode = if file.metadata().is_ok_and(|metadata| metadata.is_dir()) {
             0o555 | data_dir.mode() & 0o2222
         } else {
             0o444 | data_dir.mode() & 0o222

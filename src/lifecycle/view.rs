@@ -156,9 +156,9 @@ impl ClusterView {
             Some(leader) if self.last_log.is_some() && self.last_log < leader.last_log => {
                 ReplicationStatus::Behind
             }
-            // The supposed leader does not report itself as the leader. A server that cannot
-            // persist entries steps down as soon as it is elected, but its followers still report
-            // it.
+            // The supposed leader does not report itself as the leader, so there is none. This
+            // happens when a server cannot persist entries: it steps down as soon as it is elected,
+            // while its followers still report it as the leader.
             Some(leader) if leader.leader != self.leader_status.leader() => {
                 ReplicationStatus::NoLeader
             }

@@ -1,4 +1,5 @@
-//! Diagnoses mistakes in the manifest that keep a server from joining or forming a cluster.
+//! Diagnoses wiring mistakes: errors in the manifest that keep a server from joining or forming a
+//! cluster.
 //!
 //! The startup wait loop, the monitor, `convene check ready` and `convene discover` all report the
 //! diagnosis from here, and `convene doctor` repeats it. A diagnosis is only reported. It never
@@ -59,8 +60,9 @@ pub fn diagnose_discovery(
     {
         return None;
     }
-    let with_address = |peer: &&Peer| !peer.addresses.is_empty();
-    let found_count = 1 + discovery.peers.iter().filter(with_address).count();
+    let has_address = |peer: &&Peer| !peer.addresses.is_empty();
+    // Count this server too.
+    let found_count = 1 + discovery.peers.iter().filter(has_address).count();
     let has_enough = expected.map_or(found_count > 1, |expected| found_count >= expected as usize);
     if !has_enough && !discovery.failures.is_empty() {
         let message = format!("discovery failed: {}", discovery.failures.join("; "));

@@ -70,13 +70,13 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
     if let Some(warning) = protection.warning() {
         print(warning);
     }
-    let log = replay::read(context)?;
-    if let Some(blocker) = ReplayBlocker::of(&log, &protection) {
+    let replay_log = replay::read(context)?;
+    if let Some(blocker) = ReplayBlocker::of(&replay_log, &protection) {
         return Err(blocker.refusal("Take a snapshot of this copy on your machine instead"));
     }
     if yes {
         let node_id = node_id.unwrap_or_default();
-        let snapshot = LogSnapshot::stage(context, &protection, &log, &node_id, &[]).await?;
+        let snapshot = LogSnapshot::stage(context, &protection, &replay_log, &node_id, &[]).await?;
         // Drop the gossip state first, so that the agent cannot rejoin the original cluster.
         data.delete_directory("serf")?;
         let cluster_id = new_id();

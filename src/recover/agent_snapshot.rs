@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// Saves a best-effort backup snapshot if that is safe, and returns a status message. The recovery
 /// does not depend on it.
 pub async fn save_backup(context: &Context, this_server: &ThisServer, log: &Replay) -> String {
-    let why = if this_server.last_log.is_none() {
+    let skip_reason = if this_server.last_log.is_none() {
         "the agent does not respond"
     } else if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
         "the recovery may need the disk space"
@@ -31,7 +31,7 @@ pub async fn save_backup(context: &Context, this_server: &ThisServer, log: &Repl
     } else {
         return save(context, this_server).await;
     };
-    format!("skipped the backup snapshot, because {why}")
+    format!("skipped the backup snapshot, because {skip_reason}")
 }
 
 /// Saves a snapshot, and returns a message with its path or the reason for the failure.
@@ -40,8 +40,8 @@ pub async fn save(context: &Context, this_server: &ThisServer) -> String {
     let data = &context.data;
     let name = format!("recovery-{term}-{index}.snap");
     let temporary_name = format!("{name}.incomplete");
-    let saved = download(context, &temporary_name).await;
-    let Err(error) = saved.and_then(|()| Ok(data.rename(&temporary_name, &name)?)) else {
+    let download_result = download(context, &temporary_name).await;
+    let Err(error) = download_result.and_then(|()| Ok(data.rename(&temporary_name, &name)?)) else {
         return format!("saved a snapshot: {}", data.path.join(name).display());
     };
     let _ = data.delete_file(&temporary_name);

@@ -20,7 +20,7 @@ pub struct RecoveryFacts {
     /// The result of querying the leader that a peer reports.
     pub other_leader: OtherLeader,
     /// Whether this server has ever been ready in a cluster.
-    pub has_data: bool,
+    pub was_in_cluster: bool,
     /// The other servers in the Raft configuration, plus any that joined while this server was
     /// down.
     pub others: Vec<OtherServer>,
@@ -68,9 +68,9 @@ pub async fn gather_facts(
     let others = inspector.inspect(&raft_peers).await?;
     let other_leader = other_leader(context, &this_server, &discovery).await;
     Ok(RecoveryFacts {
-        leader: own_leader(agent).await,
+        leader: locally_reported_leader(agent).await,
         other_leader,
-        has_data: context.data.state()?.is_some_and(|state| state.in_cluster),
+        was_in_cluster: context.data.state()?.is_some_and(|state| state.in_cluster),
         others,
         discovery,
         this_server,
@@ -78,7 +78,7 @@ pub async fn gather_facts(
 }
 
 /// Discovers the other servers, including any that now belong to another cluster. Recovery is
-/// refused while such a cluster has a leader.
+/// refused while such a cluster has a leader. `raft_peers` excludes this server.
 pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     let state = context.state();
     let mut config = context.config.clone();
@@ -104,7 +104,7 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
 
 /// Returns the leader that the local agent reports, unless the agent is a candidate. The Raft state
 /// is queried last, because the agent may have just won an election.
-async fn own_leader(agent: &AgentClient) -> Option<SocketAddr> {
+async fn locally_reported_leader(agent: &AgentClient) -> Option<SocketAddr> {
     let leader = agent.leader().await.ok().flatten()?;
     let agent_self = agent.agent_self().await;
     let is_candidate = agent_self.is_ok_and(|agent_self| agent_self.is_candidate());
@@ -118,19 +118,20 @@ async fn other_leader(
     this_server: &ThisServer,
     discovery: &Discovery,
 ) -> OtherLeader {
-    let mut confirmed = OtherLeader::Unconfirmed;
+    let mut leader_status = OtherLeader::Unconfirmed;
     for (_, view) in discovery.in_cluster() {
         let Some(leader) = view.leader else { continue };
-        let Ok(mut server) = Connection::connect(&context.config.agent_client, leader).await else {
+        let Ok(mut connection) = Connection::connect(&context.config.agent_client, leader).await
+        else {
             continue;
         };
-        if !matches!(server.leader().await, Ok(Some(_))) {
+        if !matches!(connection.leader().await, Ok(Some(_))) {
             continue;
         }
-        if this_server.is_in_cluster_of(&mut server, view).await != Some(true) {
+        if this_server.is_in_cluster_of(&mut connection, view).await != Some(true) {
             return OtherLeader::OfAnotherCluster;
         }
-        confirmed = OtherLeader::OfThisCluster;
+        leader_status = OtherLeader::OfThisCluster;
     }
-    confirmed
+    leader_status
 }

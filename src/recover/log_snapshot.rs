@@ -48,6 +48,7 @@ pub struct LogSnapshot<'a> {
 impl ReplayProtection {
     /// Determines the protection needed. `state` is the state file from the volume's last start.
     pub fn of(context: &Context, state: Option<&PersistedState>) -> Self {
+        // Only `convene init` and `convene run` record a node name, so this detects `convene run`.
         if state.is_some_and(|state| state.node_name.is_some() && !state.is_prepared_by_init) {
             return Self::NotNeeded;
         }
@@ -57,8 +58,8 @@ impl ReplayProtection {
         let Ok(output) = Command::new(&consul).arg("version").output() else {
             return Self::Missing;
         };
-        let text = String::from_utf8_lossy(&output.stdout);
-        if recovery_drops_entries(text.strip_prefix("Consul v")) {
+        let version_output = String::from_utf8_lossy(&output.stdout);
+        if recovery_drops_entries(version_output.strip_prefix("Consul v")) {
             Self::SnapshotBy(consul)
         } else {
             Self::NotNeeded
@@ -68,7 +69,7 @@ impl ReplayProtection {
     /// Returns the Consul binary that should snapshot this log, if any. Even a log without entries
     /// that Consul would drop gets a snapshot, unless memory is short, because replaying a copy
     /// proves that Consul can recover the log.
-    pub fn consul_for(&self, log: &Replay) -> Option<&Path> {
+    pub fn snapshot_binary(&self, log: &Replay) -> Option<&Path> {
         match self {
             Self::SnapshotBy(consul)
                 if log.has_droppable() != Some(false) || !lacks_memory(log) =>
@@ -109,7 +110,7 @@ impl<'a> LogSnapshot<'a> {
             data,
             directory: None,
         };
-        let Some(consul) = protection.consul_for(log) else {
+        let Some(consul) = protection.snapshot_binary(log) else {
             return Ok(snapshot);
         };
         let copy = data.copy_raft_data(LOG_COPY).map_err(snapshot_failure)?;
@@ -164,7 +165,8 @@ pub fn lacks_memory(log: &Replay) -> bool {
     ContainerMemory::parse(&text).is_some_and(|memory| !memory.has_memory_for_copy(log.size))
 }
 
-/// Returns the command line of a server agent that runs on the copy, on a free loopback port.
+/// Returns the command line of a server agent that uses `copy` as its data directory, and listens
+/// on a free loopback port.
 fn agent_command(consul: &Path, copy: &DataDir) -> io::Result<Vec<OsString>> {
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?

@@ -116,8 +116,8 @@ impl PeerInspector<'_> {
             .collect();
         // If equally many StatefulSet servers and Raft peers remain unmatched, pair them up. The
         // order does not matter.
-        let unmatched_count = matches.iter().filter(|(_, peer)| peer.is_none()).count();
-        let unmatched: Vec<_> = peers
+        let unmatched_raft_peer_count = matches.iter().filter(|(_, peer)| peer.is_none()).count();
+        let unmatched_servers: Vec<_> = peers
             .iter()
             .filter(|peer| has_name(peer))
             .filter(|peer| {
@@ -127,10 +127,10 @@ impl PeerInspector<'_> {
                     .all(|matched_peer| matched_peer.name != peer.name)
             })
             .collect();
-        let counts_match = unmatched.len() == unmatched_count;
-        let mut unmatched = unmatched.into_iter().filter(|_| counts_match);
+        let counts_match = unmatched_servers.len() == unmatched_raft_peer_count;
+        let mut unmatched_servers = unmatched_servers.into_iter().filter(|_| counts_match);
         for (raft_peer, peer) in &mut matches {
-            *peer = peer.or_else(|| unmatched.next());
+            *peer = peer.or_else(|| unmatched_servers.next());
             // Fall back to a server that responds at this address but has no known name.
             *peer = peer.or_else(|| peers.iter().find(|peer| peer.is_at(raft_peer.address.ip())));
         }
@@ -203,7 +203,8 @@ impl PeerInspector<'_> {
             (Some(PeerStatus::InCluster(view)), Some(address)) => {
                 return self.status_with_data(view, address).await;
             }
-            // Trust `--stopped` outright only for an empty server. Any other may still be running.
+            // Trust `--stopped` outright only for an empty server. Any other server may still be
+            // running, which the last arm checks.
             _ if is_lost(volume, is_empty, is_declared_lost && is_empty) => {
                 return DataStatus::Lost;
             }
@@ -292,6 +293,7 @@ async fn agent_may_be_running(context: &Context, address: SocketAddr) -> bool {
 
 /// The state of a server's PVC.
 enum ClaimStatus {
+    /// Holds the PVC's name.
     Exists(String),
     Deleted,
     Unknown,
@@ -336,6 +338,8 @@ async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::E
     };
     match kube.get::<Pod>(server).await {
         Err(error) if error.is_forbidden() => {
+            // Permission to read the StatefulSet shows that convene has a Role that only lacks
+            // Pods. Report the error then, rather than assume that the server is not ready.
             let readable_stateful_set =
                 if_allowed(kube.get::<StatefulSet>(stateful_set_name).await)?;
             readable_stateful_set.map_or(Ok(false), |_| Err(error))

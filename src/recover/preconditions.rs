@@ -43,7 +43,7 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
     if server_count == 0 {
         // convene persists the peer list only some time after the server becomes ready, so a volume
         // can have data but no peer list.
-        let fix = if facts.has_data {
+        let fix = if facts.was_in_cluster {
             "this volume has data but no record of the other servers: start this server, and run \
              `convene recover` in its own container"
         } else {
@@ -112,10 +112,10 @@ fn describe(OtherServer { name, data, .. }: &OtherServer) -> String {
 
 fn check_others_known(others: &[OtherServer]) -> PreconditionResult {
     let text = others.iter().map(describe).collect::<Vec<_>>().join("; ");
-    let is_unverified = others
+    let has_unverified_server = others
         .iter()
         .any(|other| matches!(other.data, DataStatus::Unverified(_)));
-    if is_unverified {
+    if has_unverified_server {
         PreconditionResult::Unmet(text)
     } else {
         PreconditionResult::Met(text)
@@ -150,11 +150,12 @@ fn quorum_lost(facts: &RecoveryFacts) -> PreconditionResult {
 
 fn latest_data(facts: &RecoveryFacts) -> PreconditionResult {
     for OtherServer { name, id, data, .. } in &facts.others {
-        let DataStatus::Intact(other_log_end) = data else {
+        let DataStatus::Intact(other_last_log) = data else {
             continue;
         };
+        // The node ID breaks ties, so that only one of two servers with equal logs may recover.
         let own_log = (facts.this_server.last_log, &facts.this_server.node_id);
-        match newest(&[(*other_log_end, id), own_log], |log| log) {
+        match newest(&[(*other_last_log, id), own_log], |log| log) {
             Some(newest) if newest == own_log => {}
             Some(_) => {
                 return PreconditionResult::Unmet(format!(

@@ -29,7 +29,8 @@ impl ReplayBlocker {
         if log.would_crash() {
             return Some(Self::ChunkedEntry);
         }
-        protection.consul_for(log)?;
+        // Memory matters only if a second agent has to take a snapshot.
+        protection.snapshot_binary(log)?;
         lacks_memory(log).then_some(Self::InsufficientMemory)
     }
 
@@ -64,6 +65,7 @@ impl ReplayBlocker {
         // Check the files, not the response: Consul can take a snapshot and then fail to send it.
         let log = read(context)?;
         if log == log_before {
+            // No snapshot was taken, so the log is intact and its copy is not needed.
             let _ = fs::remove_dir_all(archive);
         } else {
             print(format!("archived the Raft log in {}", archive.display()));

@@ -21,7 +21,7 @@ fn raft_peer(number: u8) -> RaftPeer {
 }
 
 /// Returns server 0's facts about a cluster with one other server for each of `statuses`.
-fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
+fn facts_with_peers(statuses: &[DataStatus]) -> RecoveryFacts {
     let other = |(number, data): (u8, &DataStatus)| {
         let name = number.to_string();
         OtherServer {
@@ -85,12 +85,12 @@ fn preconditions_depend_on_peer_data_and_quorum() {
             vec!["LatestData"],
         ),
     ] {
-        assert_unmet(&facts(&statuses), &unmet);
+        assert_unmet(&facts_with_peers(&statuses), &unmet);
     }
-    let mut offline = facts(&[lost(), lost()]);
+    let mut offline = facts_with_peers(&[lost(), lost()]);
     offline.this_server.last_log = None;
     assert_unmet(&offline, &[]);
-    let mut offline = facts(&[lost(), lost(), lost(), intact(1, 1)]);
+    let mut offline = facts_with_peers(&[lost(), lost(), lost(), intact(1, 1)]);
     offline.this_server.last_log = None;
     assert_unmet(&offline, &["LatestData"]);
 }
@@ -98,8 +98,9 @@ fn preconditions_depend_on_peer_data_and_quorum() {
 #[test]
 fn only_one_of_two_servers_with_equal_logs_may_recover() {
     let lost = || DataStatus::Lost;
-    let mut facts = facts(&[lost(), lost(), DataStatus::Intact(Some((2, 100)))]);
+    let mut facts = facts_with_peers(&[lost(), lost(), DataStatus::Intact(Some((2, 100)))]);
     assert_unmet(&facts, &[]);
+    // Swap the node IDs of the two servers, so that the other one wins the tie.
     (facts.this_server.node_id, facts.others[2].id) = ("3".to_owned(), "0".to_owned());
     assert_unmet(&facts, &["LatestData"]);
 }
@@ -111,7 +112,7 @@ fn server_without_cluster_data_cannot_recover() {
 
 #[test]
 fn any_leader_or_discovery_failure_blocks_recovery() {
-    let mut recovery_facts = facts(&[DataStatus::Lost, DataStatus::Lost]);
+    let mut recovery_facts = facts_with_peers(&[DataStatus::Lost, DataStatus::Lost]);
     let view = PeerView {
         leader: Some(raft_peer(3).address),
         ..PeerView::default()
@@ -140,6 +141,8 @@ fn any_leader_or_discovery_failure_blocks_recovery() {
     assert_unmet(&recovery_facts, &["NoLeader"]);
 }
 
+/// A prepared recovery is cancelled if the cluster has quorum without it. Here the only voter is
+/// server 0, so its own vote is a quorum.
 #[test]
 fn own_vote_cancels_a_recovery_only_if_this_server_is_a_voter() {
     let state = PersistedState {

@@ -24,6 +24,7 @@ pub struct ThisServer {
     /// This server's copy of the Raft configuration, including itself. Empty if it never joined a
     /// cluster.
     pub raft_peers: Vec<RaftPeer>,
+    /// The Connect CA's cluster ID, which is unrelated to the ID in the cluster marker.
     pub cluster_id: Option<String>,
 }
 
@@ -57,7 +58,7 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
         Err(error) if error.is_denied() => (None, true),
         Err(error) => return Err(Failure::from_error(Reason::AgentUnavailable, &error)),
     };
-    let files = RaftFiles::read(&data.path);
+    let raft_files = RaftFiles::read(&data.path);
     let mut node_id = data.node_id()?;
     let (raft_peers, last_log) = match &agent_self {
         Some(agent_self) => {
@@ -72,7 +73,7 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
         None if data.has_raft_log()? => {
             // Prefer the Raft files: with `convene init`, the state file can lag by five minutes.
             let saved_peers = data.state()?.and_then(|state| state.raft_peers);
-            let peers = match (saved_peers, &files) {
+            let peers = match (saved_peers, &raft_files) {
                 (_, Ok(files)) if !files.peers.is_empty() => files.peers.clone(),
                 (Some(saved_peers), _) => saved_peers,
                 (None, Ok(_)) => Vec::new(),
@@ -94,7 +95,7 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
         is_running,
         last_log,
         raft_peers,
-        cluster_id: files.ok().and_then(|files| files.cluster_id),
+        cluster_id: raft_files.ok().and_then(|files| files.cluster_id),
     }))
 }
 

@@ -1,7 +1,7 @@
 //! Determines how to reach the agent's HTTP API, from the agent's config and the Consul CLI
 //! environment variables that override it.
 
-use super::address::{address, interfaces};
+use super::address::{interfaces, parse_address};
 use convene_consul::access::{AgentClient, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, TokenSource};
 use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
 use convene_consul::env_var;
@@ -25,7 +25,9 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
     let endpoint = match listen_address.strip_prefix("unix://") {
         Some(path) => Endpoint::Unix(path.split_whitespace().next().unwrap_or_default().into()),
         None => {
-            let ip = address(listen_address);
+            let ip = parse_address(listen_address);
+            // Only Consul can evaluate this address template, so have the client look up the
+            // address on which the agent with this data directory listens.
             if ip.is_none() {
                 data_dir_for_lookup =
                     Some(agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into());
@@ -107,7 +109,7 @@ fn is_own_address(ip: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::agent;
+    use super::super::tests::agent_with_flags;
     use super::*;
     use convene_consul::agent_command::AgentCommand;
     use std::ffi::OsString;
@@ -125,7 +127,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                agent_client(&agent(words)).endpoint.to_string(),
+                agent_client(&agent_with_flags(words)).endpoint.to_string(),
                 expected,
                 "{words}"
             );
@@ -136,7 +138,7 @@ mod tests {
             let command = ["consul", "agent", &template].map(OsString::from).to_vec();
             let first_ip = interfaces
                 .iter()
-                .find(|(other, _)| other == name)
+                .find(|(other_name, _)| other_name == name)
                 .map(|(_, ip)| *ip);
             let agent_client = agent_client(&AgentCommand::read(command).unwrap().config);
             assert_eq!(

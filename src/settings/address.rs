@@ -62,7 +62,7 @@ impl Config {
     /// only Consul can resolve is included once the agent is listening.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
         let bind_addr = self.agent.text("bind_addr");
-        let is_unresolved = bind_addr.is_some_and(|bind_addr| address(bind_addr).is_none());
+        let is_unresolved = bind_addr.is_some_and(|bind_addr| parse_address(bind_addr).is_none());
         let listeners = is_unresolved.then(|| Listeners::find(self.serf_port, &self.data_dir));
         let listening_ip = listeners.and_then(|listeners| listeners.agent_ip);
         listening_ip
@@ -104,7 +104,7 @@ pub(super) fn advertise(
         let Some(text) = agent.text(key) else {
             continue;
         };
-        let configured_ip = address(text);
+        let configured_ip = parse_address(text);
         if configured_ip.is_some_and(|ip| ip.is_unspecified() || pod_ips.contains(&ip)) {
             continue;
         }
@@ -122,19 +122,19 @@ pub(super) fn advertise(
 /// Returns the host addresses that the agent may use. If `bind_addr` is set, returns only that
 /// address, because the host's other addresses may belong to other servers.
 pub(super) fn bound_ips(agent: &AgentConfig) -> Vec<IpAddr> {
-    let bind_ip = agent.text("bind_addr").and_then(address);
+    let bind_ip = agent.text("bind_addr").and_then(parse_address);
     let bind_ip = bind_ip.filter(|ip| !ip.is_unspecified());
     bind_ip.map_or_else(host_ips, |ip| vec![ip])
 }
 
 /// Parses an IP address, optionally in brackets, or a go-sockaddr template. Returns the first of
 /// several addresses.
-pub(super) fn address(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
     match text
         .strip_prefix("{{")
         .and_then(|text| text.strip_suffix("}}"))
     {
-        Some(template) => evaluate(template.trim(), &interfaces()),
+        Some(template) => evaluate_template(template.trim(), &interfaces()),
         None => text
             .split_whitespace()
             .next()?
@@ -149,7 +149,7 @@ pub(super) fn address(text: &str) -> Option<IpAddr> {
 /// convene needs the result before the agent starts, so it cannot query the agent. A `bind_addr`
 /// template usually yields the Pod IP, and convene must recognize that to advertise the per-Pod
 /// Service instead.
-fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
+fn evaluate_template(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
     if let Some(name) = template.strip_prefix("GetInterfaceIP") {
         let name = name.trim().trim_matches(['"', '`']);
         return interfaces
@@ -190,7 +190,7 @@ pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
 
 /// Parses `POD_IPS` or `POD_IP`. An invalid value is only a warning, because Consul does not read
 /// these variables.
-pub(super) fn pod_ips(warnings: &mut Vec<String>) -> Option<Vec<IpAddr>> {
+pub(super) fn pod_ips_from_env(warnings: &mut Vec<String>) -> Option<Vec<IpAddr>> {
     for name in ["POD_IPS", "POD_IP"] {
         if let Some(text) = env_var(name) {
             match text
@@ -243,12 +243,12 @@ mod tests {
 
     #[test]
     fn templates_are_evaluated_only_if_unambiguous() {
-        let evaluate_on = |names: &[(&str, &str)], template: &str| {
-            let interfaces: Vec<_> = names
+        let evaluate_on = |names_and_ips: &[(&str, &str)], template: &str| {
+            let interfaces: Vec<_> = names_and_ips
                 .iter()
                 .map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()))
                 .collect();
-            evaluate(template, &interfaces).map(|ip| ip.to_string())
+            evaluate_template(template, &interfaces).map(|ip| ip.to_string())
         };
         let pod = [
             ("lo", "127.0.0.1"),

@@ -27,7 +27,7 @@ pub struct DiscoveryArgs {
         long,
         env = "CONVENE_NAMESERVER",
         value_name = "ADDR[:PORT]",
-        value_parser = nameserver,
+        value_parser = parse_nameserver,
         value_delimiter = ','
     )]
     pub nameserver: Vec<SocketAddr>,
@@ -44,7 +44,7 @@ pub struct StartArgs {
         env = "CONVENE_EXPECT",
         value_name = "N",
         default_value = "auto",
-        value_parser = expect
+        value_parser = parse_expect
     )]
     // The parser maps `auto` to `None`. clap treats a bare `Option<u32>` as an optional `u32`, and
     // the full path makes it use the whole `Option` as the parsed value instead.
@@ -98,7 +98,7 @@ pub enum Leave {
     Never,
 }
 
-fn expect(text: &str) -> Result<Option<u32>, String> {
+fn parse_expect(text: &str) -> Result<Option<u32>, String> {
     match text.trim().parse() {
         Ok(servers @ 1..=99) => Ok(Some(servers)),
         Err(_) if text.trim().eq_ignore_ascii_case("auto") => Ok(None),
@@ -116,7 +116,7 @@ pub fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
     Ok(duration)
 }
 
-fn nameserver(text: &str) -> Result<SocketAddr, AddrParseError> {
+fn parse_nameserver(text: &str) -> Result<SocketAddr, AddrParseError> {
     let text = text.trim();
     let ip: Result<IpAddr, _> = text.trim_matches(['[', ']']).parse();
     text.parse().or(ip.map(|ip| SocketAddr::new(ip, DNS_PORT)))

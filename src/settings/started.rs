@@ -46,15 +46,16 @@ impl Config {
         let init_mismatch = running_command
             .as_ref()
             .and_then(|command| command.check_loads_rendered_config(data_dir, is_prepared_by_init));
-        let saved =
+        let trusted_state =
             state.filter(|state| !(state.is_prepared_by_init && is_running_config_reliable));
         // A state file without a node name was not written at startup, and can only belong to a
         // server.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
-        let (agent, has_unread_files) = match known_settings(saved, running_command, is_server) {
-            KnownSettings::Complete(agent) => (agent, false),
-            KnownSettings::Partial(agent) => (agent, true),
-        };
+        let (agent, has_unread_files) =
+            match known_settings(trusted_state, running_command, is_server) {
+                KnownSettings::Complete(agent) => (agent, false),
+                KnownSettings::Partial(agent) => (agent, true),
+            };
         let mut config = Self::new(args, agent);
         config.has_unread_files = has_unread_files;
         config.init_mismatch = init_mismatch;
@@ -63,7 +64,7 @@ impl Config {
         let Some(state) = state else { return config };
         config.node_name = state.node_name.clone().unwrap_or(config.node_name);
         config.namespace = state.namespace.clone().or(config.namespace);
-        if let Some(port) = saved.and_then(|state| state.server_port) {
+        if let Some(port) = trusted_state.and_then(|state| state.server_port) {
             config.server_port = port;
         }
         if let Some(discovery) = &state.discovery {
@@ -77,7 +78,8 @@ impl Config {
                 config.dns = Dns::new(&discovery.nameservers);
             }
         }
-        let Some(mut agent_client) = saved.and_then(|state| state.agent_client.clone()) else {
+        let Some(mut agent_client) = trusted_state.and_then(|state| state.agent_client.clone())
+        else {
             return config;
         };
         // The state file may hold a previous Pod's IP, which another agent may have reused. Use the
@@ -125,11 +127,11 @@ impl Config {
 
 /// Prefers the settings persisted at startup, because the config files may have changed since.
 fn known_settings(
-    saved: Option<&PersistedState>,
+    trusted_state: Option<&PersistedState>,
     running_command: Option<AgentCommand>,
     is_server: bool,
 ) -> KnownSettings {
-    if let Some(agent) = saved.and_then(|state| state.agent.clone()) {
+    if let Some(agent) = trusted_state.and_then(|state| state.agent.clone()) {
         return KnownSettings::Complete(agent.into());
     }
     match running_command {

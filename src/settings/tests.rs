@@ -6,7 +6,7 @@ use crate::volume::PersistedState;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
-pub(super) fn agent(words: &str) -> AgentConfig {
+pub(super) fn agent_with_flags(words: &str) -> AgentConfig {
     let words = ["consul", "agent"]
         .into_iter()
         .chain(words.split_whitespace())
@@ -17,16 +17,17 @@ pub(super) fn agent(words: &str) -> AgentConfig {
 
 #[test]
 fn bind_address_excludes_other_host_addresses() {
-    let own_addresses =
-        |words: &str| Config::new(&DiscoveryArgs::default(), agent(words)).own_addresses();
-    let (first, second) = ("127.0.0.1", "127.0.0.2");
+    let own_addresses = |words: &str| {
+        Config::new(&DiscoveryArgs::default(), agent_with_flags(words)).own_addresses()
+    };
+    let (bind_ip, advertise_ip) = ("127.0.0.1", "127.0.0.2");
     assert_eq!(
         own_addresses("-server -bind=127.0.0.1"),
-        BTreeSet::from([first.parse().unwrap()])
+        BTreeSet::from([bind_ip.parse().unwrap()])
     );
     assert_eq!(
         own_addresses("-server -bind=127.0.0.1 -advertise=127.0.0.2"),
-        BTreeSet::from([first, second].map(|ip| ip.parse().unwrap()))
+        BTreeSet::from([bind_ip, advertise_ip].map(|ip| ip.parse().unwrap()))
     );
     assert_eq!(
         own_addresses("-server -bind=0.0.0.0"),
@@ -51,7 +52,7 @@ fn configured_pod_ip_is_treated_as_auto() {
     ] {
         let mut warnings = Vec::new();
         assert_eq!(
-            advertise(&agent(words), &pod_ips, &mut warnings),
+            advertise(&agent_with_flags(words), &pod_ips, &mut warnings),
             expected,
             "{words}"
         );
@@ -88,10 +89,10 @@ fn dead_servers_are_kept_unless_the_user_may_have_configured_cleanup() {
 }
 
 #[test]
-fn another_server_may_share_the_address() {
+fn own_rpc_addresses_exclude_other_ports_on_the_same_ip() {
     let config = Config::new(
         &DiscoveryArgs::default(),
-        agent("-bind=127.0.0.2 -server-port=8310"),
+        agent_with_flags("-bind=127.0.0.2 -server-port=8310"),
     );
     let rpc_addresses = config.own_rpc_addresses(None);
     assert!(rpc_addresses.contains(&SocketAddr::from(([127, 0, 0, 2], 8310))));
@@ -99,9 +100,9 @@ fn another_server_may_share_the_address() {
 }
 
 #[test]
-fn chart_token_is_needed_unless_acls_are_known_to_be_disabled() {
+fn bootstrap_token_secret_is_used_unless_acls_are_known_to_be_disabled() {
     let state_with_flags = |words: &str| PersistedState {
-        agent: Some(agent(words).without_secrets()),
+        agent: Some(agent_with_flags(words).without_secrets()),
         ..PersistedState::default()
     };
     for (state, expected) in [
@@ -120,7 +121,8 @@ fn chart_token_is_needed_unless_acls_are_known_to_be_disabled() {
     }
 }
 
-/// Run alongside plain Consul, `convene recover` writes a state file without agent settings.
+/// If convene did not start the agent, `convene recover` writes a state file without agent
+/// settings.
 #[test]
 fn state_file_without_agent_settings_overrides_nothing() {
     let file = r#"{"node_name": "", "server": false, "server_port": 0, "raft_peers": []}"#;
@@ -146,7 +148,7 @@ fn settings_changed_after_startup_are_ignored() {
     let words = ["consul", "agent", "-bind=127.0.0.3", "-data-dir=/tmp"];
     let running_command = || AgentCommand::read(words.map(OsString::from).to_vec()).ok();
     let state_at_startup = PersistedState {
-        agent: Some(agent("-bind=127.0.0.2").without_secrets()),
+        agent: Some(agent_with_flags("-bind=127.0.0.2").without_secrets()),
         ..PersistedState::default()
     };
     for (state, expected) in [
@@ -161,11 +163,12 @@ fn settings_changed_after_startup_are_ignored() {
 #[test]
 fn previous_pod_ip_is_never_queried() {
     let directory = tempfile::tempdir().unwrap();
-    for (client, expected) in [
+    for (client_addr, expected) in [
         ("203.0.113.1", "http://127.0.0.1:8500"),
         ("127.0.0.9", "http://127.0.0.9:8500"),
     ] {
-        let agent_client = access::agent_client(&agent(&format!("-client={client}")));
+        let agent_client =
+            access::agent_client(&agent_with_flags(&format!("-client={client_addr}")));
         let state = PersistedState {
             agent_client: Some(agent_client),
             ..PersistedState::default()

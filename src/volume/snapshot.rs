@@ -27,7 +27,7 @@ impl SnapshotFile {
             bytes: directory
                 .join("state.bin")
                 .metadata()
-                .map_or(0, |file| file.len()),
+                .map_or(0, |metadata| metadata.len()),
             is_partial: directory.extension().is_some(),
         })
     }

@@ -120,10 +120,10 @@ mod tests {
         let state = PersistedState::parse(stored.as_bytes()).unwrap();
         let text = state.to_text().unwrap();
         // The stored file may lack fields that were added later.
-        let mut lines = text.lines().map(|line| line.trim_end_matches(','));
+        let mut written_lines = text.lines().map(|line| line.trim_end_matches(','));
         for line in stored.lines() {
             assert!(
-                lines.any(|written| written == line.trim_end_matches(',')),
+                written_lines.any(|written_line| written_line == line.trim_end_matches(',')),
                 "{line}"
             );
         }

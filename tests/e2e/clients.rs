@@ -80,7 +80,7 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
     servers.wait_for("clients that joined", are_alive);
     for workload in ["statefulset/consul-server", "daemonset/consul-client"] {
         servers.kubectl(&format!("rollout restart {workload}"));
-        servers.rolled_out(workload);
+        servers.wait_for_rollout(workload);
     }
     servers.wait_for("clients that joined again", are_alive);
 }

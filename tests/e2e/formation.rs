@@ -153,7 +153,7 @@ fn secure_cluster_rejects_anonymous_requests_and_leaks_no_secrets() {
     let servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
     let before = servers.wait_for_cluster(3);
-    servers.rolled_out("deployment/consul-secure");
+    servers.wait_for_rollout("deployment/consul-secure");
 
     // The clients may be in a different namespace.
     let clients = [("CLIENTS", servers.namespace.as_str())];

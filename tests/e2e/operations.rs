@@ -10,7 +10,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
     let servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
     servers.wait_for_cluster(3);
-    servers.rolled_out("deployment/consul-secure");
+    servers.wait_for_rollout("deployment/consul-secure");
     let state = servers.store_whole_state(Acls::On);
     let situations = [
         ("runbook.md", "Not sure what is wrong"),

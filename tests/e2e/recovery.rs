@@ -18,7 +18,7 @@ fn secure_cluster(
     components: &'static [&'static str],
 ) -> (TestNamespace, Vec<ListedVoter>, WholeState) {
     let (servers, voters) = TestNamespace::formed_with(components);
-    servers.rolled_out("deployment/consul-secure");
+    servers.wait_for_rollout("deployment/consul-secure");
     let state = servers.store_whole_state(Acls::On);
     servers.assert_whole_state(&state);
     (servers, voters, state)

@@ -8,7 +8,7 @@ fn replaced_secrets_stay_replaced() {
     let mut servers = TestNamespace::new(&["secure"]);
     servers.apply("server", json!([]));
     let ip = servers.wait_for_cluster(3)[0].ip;
-    servers.rolled_out("deployment/consul-secure");
+    servers.wait_for_rollout("deployment/consul-secure");
     // The namespace's Pod Security level forbids hostPorts.
     let patch =
         json!([{"op": "remove", "path": "/spec/template/spec/containers/0/ports/0/hostPort"}]);
@@ -17,7 +17,7 @@ fn replaced_secrets_stay_replaced() {
         "client",
         json!([{"target": {"kind": "DaemonSet"}, "patch": patch.to_string()}]),
     );
-    servers.rolled_out("daemonset/consul-client");
+    servers.wait_for_rollout("daemonset/consul-client");
     servers.components = &["secure"];
 
     let path = "/v1/acl/token/self";
@@ -28,7 +28,7 @@ fn replaced_secrets_stay_replaced() {
         .unwrap();
     for _ in 0..2 {
         servers.kubectl("rollout restart statefulset consul-server");
-        servers.rolled_out("statefulset/consul-server");
+        servers.wait_for_rollout("statefulset/consul-server");
         let new = value("consul-management-acl", "token");
         // A freshly started server briefly rejects all tokens.
         servers.wait_for("the new token", || servers.status(ip, path, &new) == 200);
@@ -69,7 +69,7 @@ fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
         kubectl apply -k earlier"#
     ));
     servers.wait_for_cluster(3);
-    servers.rolled_out("deployment/consul-secure");
+    servers.wait_for_rollout("deployment/consul-secure");
     let contents = || {
         let managed =
             servers.get("secrets,configmaps -l app.kubernetes.io/managed-by=consul-secure");
@@ -87,7 +87,7 @@ fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
             cp -R '{root}/deploy/components/secure' earlier/deploy/components
             kubectl apply -k earlier"
         ));
-        servers.rolled_out("deployment/consul-secure");
+        servers.wait_for_rollout("deployment/consul-secure");
     });
     writes.assert_none_lost();
     assert!(!before.0.is_empty() && contents() == before);

@@ -64,7 +64,7 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
     servers.components = &["sync"];
     apply_clients(&servers);
     servers.apply_manifest(include_str!("web.yaml"));
-    servers.rolled_out("deployment/web");
+    servers.wait_for_rollout("deployment/web");
     assert_eq!(pod_ips(&servers).len(), REPLICAS);
     assert_eq!(instances(&servers), pod_ips(&servers));
 
@@ -86,7 +86,7 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
         REPLICAS
     );
     set_clients_scheduled(&servers, true);
-    servers.rolled_out("deployment/web");
+    servers.wait_for_rollout("deployment/web");
     let new = pod_ips(&servers);
     assert_eq!(new.len(), REPLICAS);
     assert!(instances(&servers).is_superset(&new));

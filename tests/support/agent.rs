@@ -144,6 +144,7 @@ impl AgentApi {
     /// Waits until this server has applied everything that was committed before this call.
     #[track_caller]
     pub fn catch_up(&self) {
+        // Write a new KV entry. Once this server has it, it has all earlier entries too.
         let key = format!("whole/applied/{}", new_number());
         let what = format!("{key} at {}", self.address);
         until(&what, || self.put(&key, "x").then_some(()));
@@ -165,7 +166,7 @@ impl AgentApi {
 }
 
 fn parse_voters(configuration: &Value) -> Option<Vec<ListedVoter>> {
-    let voter = |server: &Value| {
+    let parse_voter = |server: &Value| {
         let address: SocketAddr = server["Address"].as_str()?.parse().ok()?;
         Some(ListedVoter {
             name: server["Node"].as_str()?.to_owned(),
@@ -177,7 +178,7 @@ fn parse_voters(configuration: &Value) -> Option<Vec<ListedVoter>> {
         .as_array()?
         .iter()
         .filter(|server| server["Voter"] == true)
-        .filter_map(voter)
+        .filter_map(parse_voter)
         .collect();
     voters.sort();
     Some(voters).filter(|voters| !voters.is_empty())

@@ -37,7 +37,7 @@ impl fmt::Display for Spread {
 
 /// Prints the versions, the date, the load average and the missed targets. Returns a failure exit
 /// code if any target was missed.
-pub fn conclude(missed_targets: &[String]) -> ExitCode {
+pub fn finish_report(missed_targets: &[String]) -> ExitCode {
     let load = std::fs::read_to_string("/proc/loadavg").unwrap();
     println!(
         "\nconvene {}, {}, {}, load {}",
@@ -58,7 +58,7 @@ pub fn conclude(missed_targets: &[String]) -> ExitCode {
 }
 
 /// Parses an environment variable. Returns `default` if it is unset or empty.
-pub fn setting<T: FromStr<Err: Debug>>(name: &str, default: T) -> T {
+pub fn env_or<T: FromStr<Err: Debug>>(name: &str, default: T) -> T {
     match std::env::var(name) {
         Ok(value) if !value.is_empty() => value.parse().expect(name),
         _ => default,
@@ -66,11 +66,11 @@ pub fn setting<T: FromStr<Err: Debug>>(name: &str, default: T) -> T {
 }
 
 /// Parses an environment variable as a comma-separated subset of `all`. Defaults to all of them.
-pub fn choose(variable: &str, all: &[&'static str]) -> Vec<&'static str> {
+pub fn env_subset(variable: &str, all: &[&'static str]) -> Vec<&'static str> {
     let look_up = |name: &str| {
         let option = all.iter().find(|option| **option == name.trim());
         *option.unwrap_or_else(|| panic!("{variable}: {name:?} is not one of {}", all.join(",")))
     };
-    let list = setting(variable, all.join(","));
+    let list = env_or(variable, all.join(","));
     list.split(',').map(look_up).collect()
 }

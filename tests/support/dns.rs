@@ -33,7 +33,8 @@ fn response(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
         labels.push(String::from_utf8_lossy(&query[offset + 1..end]).to_lowercase());
         offset = end;
     }
-    // Keep the header and the question, which ends with its type and class.
+    // `offset` is now at the name's final zero byte. Keep the header and the question, which ends
+    // with that byte, a two-byte type and a two-byte class.
     let mut response = query[..offset + 5].to_vec();
     // Set the "response" and "recursion available" flags, and zero the record counts.
     (response[2], response[3]) = (response[2] | 0x80, 0x80);

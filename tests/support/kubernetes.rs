@@ -14,7 +14,7 @@ use std::time::Duration;
 pub const NAMESPACE: &str = "demo";
 
 /// How long a watch stays open when there are no changes.
-const WATCH_PAUSE: Duration = Duration::from_millis(10);
+const EMPTY_WATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// A handle to the mock API server, through which tests read and modify its objects.
 #[derive(Clone)]
@@ -29,6 +29,7 @@ struct MockObjects {
     objects: BTreeMap<String, Value>,
     /// Every change as a watch event, along with its resource type.
     history: Vec<(String, Value)>,
+    /// The latest `resourceVersion`.
     version: u64,
     /// Injected failures: method, resource prefix and status code.
     failures: Vec<(&'static str, &'static str, u16)>,
@@ -69,7 +70,7 @@ impl Kubernetes {
         let response = self.lock().respond(request);
         // Delay empty watch responses, because the client reconnects immediately.
         if response.1["type"] == "BOOKMARK" {
-            std::thread::sleep(WATCH_PAUSE);
+            std::thread::sleep(EMPTY_WATCH_DELAY);
         }
         response
     }
@@ -137,6 +138,7 @@ impl Kubernetes {
         self.lock().allowed_attributes = attributes.clone();
     }
 
+    /// Returns how many SelfSubjectAccessReviews have been received.
     pub fn access_reviews(&self) -> usize {
         self.lock().access_reviews
     }
@@ -266,10 +268,10 @@ impl MockObjects {
         let mut body: Value = serde_json::from_str(&request.body).unwrap_or_default();
         let name = name
             .strip_suffix("/status")
-            .inspect(|name| self.keep_conditions(name, &mut body))
+            .inspect(|name| self.add_omitted_conditions(name, &mut body))
             .unwrap_or(name);
-        let old = self.objects.get(name).cloned();
-        match (request.method.as_str(), old) {
+        let existing_object = self.objects.get(name).cloned();
+        match (request.method.as_str(), existing_object) {
             ("GET", Some(object)) => (200, object),
             ("GET", None) if !name.contains('/') => {
                 let prefix = format!("{name}/");
@@ -298,6 +300,7 @@ impl MockObjects {
                 }
             }
             (_, None) => error_status(404, "NotFound"),
+            // A PUT needs the current `resourceVersion`. A PATCH may omit it.
             ("PUT" | "PATCH", Some(old))
                 if (request.method == "PUT" || !body["metadata"]["resourceVersion"].is_null())
                     && old["metadata"]["resourceVersion"]
@@ -338,19 +341,19 @@ impl MockObjects {
 
     /// Adds the existing conditions that a status patch omits, as a strategic merge patch would
     /// keep them.
-    fn keep_conditions(&self, name: &str, change: &mut Value) {
-        let Some(patched) = change["status"]["conditions"].as_array_mut() else {
+    fn add_omitted_conditions(&self, name: &str, change: &mut Value) {
+        let Some(patch_conditions) = change["status"]["conditions"].as_array_mut() else {
             return;
         };
         let existing = self
             .objects
             .get(name)
             .and_then(|object| object["status"]["conditions"].as_array());
-        let patched_types: Vec<Value> = patched
+        let patched_types: Vec<Value> = patch_conditions
             .iter()
             .map(|condition| condition["type"].clone())
             .collect();
-        patched.extend(
+        patch_conditions.extend(
             existing
                 .into_iter()
                 .flatten()

@@ -242,7 +242,7 @@ impl TestNamespace {
 
     /// Waits until Kubernetes has updated all Pods of a workload, such as `deployment/consul`.
     #[track_caller]
-    pub fn rolled_out(&self, workload: &str) {
+    pub fn wait_for_rollout(&self, workload: &str) {
         let seconds = self.deadline.as_secs();
         self.kubectl(&format!("rollout status {workload} --timeout={seconds}s"));
     }
@@ -258,10 +258,10 @@ impl TestNamespace {
     }
 
     fn all_ready_and_updated(&self, count: usize) -> bool {
-        let (sets, pods) = (self.list::<StatefulSet>(""), self.pods(&self.selector));
+        let (stateful_sets, pods) = (self.list::<StatefulSet>(""), self.pods(&self.selector));
         let is_updated = |pod: &Value| {
             let revision = &pod["metadata"]["labels"]["controller-revision-hash"];
-            sets.iter().any(|set| {
+            stateful_sets.iter().any(|set| {
                 set["status"]["observedGeneration"] == set["metadata"]["generation"]
                     && set["status"]["updateRevision"] == *revision
             })
@@ -310,16 +310,18 @@ impl TestNamespace {
             let name = pod["metadata"]["name"].as_str().unwrap();
             // Without `--ignore-errors`, a container that has not started would hide the logs of
             // the Pod's other containers.
-            let logs = [
+            let logs_command = [
                 "logs",
                 name,
                 "--all-containers",
                 "--prefix",
                 "--ignore-errors",
             ];
-            text += &self.try_kubectl(&logs).unwrap_or_else(|error| error);
             text += &self
-                .try_kubectl(&[&logs[..], &["--previous"]].concat())
+                .try_kubectl(&logs_command)
+                .unwrap_or_else(|error| error);
+            text += &self
+                .try_kubectl(&[&logs_command[..], &["--previous"]].concat())
                 .unwrap_or_default();
         }
         text

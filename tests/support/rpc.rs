@@ -69,12 +69,12 @@ fn handle_connection(
     // Discard the byte that selects the protocol.
     stream.read_exact(&mut [0])?;
     // Each request is a header followed by the arguments, which the mock ignores.
-    while let (Ok(call), Ok(_)) = (
+    while let (Ok(request_header), Ok(_)) = (
         rmp_serde::from_read(&stream),
         rmp_serde::from_read::<_, Value>(&stream),
     ) {
-        let call: Value = call;
-        let method = call["ServiceMethod"].as_str().unwrap();
+        let request_header: Value = request_header;
+        let method = request_header["ServiceMethod"].as_str().unwrap();
         on_call(method);
         let response = response_for(method, responses);
         let error = if response.is_none() {
@@ -82,9 +82,9 @@ fn handle_connection(
         } else {
             ""
         };
-        let header =
-            json!({"ServiceMethod": call["ServiceMethod"], "Seq": call["Seq"], "Error": error});
-        for value in [header, response.unwrap_or_default()] {
+        let response_header =
+            json!({"ServiceMethod": method, "Seq": request_header["Seq"], "Error": error});
+        for value in [response_header, response.unwrap_or_default()] {
             stream.write_all(&rmp_serde::to_vec_named(&value).unwrap())?;
         }
     }

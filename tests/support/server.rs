@@ -35,8 +35,8 @@ const NETWORKS: u16 = 8;
 /// Returns a loopback address that no other test uses, even in another process.
 pub fn new_ip() -> IpAddr {
     // The process ID selects the networks, and a counter selects the address within them.
-    static LAST: AtomicU16 = AtomicU16::new(0);
-    let number = LAST.fetch_add(1, Ordering::Relaxed);
+    static NEXT_NUMBER: AtomicU16 = AtomicU16::new(0);
+    let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
     assert!(
         number < NETWORKS * 254,
         "out of loopback addresses: increase NETWORKS"
@@ -408,9 +408,10 @@ pub fn descendants(pid: Pid) -> Vec<Pid> {
 
 /// Whether the process has exited. A zombie counts as exited.
 pub fn has_exited(pid: Pid) -> bool {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    let thread_count = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    threads <= 1
+    // The main thread can be a zombie while other threads are still running, so count them too.
+    thread_count <= 1
         && stat
             .rsplit_once(") ")
             .is_none_or(|(_, state)| state.starts_with(['Z', 'X']))

@@ -41,13 +41,13 @@ pub fn repeat_during<T>(
 ) -> T {
     thread::scope(|scope| {
         // The sender is dropped when `work` returns or panics, which stops the thread.
-        let (_sender, done) = mpsc::channel::<()>();
+        let (_stop_sender, stop_receiver) = mpsc::channel::<()>();
         scope.spawn(move || {
             loop {
                 let started = Instant::now();
                 step();
                 let remaining = period.saturating_sub(started.elapsed());
-                if done.recv_timeout(remaining) != Err(RecvTimeoutError::Timeout) {
+                if stop_receiver.recv_timeout(remaining) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
             }

@@ -44,7 +44,7 @@ impl WholeState {
     pub fn with_large_value(self, agent: &AgentApi) -> Self {
         // The JSON quotes add two bytes.
         let value = json!("x".repeat((512 << 10) - 2));
-        let kind = put("large value", "kv/whole/large", value, "kv/whole/large");
+        let kind = put_kind("large value", "kv/whole/large", value, "kv/whole/large");
         until(kind.name, || {
             self.clone().store_kinds(vec![kind.clone()], agent)
         })
@@ -120,15 +120,15 @@ fn contains(actual: &Value, stored: &Value) -> bool {
 
 /// Returns all kinds in dependency order.
 fn kinds(acls: Acls) -> Vec<ObjectKind> {
-    let all = [catalog_kinds(), config_entry_kinds(), other_kinds()].concat();
+    let non_acl_kinds = [catalog_kinds(), config_entry_kinds(), other_kinds()].concat();
     match acls {
-        Acls::Off => all,
-        Acls::On => [all, acl_kinds()].concat(),
+        Acls::Off => non_acl_kinds,
+        Acls::On => [non_acl_kinds, acl_kinds()].concat(),
     }
 }
 
 /// Returns a kind that is written with PUT. Both paths are relative to `/v1/`.
-fn put(name: &'static str, write_path: &str, body: Value, read_path: &str) -> ObjectKind {
+fn put_kind(name: &'static str, write_path: &str, body: Value, read_path: &str) -> ObjectKind {
     ObjectKind {
         name,
         method: Method::PUT,
@@ -139,13 +139,13 @@ fn put(name: &'static str, write_path: &str, body: Value, read_path: &str) -> Ob
 }
 
 fn catalog_kinds() -> Vec<ObjectKind> {
-    let register = |name, key: &str, object: Value, read: &str| {
+    let register = |name, key: &str, object: Value, read_path: &str| {
         let body = json!({"Node": NODE, "Address": "192.0.2.1", key: object});
-        put(name, "catalog/register", body, read)
+        put_kind(name, "catalog/register", body, read_path)
     };
     let service = |name, service: Value| {
-        let read = format!("catalog/service/{}", service["Service"].as_str().unwrap());
-        register(name, "Service", service, &read)
+        let read_path = format!("catalog/service/{}", service["Service"].as_str().unwrap());
+        register(name, "Service", service, &read_path)
     };
     let proxy = json!({
         "Kind": "connect-proxy", "Service": "web-proxy", "Port": 21000,
@@ -164,7 +164,7 @@ fn catalog_kinds() -> Vec<ObjectKind> {
 fn config_entry_kinds() -> Vec<ObjectKind> {
     let entry = |kind: &'static str, name: &str, mut entry: Value| {
         (entry["Kind"], entry["Name"]) = (json!(kind), json!(name));
-        put(kind, "config", entry, &format!("config/{kind}/{name}"))
+        put_kind(kind, "config", entry, &format!("config/{kind}/{name}"))
     };
     let route =
         json!({"Match": {"HTTP": {"PathPrefix": "/old"}}, "Destination": {"NumRetries": 2}});
@@ -173,7 +173,7 @@ fn config_entry_kinds() -> Vec<ObjectKind> {
     let mesh = json!({"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true}});
     vec![
         entry("proxy-defaults", "global", json!({"Mode": "direct"})),
-        put("mesh", "config", mesh, "config/mesh/mesh"),
+        put_kind("mesh", "config", mesh, "config/mesh/mesh"),
         entry("service-defaults", "web", json!({"Protocol": "http"})),
         entry("service-resolver", "web", json!({"ConnectTimeout": "3s"})),
         entry(
@@ -196,14 +196,14 @@ fn other_kinds() -> Vec<ObjectKind> {
     let session = json!({"Node": NODE, "NodeChecks": []});
     let query = json!({"Name": "db", "Service": {"Service": "db"}});
     vec![
-        put("key", "kv/whole/key", json!("value"), "kv/whole/key"),
-        put(
+        put_kind("key", "kv/whole/key", json!("value"), "kv/whole/key"),
+        put_kind(
             "session",
             "session/create",
             session,
             &format!("session/node/{NODE}"),
         ),
-        put(
+        put_kind(
             "lock",
             "kv/whole/lock?acquire=",
             json!("held"),
@@ -211,7 +211,7 @@ fn other_kinds() -> Vec<ObjectKind> {
         ),
         ObjectKind {
             method: Method::POST,
-            ..put("prepared query", "query", query, "query")
+            ..put_kind("prepared query", "query", query, "query")
         },
     ]
 }
@@ -221,9 +221,9 @@ fn acl_kinds() -> Vec<ObjectKind> {
     let role = json!({"Name": "app", "Policies": [{"Name": "app"}]});
     let token = json!({"AccessorID": TOKEN_ID, "Roles": [{"Name": "app"}]});
     vec![
-        put("policy", "acl/policy", policy, "acl/policy/name/app"),
-        put("role", "acl/role", role, "acl/role/name/app"),
-        put(
+        put_kind("policy", "acl/policy", policy, "acl/policy/name/app"),
+        put_kind("role", "acl/role", role, "acl/role/name/app"),
+        put_kind(
             "token",
             "acl/token",
             token,

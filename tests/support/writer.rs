@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 pub const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of voters is sampled once per this many writes.
 const WRITES_PER_VOTER_SAMPLE: u32 = 4;
-const PREFIX: &str = "writes/";
+const KEY_PREFIX: &str = "writes/";
 
 /// Writes KV entries at a fixed interval and records the outcomes.
 pub struct Writer {
@@ -36,7 +36,7 @@ pub struct Writes {
     /// The start time of each failed write.
     pub failed: Vec<Instant>,
     /// The number of voters in the leader's Raft configuration, recorded whenever it changed.
-    pub voters: Vec<(Instant, usize)>,
+    pub voter_counts: Vec<(Instant, usize)>,
     /// Acknowledged keys that [`Self::record_lost_keys`] found missing on a server.
     pub lost: BTreeSet<String>,
 }
@@ -90,7 +90,7 @@ impl Writer {
     }
 
     fn write(&self, agent: Option<AgentApi>) {
-        let (start, key) = (Instant::now(), format!("{PREFIX}{}", new_number()));
+        let (start, key) = (Instant::now(), format!("{KEY_PREFIX}{}", new_number()));
         if agent.is_some_and(|agent| agent.put(&key, "x")) {
             // Read the clock under the lock, so that the list stays sorted.
             let mut writes = self.writes();
@@ -104,9 +104,9 @@ impl Writer {
         let Some(count) = agent.voters().map(|voters| voters.len()) else {
             return;
         };
-        let voters = &mut self.writes().voters;
-        if voters.last().is_none_or(|(_, last)| *last != count) {
-            voters.push((Instant::now(), count));
+        let voter_counts = &mut self.writes().voter_counts;
+        if voter_counts.last().is_none_or(|(_, last)| *last != count) {
+            voter_counts.push((Instant::now(), count));
         }
     }
 }
@@ -118,7 +118,7 @@ impl Default for Writes {
             end: Instant::now(),
             acknowledged: Vec::new(),
             failed: Vec::new(),
-            voters: Vec::new(),
+            voter_counts: Vec::new(),
             lost: BTreeSet::new(),
         }
     }
@@ -131,7 +131,7 @@ impl Writes {
     pub fn record_lost_keys(&mut self, agents: &[AgentApi]) {
         assert!(!agents.is_empty());
         for agent in agents {
-            let stored_keys = agent.keys(PREFIX);
+            let stored_keys = agent.keys(KEY_PREFIX);
             let keys = self.acknowledged.iter().map(|(_, key)| key);
             self.lost
                 .extend(keys.filter(|key| !stored_keys.contains(*key)).cloned());
@@ -165,7 +165,7 @@ impl Writes {
 
     /// The lowest number of voters observed, or 0 if no agent responded.
     pub fn fewest_voters(&self) -> usize {
-        let counts = self.voters.iter().map(|(_, count)| *count);
+        let counts = self.voter_counts.iter().map(|(_, count)| *count);
         counts.min().unwrap_or_default()
     }
 

@@ -25,7 +25,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 use support::agent::AgentApi;
 use support::bench::setups::{self, BenchSetup};
-use support::bench::{choose, setting};
+use support::bench::{env_or, env_subset};
 use support::command::cluster;
 use support::namespace::{NODES, TestNamespace, partition_nodes, power_off_node};
 use support::whole_state::Acls;
@@ -119,7 +119,7 @@ enum Disturbance {
 }
 
 fn main() {
-    let seed = setting("CONVENE_CHAOS_SEED", fastrand::u64(..));
+    let seed = env_or("CONVENE_CHAOS_SEED", fastrand::u64(..));
     println!("CONVENE_CHAOS_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let all = match pinned_node() {
@@ -127,7 +127,7 @@ fn main() {
         None => [&SERVER_FAULTS[..], &KUBERNETES_FAULTS].concat(),
     };
     let kinds = kinds(&all, random.fork());
-    let setup = setups::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
+    let setup = setups::named(&env_or("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
     let mut servers = setup.create_namespace();
     servers.write_interval = WRITE_EVERY;
     servers.deadline = TIMEOUT;
@@ -147,7 +147,7 @@ fn main() {
 
 /// Returns the node that all servers are pinned to, if any.
 fn pinned_node() -> Option<usize> {
-    Some(setting("CONVENE_CHAOS_NODE", 0)).filter(|node| *node > 0)
+    Some(env_or("CONVENE_CHAOS_NODE", 0)).filter(|node| *node > 0)
 }
 
 /// Cordons or uncordons the pinned node, and turns Pod IP reuse on or off.
@@ -194,11 +194,11 @@ fn kinds(
     all: &[&'static str],
     mut random: fastrand::Rng,
 ) -> Box<dyn Iterator<Item = &'static str>> {
-    if !setting("CONVENE_CHAOS_STEPS", String::new()).is_empty() {
-        return Box::new(choose("CONVENE_CHAOS_STEPS", all).into_iter());
+    if !env_or("CONVENE_CHAOS_STEPS", String::new()).is_empty() {
+        return Box::new(env_subset("CONVENE_CHAOS_STEPS", all).into_iter());
     }
-    let end = Instant::now() + Duration::from_secs(setting("CONVENE_CHAOS_SECONDS", 600));
-    let kinds = choose("CONVENE_CHAOS_ONLY", all);
+    let end = Instant::now() + Duration::from_secs(env_or("CONVENE_CHAOS_SECONDS", 600));
+    let kinds = env_subset("CONVENE_CHAOS_ONLY", all);
     let chosen = std::iter::from_fn(move || random.choice(&kinds).copied());
     Box::new(chosen.take_while(move |_| Instant::now() < end))
 }

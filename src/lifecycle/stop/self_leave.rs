@@ -16,7 +16,8 @@ use tracing::info;
 /// normally leaves in 4 s.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// If the agent would leave on `signal`, makes it leave through Consul's API first.
+/// If the agent would leave on `signal`, makes it leave through Consul's API first. Gives up at
+/// `until` at the latest.
 ///
 /// Consul aborts a leave that a signal started as soon as any other signal arrives, and the next
 /// agent with that name then cannot join. A client gets SIGPIPE, for example, if its TLS connection

@@ -81,6 +81,7 @@ impl Shutdown<'_> {
 
     /// Requests the restart lock, and takes it over from a holder that is overdue or has departed.
     async fn request_lock(&self) -> LockResult {
+        // `Cause::Unknown` means that the Kubernetes API is unavailable, so skip the lock then.
         let Some(lock) = restart_lock(self.context).filter(|_| self.cause != Cause::Unknown) else {
             return LockResult::Skipped;
         };
@@ -144,12 +145,12 @@ impl Shutdown<'_> {
             .ok()
             .filter(|_| self.state.has_stable_address);
         let transfer_result = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
-        let text = match &transfer_result {
+        let outcome = match &transfer_result {
             Ok(None) => return false,
             Ok(Some(name)) => format!("leadership transferred to {name}"),
             Err(error) => format!("leadership not transferred: {error}"),
         };
-        self.record_step("leadership", &text, started);
+        self.record_step("leadership", &outcome, started);
         transfer_result.is_ok()
     }
 

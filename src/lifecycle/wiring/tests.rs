@@ -41,6 +41,7 @@ fn discovery_with(statuses: &[PeerStatus]) -> Discovery {
     }
 }
 
+/// Like [`discovery_with`], but discovery did not return this server.
 fn without_self(statuses: &[PeerStatus]) -> Discovery {
     Discovery {
         includes_self: false,
@@ -62,6 +63,7 @@ fn with_lookup_failure(discovery: Discovery) -> Discovery {
     }
 }
 
+/// A peer whose agent is running, but has not joined a cluster yet.
 const NEW: PeerStatus = PeerStatus::Uninitialized;
 const REFUSED: PeerStatus = PeerStatus::NotRunning(String::new());
 const TIMED_OUT: PeerStatus = PeerStatus::Unknown(String::new());
@@ -190,7 +192,8 @@ async fn gossip_is_unreachable_only_if_no_running_peer_accepts_a_connection() {
     let port = listener.local_addr().unwrap().port();
     let config = config("dns:consul");
     for (statuses, expected) in [
-        // Only the first peer has the listener's address.
+        // Only the first peer has the listener's address, so only its gossip port is reachable. An
+        // `Empty` peer has no running agent, and is not tested.
         ([NEW, NEW], None),
         ([PeerStatus::Empty, NEW], Some(Reason::GossipUnreachable)),
         ([PeerStatus::Empty, PeerStatus::Empty], None),

@@ -28,18 +28,23 @@ pub fn hold_during<T>(
     servers: &TestNamespace,
     disturb: impl FnOnce() -> T,
 ) -> (T, [LostSessions; 2]) {
-    let kinds = [json!({"TTL": TTL}), json!({"TTL": TTL, "NodeChecks": []})];
-    let sessions = kinds.map(|kind| create_on_each_server(servers, &kind));
-    let result = repeat_during(RENEW_EVERY, || renew(servers, &sessions.concat()), disturb);
+    let session_bodies = [json!({"TTL": TTL}), json!({"TTL": TTL, "NodeChecks": []})];
+    let session_ids = session_bodies.map(|body| create_on_each_server(servers, &body));
+    let result = repeat_during(
+        RENEW_EVERY,
+        || renew(servers, &session_ids.concat()),
+        disturb,
+    );
     let live_sessions = servers.request_any(Method::GET, "/v1/session/list?consistent", "");
     let is_lost = |id: &&String| items(&live_sessions).all(|session| session["ID"] != **id);
-    let lost = sessions.map(|ids| LostSessions {
+    let lost = session_ids.map(|ids| LostSessions {
         lost: ids.iter().filter(is_lost).count(),
         total: ids.len(),
     });
     (result, lost)
 }
 
+/// Creates one session through each server, and returns the session IDs.
 fn create_on_each_server(servers: &TestNamespace, session: &Value) -> Vec<String> {
     let mut ids = Vec::new();
     for agent in servers.agents() {

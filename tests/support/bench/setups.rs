@@ -1,6 +1,6 @@
 //! The setups that the benches compare.
 
-use super::choose;
+use super::env_subset;
 use crate::namespace::TestNamespace;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -34,8 +34,8 @@ const SETUPS: [BenchSetup; 11] = [
 ];
 
 /// Returns the named setups, narrowed down by `CONVENE_BENCH_SIDES` if it is set.
-pub fn chosen(names: &[&'static str]) -> Vec<&'static BenchSetup> {
-    let names = choose("CONVENE_BENCH_SIDES", names);
+pub fn selected(names: &[&'static str]) -> Vec<&'static BenchSetup> {
+    let names = env_subset("CONVENE_BENCH_SIDES", names);
     names.into_iter().map(named).collect()
 }
 

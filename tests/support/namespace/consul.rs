@@ -86,14 +86,14 @@ impl TestNamespace {
     #[track_caller]
     pub fn agent_self_values(&self, pointer: &str) -> Vec<Value> {
         let agent_self = |ip| self.until(pointer, || self.agent(ip).get("/v1/agent/self"));
-        let agents = self.addresses().into_iter().map(agent_self);
-        agents
-            .map(|agent| agent.pointer(pointer).expect(pointer).clone())
+        let responses = self.addresses().into_iter().map(agent_self);
+        responses
+            .map(|response| response.pointer(pointer).expect(pointer).clone())
             .collect()
     }
 
-    /// Waits until all `count` servers list exactly these servers as voters, at their Pod or
-    /// Service IPs. Returns the voters, sorted by name.
+    /// Waits until there are `count` servers, and each lists all of them and no others as voters,
+    /// at their current Pod or Service IPs. Returns the voters, sorted by name.
     #[track_caller]
     pub fn wait_for_voters(&self, count: usize) -> Vec<ListedVoter> {
         self.until("voters", || {

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 /// The size of each volume in bytes. The images are sparse.
 const SIZE: u64 = 1 << 30;
 
-/// The PersistentVolumes of one namespace, each on its own loop device. The namespace's name is
-/// both their StorageClass and the value of their label `of`.
+/// The PersistentVolumes of one namespace, each on its own loop device. The namespace's name serves
+/// as their StorageClass, and as the value of a label named `of` that selects them.
 pub struct Volumes {
     selector: String,
     disks: Mutex<BTreeMap<String, Arc<LoopDisk>>>,
