@@ -26,8 +26,9 @@ pub fn survives_restart(config: &Config) -> PreconditionResult {
 /// manual step to take. The Pod must not be deleted, because an emptyDir would go with it.
 pub fn restart_agent(config: &Config) -> String {
     let agent_pid = RunningAgent::find(&config.data_dir).map(|agent| agent.pid);
-    // Terminate the agent only in a container, which is then restarted. Use SIGQUIT, which also
-    // works on PID 1 and, unlike SIGTERM, never makes the agent leave the cluster.
+    // Send the signal only if the agent runs in a container, because the container is restarted
+    // automatically. Use SIGQUIT, which also works on PID 1 and, unlike SIGTERM, never makes the
+    // agent leave the cluster.
     if let Some(pid) = agent_pid
         && (config.namespace.is_some() || pid.as_raw() == 1)
         && kill(pid, Signal::SIGQUIT).is_ok()

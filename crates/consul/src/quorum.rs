@@ -32,7 +32,8 @@ mod tests {
             (Some(3), None, Some(3)),
             (None, None, None),
             (Some(3), Some(3), Some(3)),
-            // A majority is kept as configured, so bootstrap works with two of five Pods pending.
+            // A configured value that is already a majority is not raised, so bootstrap works with
+            // two of five Pods pending.
             (Some(3), Some(5), Some(3)),
             (Some(2), Some(5), Some(3)),
             (Some(3), Some(4), Some(3)),
