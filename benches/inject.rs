@@ -86,7 +86,7 @@ fn take_over(file: &Path) -> String {
     };
 
     let formed = form(&manifest);
-    servers.write("consul.json", &manifest);
+    servers.write_file("consul.json", &manifest);
     let injected = servers.sh(r#"convene inject --image "$CONVENE_IMAGE" consul.json"#);
     let takeover = measure(&|| {
         let path = "/v1/operator/autopilot/configuration";
@@ -112,7 +112,7 @@ fn take_over(file: &Path) -> String {
 /// Reads a manifest, and adapts it to the test cluster: its images, volumes and nodes.
 fn adapted(servers: &TestNamespace, file: &Path) -> Value {
     let text = std::fs::read_to_string(file).unwrap();
-    servers.write("original.yaml", &text.replace("apps/v1beta1", "apps/v1"));
+    servers.write_file("original.yaml", &text.replace("apps/v1beta1", "apps/v1"));
     let list =
         servers.sh("kubectl create --dry-run=client --validate=false -o json -f original.yaml");
     let mut objects: Vec<Value> = serde_json::Deserializer::from_str(&list)

@@ -40,7 +40,7 @@ fn apply_release(servers: &TestNamespace, image: &str, update: &str, partition: 
     let manifest = placeholders
         .iter()
         .fold(manifest, |text, (word, value)| text.replace(word, value));
-    let file = servers.write("chart.yaml", &manifest);
+    let file = servers.write_file("chart.yaml", &manifest);
     servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
 }
 

@@ -18,7 +18,7 @@ fn check_example(manifest: &str) {
         assert!(manifest.contains(image), "{image}");
         manifest = manifest.replace(image, &variable(name));
     }
-    let file = servers.write("consul.yaml", &manifest);
+    let file = servers.write_file("consul.yaml", &manifest);
     servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
     survives_at_pod_addresses(&servers, &file);
     let voters = inject(&servers);

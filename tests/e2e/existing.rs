@@ -41,7 +41,7 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     let servers = TestNamespace::new(&[]);
     servers.allow_root();
     let image = variable("CONSUL_IMAGE");
-    servers.write("consul.yaml", &MANIFEST.replace("CONSUL_IMAGE", &image));
+    servers.write_file("consul.yaml", &MANIFEST.replace("CONSUL_IMAGE", &image));
     servers.apply_manifest(MANIFEST);
     let before = servers.wait_for_cluster(3);
 
@@ -81,7 +81,7 @@ fn convene_can_be_removed_from_a_custom_statefulset() {
     let manifest = MANIFEST
         .replace("CONSUL_IMAGE", &image)
         .replace("  replicas: 3", with_min_ready);
-    servers.write("consul.yaml", &manifest);
+    servers.write_file("consul.yaml", &manifest);
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
     servers.wait_for_cluster(3);
     let state = servers.store_whole_state(Acls::Off);

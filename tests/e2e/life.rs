@@ -94,7 +94,7 @@ impl Lifecycle {
 
     fn write_values(&self) {
         self.servers
-            .write("my-values.yaml", &self.values.to_string());
+            .write_file("my-values.yaml", &self.values.to_string());
     }
 
     /// Installs the chart as described in `install.md`, but into the test's namespace.

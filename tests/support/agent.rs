@@ -1,6 +1,6 @@
 //! A blocking client for one agent's HTTP API. Every request uses a new connection.
 
-use crate::new_number;
+use crate::unique_number;
 use crate::wait::{runtime, until};
 use reqwest::{Client, Method, StatusCode};
 use serde_json::Value;
@@ -145,7 +145,7 @@ impl AgentApi {
     #[track_caller]
     pub fn catch_up(&self) {
         // Write a new KV entry. Once this server has it, it has all earlier entries too.
-        let key = format!("whole/applied/{}", new_number());
+        let key = format!("whole/applied/{}", unique_number());
         let what = format!("{key} at {}", self.address);
         until(&what, || self.put(&key, "x").then_some(()));
         until(&what, || self.has(&key).then_some(()));

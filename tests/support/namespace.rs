@@ -16,7 +16,7 @@ use crate::agent::{ListedVoter, SharedToken};
 use crate::command::{run, scratch_directory, variable};
 use crate::wait::{DEADLINE, runtime, within};
 use crate::writer::WRITE_INTERVAL;
-use crate::{kustomize, new_number};
+use crate::{kustomize, unique_number};
 use convene_kubernetes::{Kube, Object};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -62,7 +62,7 @@ impl TestNamespace {
     pub fn new(components: &'static [&'static str]) -> Self {
         recycle_volumes();
         convene_network::tls::install_provider();
-        let namespace = format!("e2e-{}-{}", std::process::id(), new_number());
+        let namespace = format!("e2e-{}-{}", std::process::id(), unique_number());
         let runtime = runtime();
         let kube = runtime.block_on(Kube::new(Some(&namespace), false));
         let servers = Self {
@@ -196,7 +196,7 @@ impl TestNamespace {
         let base = format!("deploy/{base}");
         let directory = self.directory.path().join(&base);
         kustomize::write(&directory, &self.namespace, &base, components, patches);
-        self.write(
+        self.write_file(
             "kustomization.yaml",
             &json!({"resources": [base]}).to_string(),
         );
@@ -213,7 +213,7 @@ impl TestNamespace {
     }
 
     /// Writes a file into the test's directory, and returns its path.
-    pub fn write(&self, name: &str, content: &str) -> String {
+    pub fn write_file(&self, name: &str, content: &str) -> String {
         let file = self.directory.path().join(name);
         fs::write(&file, content).unwrap();
         file.display().to_string()
@@ -236,7 +236,7 @@ impl TestNamespace {
     #[track_caller]
     fn kubectl_with_manifest(&self, command: &str, manifest: &str) {
         let manifest = manifest.replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"));
-        let file = self.write("manifest.yaml", &manifest);
+        let file = self.write_file("manifest.yaml", &manifest);
         self.kubectl(&format!("{command} -f {file}"));
     }
 

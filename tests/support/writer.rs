@@ -5,7 +5,7 @@
 //! writes, not that one connection hung.
 
 use crate::agent::AgentApi;
-use crate::new_number;
+use crate::unique_number;
 use crate::wait::repeat_during;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -90,7 +90,7 @@ impl Writer {
     }
 
     fn write(&self, agent: Option<AgentApi>) {
-        let (start, key) = (Instant::now(), format!("{KEY_PREFIX}{}", new_number()));
+        let (start, key) = (Instant::now(), format!("{KEY_PREFIX}{}", unique_number()));
         if agent.is_some_and(|agent| agent.put(&key, "x")) {
             // Read the clock under the lock, so that the list stays sorted.
             let mut writes = self.writes();

@@ -32,7 +32,7 @@ pub struct AgentState {
     pub peers: Vec<SocketAddr>,
     /// Whether the cluster commits writes that are sent to this server, according to
     /// `test_write`.
-    pub commits: Option<bool>,
+    pub commits_writes: Option<bool>,
     /// Whether ACLs denied the test write.
     pub is_write_denied: bool,
     /// Whether the test write failed because the leader is missing from the table of servers that
@@ -114,7 +114,7 @@ impl AgentState {
         Ok(Self {
             leader,
             peers: server.raft_peers().await?,
-            commits: Some(leader.is_some()),
+            commits_writes: Some(leader.is_some()),
             last_log: known_position(server.last_log_position().await?),
             why_incomplete: Some("Consul's HTTP API is unreachable".to_owned()),
             ..Self::default()
@@ -162,7 +162,8 @@ impl AgentState {
             .and_then(|it| it.numeric_raft_stat("commit_index"));
         let has_applied_log = has_leader || commit_index > Some(0);
         // A Raft candidate is holding an election, so any leader that it reported is stale.
-        let (leader, commits) = if parsed_self.as_ref().is_some_and(AgentSelf::is_candidate) {
+        let (leader, commits_writes) = if parsed_self.as_ref().is_some_and(AgentSelf::is_candidate)
+        {
             (None, Some(false))
         } else {
             (leader, is_committed_write(&write_result))
@@ -170,7 +171,7 @@ impl AgentState {
         Ok(Self {
             leader,
             peers,
-            commits,
+            commits_writes,
             is_leader_untracked: is_leader_untracked(&write_result),
             is_write_denied: write_result.is_err_and(|error| error.is_denied()),
             last_log: parsed_self.as_ref().and_then(|agent| {

@@ -104,7 +104,7 @@ impl Collector {
         }
         // Under write load, a follower's response can be newer than the leader's, so query the
         // leader again.
-        if view.all().any(|server| view.has_diverged(server)) {
+        if view.all_servers().any(|server| view.has_diverged(server)) {
             let leader = view.leader().map(|leader| leader.name.clone());
             self.query(&mut view, |server| Some(&server.name) == leader.as_ref())
                 .await;
@@ -168,7 +168,7 @@ impl Collector {
             return;
         };
         let mut stalled: BTreeMap<_, _> = view
-            .all()
+            .all_servers()
             .filter_map(|server| Some((server.name.clone(), server.last_log()?)))
             .filter(|(_, position)| *position < leader_log)
             .collect();
@@ -186,7 +186,7 @@ impl Collector {
                 later_view.server(name).and_then(Server::last_log) == Some(*position)
             });
         }
-        for server in view.servers.iter_mut().chain(&mut view.extra) {
+        for server in view.servers.iter_mut().chain(&mut view.out_of_range) {
             server.is_stalled = stalled.contains_key(&server.name);
         }
     }
@@ -194,7 +194,7 @@ impl Collector {
     /// Updates the selected servers in `view` from their Pods, concurrently.
     async fn query(&mut self, view: &mut ClusterState, should_query: impl Fn(&Server) -> bool) {
         let (inspector, objects) = (&self.inspector, &view.objects);
-        let servers = view.servers.iter_mut().chain(&mut view.extra);
+        let servers = view.servers.iter_mut().chain(&mut view.out_of_range);
         let queries = servers.filter(|server| should_query(server)).map(|server| {
             let session = self.sessions.remove(&server.name).unwrap_or_default();
             async move {
@@ -212,11 +212,11 @@ impl Collector {
     /// log.
     async fn count_user_data(&self, view: &mut ClusterState) {
         let leaders: Vec<_> = view
-            .all()
+            .all_servers()
             .filter(|server| view.role(server) == RaftRole::Leader)
             .map(|server| server.name.clone())
             .collect();
-        for server in view.servers.iter_mut().chain(&mut view.extra) {
+        for server in view.servers.iter_mut().chain(&mut view.out_of_range) {
             if leaders.contains(&server.name)
                 && let Some(api) = self.api(&server.name)
             {

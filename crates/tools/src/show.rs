@@ -37,7 +37,7 @@ pub fn status_with_header(view: &ClusterState) -> String {
 /// Returns the status summary: whether Consul accepts writes, and one line per server.
 pub fn status(view: &ClusterState) -> String {
     let (color, headline) = headline(view);
-    let rows: Vec<_> = view.all().map(|server| row(view, server)).collect();
+    let rows: Vec<_> = view.all_servers().map(|server| row(view, server)).collect();
     let mut text = format!("{color}● {headline}{color:#}");
     for cells in &rows {
         let mut line = "  ".to_owned();
@@ -71,7 +71,7 @@ fn headline(view: &ClusterState) -> (Style, String) {
             let voters = match view.raft_peer_count() {
                 // The other Raft peers run outside this StatefulSet.
                 Some(peers) if peers > replicas => {
-                    format!("{local_voters} of {peers} Raft peers are local voters")
+                    format!("{local_voters} of {peers} Raft peers are voters in this StatefulSet")
                 }
                 _ => format!("{local_voters} of {} voters reachable", view.voters().len()),
             };
@@ -83,7 +83,7 @@ fn headline(view: &ClusterState) -> (Style, String) {
             let voters = view.voters();
             if !voters.is_empty() {
                 let reachable = view
-                    .all()
+                    .all_servers()
                     .filter(|server| voters.iter().any(|voter| voter.is(server)));
                 text += &format!(
                     "   {} of {} voters reachable",
@@ -109,7 +109,9 @@ fn headline(view: &ClusterState) -> (Style, String) {
 
 /// Returns the leader's name, or else its address. Empty if no leader is known.
 fn leader_name_or_address(view: &ClusterState) -> String {
-    let address = view.most_current().and_then(|(_, agent)| agent.leader);
+    let address = view
+        .most_current_server()
+        .and_then(|(_, agent)| agent.leader);
     view.leader()
         .map(|leader| leader.name.clone())
         .or(address.map(|address| address.to_string()))
@@ -126,7 +128,11 @@ fn row(view: &ClusterState, server: &Server) -> [String; 5] {
     if let Some((term, index)) = server.last_log().filter(|_| should_show_last_index(view)) {
         details.push(format!("last log index {index} in term {term}"));
     }
-    if view.extra.iter().any(|extra| extra.name == server.name) {
+    if view
+        .out_of_range
+        .iter()
+        .any(|other| other.name == server.name)
+    {
         details.push("outside the StatefulSet's replica range".to_owned());
     }
     [
@@ -144,8 +150,11 @@ fn row(view: &ClusterState, server: &Server) -> [String; 5] {
 
 /// Whether the last log indexes differ, and some server has no leader to catch up from.
 fn should_show_last_index(view: &ClusterState) -> bool {
-    let positions: BTreeSet<_> = view.all().filter_map(Server::last_log).collect();
-    positions.len() > 1 && view.with_data().any(|server| !server.reports_leader())
+    let positions: BTreeSet<_> = view.all_servers().filter_map(Server::last_log).collect();
+    positions.len() > 1
+        && view
+            .servers_with_data()
+            .any(|server| !server.reports_leader())
 }
 
 fn kv_entry_count(server: &Server) -> Option<usize> {
@@ -162,7 +171,7 @@ fn version<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
 
 /// Returns a server's replication lag in log entries, if it is above normal.
 fn lag(view: &ClusterState, server: &Server) -> Option<u64> {
-    let health = view.most_current()?.1.autopilot_health.as_ref()?;
+    let health = view.most_current_server()?.1.autopilot_health.as_ref()?;
     let highest_index = health.iter().map(|entry| entry.last_index).max()?;
     let server_health = health
         .iter()
@@ -222,7 +231,7 @@ pub fn report_json(view: &ClusterState, report: &DoctorReport) -> Value {
 }
 
 pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
-    let servers = view.all().map(|server| {
+    let servers = view.all_servers().map(|server| {
         json!({
             "name": server.name,
             "zone": server.zone,

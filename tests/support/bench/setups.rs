@@ -99,7 +99,7 @@ impl BenchSetup {
         if !self.is_injected {
             return manifest;
         }
-        servers.write("example.yaml", &manifest);
+        servers.write_file("example.yaml", &manifest);
         servers.sh("convene inject example.yaml")
     }
 }

@@ -67,7 +67,7 @@ impl TestNamespace {
         let name = self.pod(ordinal);
         let eviction =
             json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-        let file = self.write(&name, &eviction.to_string());
+        let file = self.write_file(&name, &eviction.to_string());
         let namespace = &self.namespace;
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
         self.try_kubectl(&["create", "--raw", &path, "-f", &file])

@@ -29,7 +29,7 @@ impl RescueWorld {
             name: "consul".to_owned(),
             now: time(self.now),
             servers: (0..self.replicas).map(|at| self.server_view(at)).collect(),
-            extra: (self.replicas..SERVERS)
+            out_of_range: (self.replicas..SERVERS)
                 .filter(|at| has_claims && self.servers[*at].pvc_created_at.is_some())
                 .map(|at| self.server_view(at))
                 .collect(),
@@ -140,7 +140,7 @@ impl RescueWorld {
         let mut agent = AgentState {
             leader: leader.map(|it| socket(self.servers[it].address())),
             peers: raft.peers().iter().map(ConfigPeer::socket).collect(),
-            commits: Some(leader.is_some()),
+            commits_writes: Some(leader.is_some()),
             last_log: (raft.log.len() > raft.snapshot_length()).then(|| raft.last_log_position()),
             cluster_id: has_id.then(|| self.disk(at).cluster.to_string()),
             ..AgentState::default()

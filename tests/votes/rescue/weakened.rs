@@ -59,9 +59,9 @@ impl RuleSet {
 
     pub fn view(self, world: &RescueWorld) -> ClusterState {
         let mut view = world.view();
-        let best = view.most_current().map(|(server, _)| server.ordinal);
+        let best = view.most_current_server().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
-        let fewest = view.all().filter_map(|it| Some(it.data_counts?.keys)).min();
+        let fewest = view.all_servers().filter_map(|it| Some(it.data_counts?.keys)).min();
         for server in &mut view.servers {
             let at = server.ordinal as usize;
             match self {
@@ -119,7 +119,7 @@ impl RuleSet {
             Self::NoFence => (plan(view, request, history).into_iter().flatten())
                 .find(|step| matches!(step.action, Action::ForceLeader { .. })),
             Self::StartsEveryClaim if view.writes() != WriteAvailability::Accepted => {
-                view.extra.last().map(|last| RescueStep {
+                view.out_of_range.last().map(|last| RescueStep {
                     action: Action::Scale(last.ordinal + 1),
                     reason: String::new(),
                     loss: Loss::Nothing,

@@ -108,7 +108,7 @@ impl ClusterState {
     /// from a later start.
     fn is_node_id_from_first_start(&self, claim: &Claim, server: &Server) -> Option<bool> {
         let first_start = |server: &Server| server.disk.get()?.first_start;
-        let cluster_start = self.with_data().filter_map(first_start).min()?;
+        let cluster_start = self.servers_with_data().filter_map(first_start).min()?;
         let delay = first_start(server)?.duration_since(claim.created);
         Some(delay < MAX_FIRST_START_DELAY.min(claim.created.duration_since(cluster_start)))
     }

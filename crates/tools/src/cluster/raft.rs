@@ -78,7 +78,7 @@ impl ClusterState {
                 || server
                     .agent
                     .get()
-                    .is_some_and(|agent| agent.commits == Some(false))
+                    .is_some_and(|agent| agent.commits_writes == Some(false))
         });
         let (leaderless_count, voter_count) = (leaderless.count(), self.voters().len());
         if leaderless_count == self.servers.len()
@@ -97,7 +97,7 @@ impl ClusterState {
     /// The addresses of the leaders that commit writes.
     pub fn leaders(&self) -> BTreeSet<SocketAddr> {
         self.agents()
-            .filter(|(_, agent)| agent.commits == Some(true))
+            .filter(|(_, agent)| agent.commits_writes == Some(true))
             .filter_map(|(_, agent)| agent.leader)
             .collect()
     }
@@ -105,13 +105,13 @@ impl ClusterState {
     /// The leader, if there is exactly one and it is reachable.
     pub fn leader(&self) -> Option<&Server> {
         let [leader] = Vec::from_iter(self.leaders()).try_into().ok()?;
-        self.with_data()
+        self.servers_with_data()
             .find(|server| server.addresses.contains(&leader.ip()))
     }
 
     /// Returns the most up-to-date server: the leader, else one that reports a leader, else the one
     /// with the newest log.
-    pub fn most_current(&self) -> Option<(&Server, &AgentState)> {
+    pub fn most_current_server(&self) -> Option<(&Server, &AgentState)> {
         let leader = self.leader().map(|leader| &leader.name);
         self.agents()
             .filter(|(_, agent)| agent.has_data())
@@ -128,7 +128,7 @@ impl ClusterState {
 
     /// Returns the voters according to the most up-to-date server.
     pub fn voters(&self) -> Vec<Voter> {
-        self.most_current()
+        self.most_current_server()
             .map_or_else(Vec::new, |(server, _)| self.voters_of(server))
     }
 
@@ -143,11 +143,11 @@ impl ClusterState {
     /// Returns the addresses of Raft peers outside this StatefulSet. Node names are ignored,
     /// because two clusters often use the same ones.
     pub fn external_peers(&self) -> BTreeSet<IpAddr> {
-        let Some((_, agent)) = self.most_current() else {
+        let Some((_, agent)) = self.most_current_server() else {
             return BTreeSet::new();
         };
         let mut addresses: BTreeSet<_> = agent.peers.iter().map(SocketAddr::ip).collect();
-        for server in self.all() {
+        for server in self.all_servers() {
             let mut raft = agent.raft.iter().flatten();
             let raft_peer = raft.find(|peer| Some(&peer.id) == server.node_id.as_ref());
             let raft_ip = raft_peer.and_then(|peer| peer.ip());
@@ -158,7 +158,7 @@ impl ClusterState {
 
     /// Returns the number of Raft peers, including those outside this StatefulSet.
     pub fn raft_peer_count(&self) -> Option<usize> {
-        Some(self.most_current()?.1.peers.len())
+        Some(self.most_current_server()?.1.peers.len())
     }
 
     /// Returns the voters in a server's Raft configuration. If ACLs hide the voter flags, returns
@@ -189,17 +189,17 @@ impl ClusterState {
     /// state on the servers' disks maps an address to a name.
     fn name_of(&self, id: Option<&str>, address: IpAddr) -> Option<String> {
         let nodes = self.agents().flat_map(|(_, agent)| agent.nodes());
-        let disks = self.all().filter_map(|server| server.disk.get());
+        let disks = self.all_servers().filter_map(|server| server.disk.get());
         name_of_peer(id, address, nodes, disks.map(|disk| &disk.members)).cloned()
     }
 
     /// Returns the server that has or had this voter's node ID, name or address.
     pub fn server_of(&self, voter: &Voter) -> Option<&Server> {
         let by_id = self
-            .all()
+            .all_servers()
             .find(|server| voter.id.is_some() && server.node_id == voter.id);
         by_id.or_else(|| {
-            self.all().find(|server| match &voter.name {
+            self.all_servers().find(|server| match &voter.name {
                 Some(name) => server.node_name == *name,
                 None => server.addresses.contains(&voter.address),
             })
@@ -256,7 +256,7 @@ impl ClusterState {
     /// Returns the failure tolerance: how many more servers can fail without losing quorum.
     pub fn failure_tolerance(&self) -> Option<usize> {
         let healthy = self
-            .all()
+            .all_servers()
             .filter(|server| self.votes(server) && !server.is_not_persisting())
             .count();
         healthy.checked_sub(quorum_size(self.voters().len()))

@@ -10,7 +10,7 @@ impl ClusterState {
     /// returns that server as the error.
     pub fn clusters(&self) -> Result<Vec<Vec<&Server>>, &Server> {
         let mut clusters: Vec<Vec<&Server>> = Vec::new();
-        'servers: for server in self.with_data() {
+        'servers: for server in self.servers_with_data() {
             let mut has_undecided_comparison = false;
             for cluster in &mut clusters {
                 let comparisons: Vec<_> = cluster
@@ -65,7 +65,7 @@ impl ClusterState {
     /// cluster, this never holds for two different sets.
     fn can_elect(&self, server: &Server) -> bool {
         let voters = self.voters_of(server);
-        let agreeing_voters = self.with_data().filter(|other| {
+        let agreeing_voters = self.servers_with_data().filter(|other| {
             voters.iter().any(|voter| voter.is(other)) && self.voters_of(other) == voters
         });
         is_majority(agreeing_voters.count(), voters.len())

@@ -21,7 +21,7 @@ pub struct ClusterState {
     /// One server for each of the StatefulSet's replicas.
     pub servers: Vec<Server>,
     /// Servers outside the replica range that still have a PVC or a Pod.
-    pub extra: Vec<Server>,
+    pub out_of_range: Vec<Server>,
     pub first_ordinal: u32,
     pub has_claim_templates: bool,
     /// Whether the cluster marker exists: the ConfigMap in which convene records that a cluster has
@@ -69,23 +69,23 @@ impl RescueRecord {
 
 impl ClusterState {
     /// All servers, including those outside the replica range.
-    pub fn all(&self) -> impl Iterator<Item = &Server> {
-        self.servers.iter().chain(&self.extra)
+    pub fn all_servers(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter().chain(&self.out_of_range)
     }
 
     pub fn server(&self, name: &str) -> Option<&Server> {
-        self.all().find(|server| server.name == name)
+        self.all_servers().find(|server| server.name == name)
     }
 
     /// The servers whose agents responded.
     pub fn agents(&self) -> impl Iterator<Item = (&Server, &AgentState)> {
-        self.all()
+        self.all_servers()
             .filter_map(|server| Some((server, server.agent.get()?)))
     }
 
     /// The servers whose agents responded and have been part of a cluster.
-    pub fn with_data(&self) -> impl Iterator<Item = &Server> {
-        self.all().filter(|server| server.has_data())
+    pub fn servers_with_data(&self) -> impl Iterator<Item = &Server> {
+        self.all_servers().filter(|server| server.has_data())
     }
 
     /// Whether `time` is less than `age` ago.

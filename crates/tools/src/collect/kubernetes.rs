@@ -121,8 +121,8 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         })
         .map(|revision| (revision.name_any(), revision.revision))
         .collect();
-    view.extra = extra_servers(&view, &pods.unwrap_or_default());
-    let servers = view.servers.iter_mut().chain(&mut view.extra);
+    view.out_of_range = out_of_range_servers(&view, &pods.unwrap_or_default());
+    let servers = view.servers.iter_mut().chain(&mut view.out_of_range);
     try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
     if let Some(rescue) = &view.rescue_record {
         for server in &mut view.servers {
@@ -133,7 +133,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
 }
 
 /// Returns the servers outside the replica range that have a Pod or a PVC.
-fn extra_servers(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
+fn out_of_range_servers(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
     let mut names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
     for template in view.objects.claim_templates() {
         names.extend(
@@ -203,7 +203,7 @@ async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
 /// Determines where each server's data is stored. Call this after querying the agents, because
 /// their config provides the data directory.
 pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
-    let servers = view.servers.iter_mut().chain(&mut view.extra);
+    let servers = view.servers.iter_mut().chain(&mut view.out_of_range);
     join_all(
         servers.map(async |server| server.storage = storage(kube, server, &view.objects).await),
     )

@@ -24,9 +24,9 @@ pub fn two_clusters(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
-    view.most_current()
+    view.most_current_server()
         .filter(|(server, _)| !server.reports_leader())?;
-    let (reachable, voters) = (view.with_data().count(), view.voters().len());
+    let (reachable, voters) = (view.servers_with_data().count(), view.voters().len());
     // An unreachable server may still be running, so count it toward the quorum.
     let maybe_running =
         view.server_names_where(|server| server.agent.get().is_none() && !server.is_down());
@@ -129,7 +129,7 @@ pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
 pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     // In a new cluster, the servers need time to start and discover each other.
-    if view.most_current().is_some() || !view.settling_servers().is_empty() {
+    if view.most_current_server().is_some() || !view.settling_servers().is_empty() {
         return None;
     }
     let replicas = view.servers.len();
@@ -176,7 +176,7 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
 /// StatefulSet could be the voter.
 pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
     let (_, agent) = view
-        .most_current()
+        .most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
     let alive_members: Vec<_> = agent
         .members
@@ -229,7 +229,7 @@ pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
 /// StatefulSet is down, because the peer could be that server.
 pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
     let (_, agent) = view
-        .most_current()
+        .most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
     let members = agent.members.as_ref()?;
     let alive_members: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
@@ -260,7 +260,7 @@ pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
-    view.most_current()
+    view.most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
     let voters = view.voters().len();
     let slow = view.slow_servers();

@@ -130,7 +130,7 @@ impl CheckInput {
                 let why = running_servers.find_map(|server| server.disk.why_unknown())?;
                 return Some(format!("the files in the servers' containers: {why}"));
             }
-            Self::Token => view.most_current()?.1.why_incomplete.as_deref(),
+            Self::Token => view.most_current_server()?.1.why_incomplete.as_deref(),
             Self::Logs => running_servers.find_map(|server| server.log.why_unknown()),
             Self::Events => objects.events.why_unknown(),
             Self::Services => objects

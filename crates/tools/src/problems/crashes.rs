@@ -98,7 +98,12 @@ pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str>
 /// server's disk.
 fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str> {
     match &server.state {
-        PodState::Missing if view.extra.iter().all(|extra| extra.name != server.name) => {
+        PodState::Missing
+            if view
+                .out_of_range
+                .iter()
+                .all(|other| other.name != server.name) =>
+        {
             let mut events = view.objects.events.items_or_empty().iter();
             events
                 .any(|event| event.reason.as_deref() == Some("FailedCreate"))

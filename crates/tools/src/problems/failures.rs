@@ -340,7 +340,7 @@ pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
         })
         .find_map(|line| {
             let (_, error) = line.text.split_once("error")?;
-            let target = view.with_data().find(|server| {
+            let target = view.servers_with_data().find(|server| {
                 let port = server.settings.server_port;
                 let address = server
                     .addresses

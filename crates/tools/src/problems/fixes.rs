@@ -149,7 +149,7 @@ impl ClusterState {
     /// Returns the name of the most up-to-date server, or else of any reachable one, or else the
     /// placeholder `POD`.
     pub(super) fn reachable_server(&self) -> &str {
-        let server = self.most_current().or(self.agents().next());
+        let server = self.most_current_server().or(self.agents().next());
         server.map_or("POD", |(server, _)| &server.name)
     }
 

@@ -67,7 +67,7 @@ pub fn healthy_cluster(
     });
     let agent = AgentState {
         leader: Some(address(0)),
-        commits: Some(true),
+        commits_writes: Some(true),
         peers: (0..names.len()).map(address).collect(),
         last_log: Some((2, 100)),
         cluster_id: Some("one".to_owned()),
@@ -190,7 +190,7 @@ pub fn patch_service(service: &mut Known<Option<Service>>, change: Value) {
 }
 
 pub fn lose_leader(view: &mut ClusterState) {
-    agents(view).for_each(|agent| (agent.leader, agent.commits) = (None, Some(false)));
+    agents(view).for_each(|agent| (agent.leader, agent.commits_writes) = (None, Some(false)));
 }
 
 /// Marks a Pod as not ready, with the warning Event that convene emits while waiting.

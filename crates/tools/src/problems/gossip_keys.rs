@@ -31,7 +31,7 @@ impl<'a> KeySplit<'a> {
     pub fn with_leftover_key(&self) -> &[&'a Server] {
         let is_key_configured = self
             .view
-            .all()
+            .all_servers()
             .any(|server| server.settings.gossip_key.is_some());
         let keyless_voters = self
             .without_key

@@ -37,7 +37,8 @@ pub(super) fn rejected_server(view: &ClusterState, reason: LogPattern) -> Option
 }
 
 fn is_server(view: &ClusterState, address: IpAddr) -> bool {
-    view.all().any(|server| server.addresses.contains(&address))
+    view.all_servers()
+        .any(|server| server.addresses.contains(&address))
 }
 
 pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {

@@ -101,13 +101,13 @@ pub fn expect_unknown(view: &ClusterState) -> Option<Finding> {
 /// Whether the cluster has not formed yet, so that `convene rescue` has nothing to repair. No agent
 /// has data, and either all volumes are new, or a wiring mistake explains the missing leader.
 pub fn has_not_formed(view: &ClusterState) -> bool {
-    if view.most_current().is_some() {
+    if view.most_current_server().is_some() {
         return false;
     }
     // During a rollout, a wiring mistake does not prove that no cluster has formed, because the
     // previous revision may have worked.
     let is_rolling_out = view.rollout.current != view.rollout.newest;
-    view.all().all(never_had_data)
+    view.all_servers().all(never_had_data)
         || !is_rolling_out && WIRING_CHECKS.iter().any(|cause| cause(view).is_some())
 }
 

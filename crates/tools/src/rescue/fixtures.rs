@@ -80,7 +80,7 @@ pub fn server(view: &ClusterState, number: usize) -> Server {
         .collect();
     let mut agent = AgentState {
         leader: Some(socket(0)),
-        commits: Some(true),
+        commits_writes: Some(true),
         keys: Some(50),
         members: typed(json!(members)),
         last_log: Some((2, 100)),
@@ -152,7 +152,7 @@ pub fn leaderless(size: usize) -> ClusterState {
     let mut view = healthy(size);
     for number in 0..size {
         let agent = agent(&mut view, number);
-        (agent.leader, agent.commits) = (None, Some(false));
+        (agent.leader, agent.commits_writes) = (None, Some(false));
     }
     view
 }
@@ -161,7 +161,7 @@ pub fn leaderless(size: usize) -> ClusterState {
 pub fn wipe_data(view: &mut ClusterState, number: usize) {
     let server = &mut view.servers[number];
     server.agent = Known::Is(AgentState {
-        commits: Some(false),
+        commits_writes: Some(false),
         ..AgentState::default()
     });
     server.disk = Known::Is(DiskState {
@@ -206,8 +206,8 @@ pub fn make_unresponsive(view: &mut ClusterState, number: usize) {
 /// Scales the StatefulSet down, keeping the PVCs of the removed servers.
 pub fn scale(view: &mut ClusterState, replicas: usize) {
     (replicas..view.servers.len()).for_each(|number| stop(view, number, PodState::Missing));
-    view.extra = view.servers.split_off(replicas);
-    view.extra
+    view.out_of_range = view.servers.split_off(replicas);
+    view.out_of_range
         .iter_mut()
         .for_each(|server| server.created = None);
 }

@@ -108,10 +108,10 @@ impl RescueHistory {
 
     /// Updates the history from a new view.
     pub fn observe(&mut self, view: &ClusterState) {
-        let empty_servers = view.all().filter(|server| server.is_empty());
+        let empty_servers = view.all_servers().filter(|server| server.is_empty());
         self.emptied
             .extend(empty_servers.map(|server| server.name.clone()));
-        if view.all().any(Server::reports_leader) {
+        if view.all_servers().any(Server::reports_leader) {
             self.leader_seen_at = view.now;
         } else {
             self.recent_voters = [

@@ -128,7 +128,7 @@ pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) ->
     }
     let mut advice = last_errors(view);
     advice.extend(
-        view.most_current()
+        view.most_current_server()
             .and_then(|(_, agent)| agent.why_incomplete.clone()),
     );
     let blocker = Blocker::needs_operator(problems.join("; "), advice.join("\n"));

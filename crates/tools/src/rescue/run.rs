@@ -117,8 +117,8 @@ fn snapshot_problem(file: &Path) -> Option<String> {
 
 /// Rejects `--lost` names that match no server, so that a typo is not silently accepted.
 fn check_lost_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), Failure> {
-    let mut valid_names: BTreeSet<_> = view.all().flat_map(Server::identifiers).collect();
-    for voter in view.all().flat_map(|server| view.voters_of(server)) {
+    let mut valid_names: BTreeSet<_> = view.all_servers().flat_map(Server::identifiers).collect();
+    for voter in view.all_servers().flat_map(|server| view.voters_of(server)) {
         valid_names.extend(voter.identifiers());
     }
     // Skip the check when resuming: the lost voters may already have been removed.

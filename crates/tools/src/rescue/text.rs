@@ -274,11 +274,11 @@ pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<Strin
             format!("find a node for {unscheduled}"),
         ),
         (
-            !view.extra.is_empty(),
+            !view.out_of_range.is_empty(),
             format!(
                 "delete the PVCs of {} before you scale up: their stale data could elect a second \
                  leader",
-                names(&view.extra)
+                names(&view.out_of_range)
             ),
         ),
     ];

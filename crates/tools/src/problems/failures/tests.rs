@@ -15,7 +15,7 @@ pub const CASES: &[CheckCase] = &[
         "NotStoring",
         |view| {
             view.servers[0].disk_wait_seconds = Some(10);
-            (0..3).for_each(|number| agent(view, number).commits = None);
+            (0..3).for_each(|number| agent(view, number).commits_writes = None);
         },
         |view| view.servers[0].disk_wait_seconds = Some(2),
     ),
@@ -116,7 +116,11 @@ pub const CASES: &[CheckCase] = &[
             known(&mut view.servers[1].events)[0].count = Some(1);
         },
     ),
-    ("VolumesOnOneNode", |view| bind_volume_to(view, "node0"), |_| ()),
+    (
+        "VolumesOnOneNode",
+        |view| bind_volume_to(view, "node0"),
+        |_| (),
+    ),
     (
         "DataDiverged",
         |view| agent(view, 1).last_log = Some((2, 145)),
@@ -199,7 +203,10 @@ fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
             ..Default::default()
         });
     }
-    (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
+    (
+        agent(&mut view, 2).leader,
+        agent(&mut view, 2).commits_writes,
+    ) = (None, Some(false));
     assert_eq!(deleted_pods(&view), "consul-server-2");
     let fix = findings(&view).remove(0).1.fix;
     assert!(fix.contains("/consul-server-2.pem") && !fix.contains("/consul-server-0.pem"));

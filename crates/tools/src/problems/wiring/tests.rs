@@ -28,7 +28,7 @@ fn never_bootstrapped(mut view: ClusterState, created: &str) -> ClusterState {
         let change = json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [not_ready]}});
         patch_pod(&mut view, number, change);
         *agent(&mut view, number) = AgentState {
-            commits: Some(false),
+            commits_writes: Some(false),
             ..AgentState::default()
         };
     }

@@ -33,7 +33,7 @@ pub fn adopt(situation: &Situation) -> RuleResult {
         "the servers have data from several clusters ({})",
         cluster_names.join("; ")
     );
-    if view.all().any(Server::uses_convene) {
+    if view.all_servers().any(Server::uses_convene) {
         return Err(Blocker::needs_operator(
             problem,
             "They are managed by convene, so choose one manually: see \
@@ -48,7 +48,7 @@ pub fn adopt(situation: &Situation) -> RuleResult {
     // Stop if a running server is unresponsive, even if it was declared lost: it may be the leader
     // of the servers whose data is about to be replaced.
     if let Some(server) = view
-        .all()
+        .all_servers()
         .find(|server| server.agent.get().is_none() && !server.is_down())
     {
         let problem = format!("{problem}, and {} {}", server.name, view.role_text(server));

@@ -82,7 +82,7 @@ fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server)
     let awaits_rollout = history.has_milestone(Milestone::BootstrapExpect)
         && !view.rollout.is_manual
         && !view.rollout.has_partition;
-    let text = if server.agent.get()?.commits != Some(true) {
+    let text = if server.agent.get()?.commits_writes != Some(true) {
         "cannot commit writes"
     } else if !server.is_ready || server.state != PodState::Running {
         "is not ready"
@@ -125,7 +125,7 @@ fn can_remove_voter(view: &ClusterState, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
     let responding_voters = voters.iter().filter(|voter| {
-        view.all()
+        view.all_servers()
             .any(|server| server.reports_leader() && voter.reaches(server))
     });
     is_majority(responding_voters.count(), voters.len())

@@ -27,7 +27,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     situation.require_data_status_known(&view.servers)?;
     let servers_with_data = situation.servers_with_present_data();
     if servers_with_data.is_empty() {
-        let advice = if view.extra.is_empty() {
+        let advice = if view.out_of_range.is_empty() {
             String::new()
         } else {
             manual_scale_advice(situation)
@@ -65,7 +65,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     let (replace_disk_steps, warning) = fence_unmounted(situation, chosen);
     steps.extend(replace_disk_steps);
     let mut lost = server_names(
-        view.all()
+        view.all_servers()
             .filter(|server| situation.data(server) != ServerData::Present),
     );
     // Also count as lost the voters that match no server, and those whose server now holds only a
@@ -151,11 +151,11 @@ fn require_all_accounted_for(
     voters: &[Voter],
 ) -> Result<(), Blocker> {
     let view = situation.view;
-    // `view.extra` holds the servers outside the replica range. One without a Pod matters only if
-    // its PVC is newer than the data of `chosen`, whose log may then not record that it joined.
+    // A server that is outside the replica range and has no Pod matters only if its PVC is newer
+    // than the data of `chosen`, whose log may then not record that it joined.
     let first_start = chosen.disk.get().and_then(|disk| disk.first_start);
-    situation.require_data_status_known(view.extra.iter().filter(|extra| {
-        extra.state != PodState::Missing || extra.claim().map(|claim| claim.created) > first_start
+    situation.require_data_status_known(view.out_of_range.iter().filter(|server| {
+        server.state != PodState::Missing || server.claim().map(|claim| claim.created) > first_start
     }))?;
     let unknown_voters: Vec<_> = voters
         .iter()
@@ -270,7 +270,7 @@ fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, 
         });
     // These PVCs can always be deleted, because no Pod would be left waiting for a new volume.
     let beyond_replicas = view
-        .extra
+        .out_of_range
         .iter()
         .filter(|server| server.state == PodState::Missing && server.claim().is_some())
         .map(|server| (server, true));
@@ -308,10 +308,11 @@ fn require_no_solo_bootstrap(situation: &Situation, server: &Server) -> Result<(
     let bootstraps_alone = if server.disk.get().is_some() {
         server.settings.bootstraps_alone
     } else {
-        view.all().any(|other| other.settings.bootstraps_alone)
+        view.all_servers()
+            .any(|other| other.settings.bootstraps_alone)
     };
     // convene overrides `bootstrap_expect` while a cluster exists.
-    if view.all().any(Server::uses_convene)
+    if view.all_servers().any(Server::uses_convene)
         || !bootstraps_alone && template_with_corrected_expect(view).is_none()
     {
         return Ok(());
@@ -391,7 +392,7 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
     }
     let is_healthy = |server: &Server| server.reports_leader() && !view.has_diverged(server);
     let healthy_voters = view
-        .all()
+        .all_servers()
         .filter(|server| is_healthy(server) && view.votes(server));
     if !is_majority(healthy_voters.count(), view.voters().len()) {
         return Ok(Vec::new());

@@ -62,7 +62,7 @@ fn rejected_key_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
 /// whose agent responds.
 pub fn join(situation: &Situation) -> RuleResult {
     let view = situation.view;
-    let Some((hub, _)) = view.most_current().or(view.agents().next()) else {
+    let Some((hub, _)) = view.most_current_server().or(view.agents().next()) else {
         return Ok(Vec::new());
     };
     let isolated: Vec<_> = view
@@ -150,7 +150,7 @@ fn safe_to_join<'a>(
 
 /// Returns the gossip pool that results from these servers joining `hub`.
 fn merged_pool<'a>(view: &'a ClusterState, hub: &Server, joining: &[&Server]) -> Vec<&'a Server> {
-    view.all()
+    view.all_servers()
         .filter(|other| {
             let mut members = joining.iter().chain([&hub]);
             members.any(|member| {
@@ -188,8 +188,10 @@ fn can_outvote(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
 
 /// Describes the entries that the older logs lack.
 fn describe_newest_entries(view: &ClusterState, hub: &Server) -> String {
-    let oldest_log = view.all().filter_map(Server::last_log).min();
-    let newest_servers = view.all().filter(|it| it.last_log() == hub.last_log());
+    let oldest_log = view.all_servers().filter_map(Server::last_log).min();
+    let newest_servers = view
+        .all_servers()
+        .filter(|it| it.last_log() == hub.last_log());
     format!(
         "the newest writes, after Raft index {}, which may be stored only on {}",
         oldest_log.unwrap_or_default().1,
@@ -202,7 +204,7 @@ fn describe_newest_entries(view: &ClusterState, hub: &Server) -> String {
 fn join_loss(situation: &Situation, hub: &Server) -> Loss {
     let view = situation.view;
     let others = view
-        .with_data()
+        .servers_with_data()
         .filter(|server| server.name != hub.name && !server.reports_leader());
     let mut uncertainties = Vec::new();
     for server in others {
@@ -247,15 +249,16 @@ fn may_join(situation: &Situation, server: &Server) -> bool {
     }
     let voters = view.voters();
     let is_empty_voter = !server.has_data() && voters.iter().any(|voter| voter.reaches(server));
-    !is_empty_voter && has_majority(view, &Vec::from_iter(view.all())) || is_all_lost(situation)
+    !is_empty_voter && has_majority(view, &Vec::from_iter(view.all_servers()))
+        || is_all_lost(situation)
 }
 
 /// Whether the data of every server is known to be lost.
 pub fn is_all_lost(situation: &Situation) -> bool {
-    situation.view.with_data().next().is_none()
+    situation.view.servers_with_data().next().is_none()
         && situation
             .view
-            .all()
+            .all_servers()
             .all(|server| situation.data(server) == ServerData::Lost)
 }
 

@@ -91,7 +91,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
 pub fn correct_expect(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let in_bootstrap_mode: Vec<_> = view
-        .with_data()
+        .servers_with_data()
         .filter(|server| server.settings.bootstraps_alone)
         .collect();
     let all_vote = view.servers.iter().all(|server| view.votes(server));

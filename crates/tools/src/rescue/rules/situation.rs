@@ -34,7 +34,7 @@ impl<'a> Situation<'a> {
         history: &'a RescueHistory,
     ) -> Self {
         let mut declared_lost = request.lost.clone();
-        for server in view.all() {
+        for server in view.all_servers() {
             if history.emptied.contains(&server.name) && !server.is_empty() {
                 declared_lost
                     .retain(|name| server.identifiers().all(|identifier| identifier != *name));
@@ -59,7 +59,7 @@ impl<'a> Situation<'a> {
     }
 
     pub fn has_leader(&self) -> bool {
-        self.view.all().any(Server::reports_leader)
+        self.view.all_servers().any(Server::reports_leader)
     }
 
     /// Returns the StatefulSet's servers that are known to have their data.
@@ -75,7 +75,7 @@ impl<'a> Situation<'a> {
     /// agent is down or unresponsive, if its disk has a Raft directory.
     pub fn unsaved(&self) -> Vec<&'a Server> {
         self.view
-            .all()
+            .all_servers()
             .filter(|server| {
                 let has_raft_dir = server.disk.get().is_some_and(|disk| disk.has_raft_dir);
                 server.has_data() || has_raft_dir && !server.is_empty()
@@ -191,7 +191,7 @@ impl<'a> Situation<'a> {
         let has_known_cause =
             (unknown_servers.iter()).any(|server| known_cause(self.view, server).is_some());
         // Never suggest `--lost` for the only servers that may still have data.
-        let can_suggest_lost = self.view.all().any(Server::has_data)
+        let can_suggest_lost = self.view.all_servers().any(Server::has_data)
             || unknown_servers.iter().all(|server| server.is_empty());
         let advice = if has_known_cause {
             "There is no sign that their data is lost. Fix that cause first.".to_owned()

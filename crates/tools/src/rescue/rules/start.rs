@@ -45,7 +45,7 @@ pub fn can_restart(server: &Server) -> bool {
 /// copies could otherwise overwrite the newest disk before it has been read.
 pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueStep> {
     let view = situation.view;
-    view.all()
+    view.all_servers()
         .filter(|server| {
             steps
                 .iter()
@@ -99,7 +99,7 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
     {
         // Consul refuses to start a server that was offline for too long, because its cluster may
         // have moved on. Override that refusal only if the server may still be a voter.
-        let may_be_voter = view.most_current().is_none()
+        let may_be_voter = view.most_current_server().is_none()
             || view.voter_names().contains(&server.name)
             || situation.history.was_voter(server);
         let blocking_file = BLOCKING_FILES
@@ -256,16 +256,19 @@ pub fn scale(situation: &Situation) -> RuleResult {
     if view.servers.is_empty() {
         return scale_from_zero(situation);
     }
-    if situation.has_leader() || view.extra.is_empty() || situation.has_majority(&view.voters()) {
+    if situation.has_leader()
+        || view.out_of_range.is_empty()
+        || situation.has_majority(&view.voters())
+    {
         return Ok(Vec::new());
     }
     let beyond_replicas = view
-        .extra
+        .out_of_range
         .iter()
-        .filter(|extra| extra.ordinal >= view.first_ordinal);
+        .filter(|server| server.ordinal >= view.first_ordinal);
     let voter_names = view.voter_names();
     let (voters, non_voters): (Vec<_>, Vec<_>) =
-        beyond_replicas.partition(|extra| voter_names.contains(&extra.name));
+        beyond_replicas.partition(|server| voter_names.contains(&server.name));
     let needed_voters: Vec<_> = voters
         .into_iter()
         .filter(|voter| situation.data(voter) != ServerData::Lost)
@@ -302,7 +305,7 @@ fn scale_from_zero(situation: &Situation) -> RuleResult {
     let (view, problem) = (situation.view, "the StatefulSet was scaled to 0");
     let may_have_data = view.objects.keeps_data()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
-    match view.extra.first() {
+    match view.out_of_range.first() {
         Some(first) if first.ordinal != view.first_ordinal => Err(Blocker::needs_operator(
             format!("{problem}, and its first server has no PVC from which to read the voters"),
             manual_scale_advice(situation),
@@ -323,7 +326,7 @@ fn scale_from_zero(situation: &Situation) -> RuleResult {
 /// Returns instructions for scaling up to include every PVC.
 pub fn manual_scale_advice(situation: &Situation) -> String {
     let view = situation.view;
-    let last_ordinal = view.all().map(|server| server.ordinal).max();
+    let last_ordinal = view.all_servers().map(|server| server.ordinal).max();
     let count = last_ordinal
         .unwrap_or_default()
         .saturating_sub(view.first_ordinal)
@@ -335,7 +338,7 @@ pub fn manual_scale_advice(situation: &Situation) -> String {
     ];
     format!(
         "If the PVCs of {} have this cluster's latest data, start them:\n   kubectl {}",
-        names(&view.extra),
+        names(&view.out_of_range),
         view.kubectl.arguments(&scale).join(" ")
     )
 }

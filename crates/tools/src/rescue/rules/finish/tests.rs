@@ -158,7 +158,7 @@ fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
     let mut view = healthy(3);
     for number in [1, 2] {
         let agent = agent(&mut view, number);
-        (agent.is_leader_untracked, agent.commits) = (true, None);
+        (agent.is_leader_untracked, agent.commits_writes) = (true, None);
     }
     let expected = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
     assert_eq!(outcome(&view), Ok(expected));

@@ -51,7 +51,7 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
         let isolated_agent = agent(&mut view, 2);
         (
             isolated_agent.leader,
-            isolated_agent.commits,
+            isolated_agent.commits_writes,
             isolated_agent.last_log,
         ) = (None, Some(false), last_log);
         last_step_loss(&view)
@@ -114,7 +114,10 @@ fn shares_gossip_keys_only_after_a_rejected_join() {
 fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     let mut view = changed(healthy(3), |view| isolate(view, &[2]));
     disk(&mut view, 2).keyring = vec![KeyId::of("a")];
-    (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
+    (
+        agent(&mut view, 2).leader,
+        agent(&mut view, 2).commits_writes,
+    ) = (None, Some(false));
     let refusal = "Encryption is configured but remote state is not encrypted";
     set_log(&mut view, 2, &[(5, refusal)]);
     let move_aside = Action::MoveKeyringAside(name(2));
