@@ -36,7 +36,7 @@ pub fn block_on_missing_key(situation: &Situation) -> RuleResult {
     match rejected_key_split(situation) {
         Some(split) => Err(Blocker::needs_operator(
             split.text(),
-            format!("Either {}", split.advice()),
+            format!("To fix this, {}", split.advice()),
         )),
         None => Ok(Vec::new()),
     }
