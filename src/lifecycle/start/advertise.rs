@@ -21,6 +21,8 @@ use tracing::warn;
 /// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
 /// seconds.
 const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Without this delay, the greeting would spin while the process is out of file descriptors.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The shorter timeout for a Service that did not work at an earlier start. Such a Service may be
 /// unrelated, and share the Pod's name by coincidence.
 const UNLIKELY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -184,9 +186,11 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
             return;
         };
         loop {
-            if let Ok((mut stream, _)) = listener.accept().await {
-                let _ = stream.write_all(text.as_bytes()).await;
-            }
+            let Ok((mut stream, _)) = listener.accept().await else {
+                sleep(ACCEPT_RETRY_INTERVAL).await;
+                continue;
+            };
+            let _ = stream.write_all(text.as_bytes()).await;
         }
     });
     join_all(greetings).await;
