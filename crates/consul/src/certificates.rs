@@ -101,7 +101,8 @@ impl CertificateCache {
         if result.is_ok() && !std::mem::replace(&mut self.lock().has_warned, true) {
             warn!(
                 reason = %Reason::CertificateUnusable, %error,
-                "TLS files are unusable; falling back to the last working certificate, if any"
+                "TLS files are unusable; using the last working certificates, or no certificates \
+                 if none have worked yet"
             );
         }
         result

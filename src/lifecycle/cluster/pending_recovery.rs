@@ -39,9 +39,9 @@ pub fn cancellation_reason(
     if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
         return Some("a later recovery was run on another server".to_owned());
     }
-    // Returning servers cancel the recovery only until the marker has its cluster ID, because their
-    // data is stale from then on. If the voters are unknown, quorum cannot be evaluated, so let the
-    // recovery proceed.
+    // Cancel if enough servers have returned to elect a leader, unless the marker already has the
+    // recovery's cluster ID, which makes their data stale. If the voters are unknown, quorum cannot
+    // be evaluated, so let the recovery proceed.
     let can_elect = !marker_has_recovery_id(state, marker)
         && discovery.can_elect(state.raft_peers.as_ref()?, volume.node_id.as_deref());
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
@@ -88,9 +88,11 @@ pub fn predicted_crash(context: &Context) -> Option<Failure> {
     })
 }
 
-/// Archives a copy of the log if the agent is about to replay it for a `peers.json`, and may drop
-/// entries in doing so. An init container cannot build a snapshot to prevent that, because it has
-/// no Consul binary.
+/// Archives a copy of the Raft log if applying `peers.json` could lose entries.
+///
+/// When Consul applies the file, it replays the log since the last snapshot and may drop entries.
+/// A snapshot of the entire log would avoid the replay, but an init container has no Consul binary
+/// to build one.
 pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let data = &context.data;
     if !peers_json::exists(data)?
