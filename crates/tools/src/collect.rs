@@ -42,7 +42,8 @@ pub struct Target<'a> {
     pub stateful_set: Option<&'a str>,
 }
 
-/// Collects views of one StatefulSet, reusing the connections to its Pods between views.
+/// Collects the [`ClusterState`] (a "view") of one StatefulSet, and reuses the connections to its
+/// Pods for later views.
 pub struct Collector {
     inspector: Inspector,
     name: String,
@@ -147,8 +148,8 @@ impl Collector {
     async fn read_diagnoses(&self, view: &mut ClusterState) {
         let container = &view.objects.container;
         let convene_servers = view.servers.iter_mut().filter(|server| {
-            // `convene_program` returns the bare name only if the container has no path to convene.
-            let has_convene = server.uses_convene() || convene_program(container) != "convene";
+            let calls_convene_by_path = convene_program(container) != "convene";
+            let has_convene = server.uses_convene() || calls_convene_by_path;
             has_convene && server.disk.get().is_some() && !server.lacks_agent
         });
         join_all(convene_servers.map(async |server| {

@@ -228,7 +228,7 @@ impl ClusterState {
     /// Describes a server's state as a phrase that follows its name, such as "has no data".
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
-            RaftRole::Down if self.is_slow(server) => return server.progress(),
+            RaftRole::Down if self.is_slow_to_start(server) => return server.progress(),
             RaftRole::Leader if server.is_not_persisting() => "leads, but is not persisting writes",
             RaftRole::Leader => "leads",
             RaftRole::Voter if server.is_not_persisting() => "votes, but is not persisting writes",

@@ -19,7 +19,7 @@ const SCALE_UP_REASONS: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
 const REDUNDANT_REASONS: [&str; 2] = ["Scheduled", "FailedScheduling"];
 /// The Secrets and ConfigMaps that the servers mount, and that the `consul-secure` Deployment
 /// (deploy/components/secure) creates.
-const CREATED_BY_SECURE: [&str; 4] = [
+const CREATED_BY_CONSUL_SECURE: [&str; 4] = [
     "consul-ca",
     "consul-gossip",
     "consul-server-acl",
@@ -29,7 +29,7 @@ const CREATED_BY_SECURE: [&str; 4] = [
 impl ClusterState {
     /// Whether Kubernetes is still starting a server's Pod: the Pod is new, and nothing in it has
     /// failed or needs manual intervention.
-    pub fn is_slow(&self, server: &Server) -> bool {
+    pub fn is_slow_to_start(&self, server: &Server) -> bool {
         let is_new = server
             .created
             .is_some_and(|created| self.is_within(SLOW_POD_TIMEOUT, created));
@@ -50,23 +50,23 @@ impl ClusterState {
                 let missing_object_name = server.last_event().and_then(missing_object);
                 server.starts == 0
                     && !is_blocked_by_convene
-                    && missing_object_name.is_none_or(|name| self.is_created_by_secure(name))
+                    && missing_object_name.is_none_or(|name| self.is_created_by_consul_secure(name))
             }
         }
     }
 
-    /// Returns the servers whose Pods Kubernetes is still starting: see [`Self::is_slow`].
+    /// Returns the servers whose Pods Kubernetes is still starting: see [`Self::is_slow_to_start`].
     pub fn slow_servers(&self) -> Vec<&Server> {
         self.servers
             .iter()
-            .filter(|server| self.is_slow(server))
+            .filter(|server| self.is_slow_to_start(server))
             .collect()
     }
 
     /// Whether `consul-secure` is installed, and will create the Secret or ConfigMap with this
     /// name.
-    pub fn is_created_by_secure(&self, name: &str) -> bool {
-        self.objects.secure_pod.is_some() && CREATED_BY_SECURE.contains(&name)
+    pub fn is_created_by_consul_secure(&self, name: &str) -> bool {
+        self.objects.secure_pod.is_some() && CREATED_BY_CONSUL_SECURE.contains(&name)
     }
 }
 

@@ -29,8 +29,8 @@ impl Form {
                 Self::Entrypoint
             };
         }
-        // A `convene leave` hook without a visible `convene run` or `convene init` suggests that
-        // `convene init` is called from a script file, which `inject` cannot read.
+        // A `convene leave` hook with no `convene run` or `convene init` in the manifest suggests
+        // that `convene init` is called from a script file, which `inject` cannot read.
         if init_container(pod).is_some() || calls_convene(pre_stop(container), "leave") {
             return Self::Init;
         }

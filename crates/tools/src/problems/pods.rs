@@ -97,10 +97,10 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
             return Some(details_and_fix);
         }
         let missing_name = server.last_event().and_then(missing_object);
-        if missing_name.is_some_and(|name| view.is_created_by_secure(name)) {
-            return Some(waits_for_secure(view, &why));
+        if missing_name.is_some_and(|name| view.is_created_by_consul_secure(name)) {
+            return Some(waits_for_consul_secure(view, &why));
         }
-        if view.is_slow(server) {
+        if view.is_slow_to_start(server) {
             return Some((server.progress(), view.wait_for_pods_fix(&[server])));
         }
         let fix = if why.contains("anti-affinity") {
@@ -200,7 +200,7 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
 }
 
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
-fn waits_for_secure(view: &ClusterState, why: &str) -> (String, String) {
+fn waits_for_consul_secure(view: &ClusterState, why: &str) -> (String, String) {
     let secure_pod = view.objects.secure_pod.as_ref();
     let scheduler_message =
         secure_pod.and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
@@ -316,7 +316,7 @@ fn why_waiting(
         let message = event.message.as_deref()?;
         // Other "not found" errors, such as for a disk that is not attached yet, may be transient.
         let is_missing = missing_object(event).is_some()
-            || message.contains("\" not found") && !view.is_slow(server);
+            || message.contains("\" not found") && !view.is_slow_to_start(server);
         return (is_missing && !has_changed_recently).then(|| message.to_owned());
     }
     // Quote the previous exit only for a crash loop. It does not explain other failures, such as an
@@ -404,7 +404,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
             })
             .or(event)
             .unwrap_or_default();
-        let (why, fix) = if view.is_slow(server) && server.init.is_none() {
+        let (why, fix) = if view.is_slow_to_start(server) && server.init.is_none() {
             (
                 format!("It {}", server.progress()),
                 view.wait_for_pods_fix(&[server]),

@@ -225,7 +225,7 @@ pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
         view.servers
             .iter()
             .filter(|server| matches!(server.state, PodState::Unscheduled(_)))
-            .filter(|server| !view.is_slow(server)),
+            .filter(|server| !view.is_slow_to_start(server)),
     );
     (!unscheduled.is_empty()).then_some(unscheduled)
 }

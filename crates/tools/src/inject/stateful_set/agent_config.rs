@@ -121,7 +121,7 @@ impl ServerSet<'_> {
         main_index.unwrap_or(0) == self.container_index
     }
 
-    /// Returns every piece of the visible configuration that may set ports: each ConfigMap entry,
+    /// Returns everything in the manifests that may set the agent's ports: each ConfigMap entry,
     /// each environment variable such as `CONSUL_LOCAL_CONFIG`, and each `-NAME-port` flag.
     pub(super) fn port_settings(&self) -> Vec<AgentConfig> {
         let files = self.config_maps().filter_map(|map| map["data"].as_object());
@@ -148,8 +148,8 @@ impl ServerSet<'_> {
         parsed_configs.chain(flag_configs).collect()
     }
 
-    /// Returns all visible configuration as one string, normalized so that a setting reads like
-    /// `server=true` in both JSON and HCL.
+    /// Returns all agent configuration in the manifests as one string, normalized so that a setting
+    /// reads like `server=true` in both JSON and HCL.
     fn normalized_config(&self) -> String {
         let text: String = self.config_sources().map(Value::to_string).collect();
         let text = text.replace([' ', '\\', '"'], "").replace(':', "=");

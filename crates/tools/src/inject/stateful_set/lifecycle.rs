@@ -13,8 +13,8 @@ const DEFAULT_PORT: u16 = 8510;
 const PORT_NAME: &str = "convene";
 
 impl ServerSet<'_> {
-    /// Returns the port of convene's HTTP probes. `None` if the kubelet and the peers have none to
-    /// connect to, because convene exits before the agent starts or listens on loopback only.
+    /// Returns the port of convene's HTTP probes. `None` if the kubelet and the peers cannot reach
+    /// them, because convene either exits before the agent starts or listens on loopback only.
     pub(super) fn probe_port(&self) -> Option<u16> {
         let container = self.container();
         let setting = flag(container, "--probe-port")
@@ -26,8 +26,8 @@ impl ServerSet<'_> {
             .then(|| port.parse().unwrap_or(DEFAULT_PORT))
     }
 
-    /// Returns the script file that the preStop hook runs in place of a visible `convene leave`.
-    /// Such a hook is kept, since the script may call `convene leave`.
+    /// Returns the script file that the preStop hook runs, unless the hook calls `convene leave`
+    /// directly. A hook that runs a script is kept, since the script may call `convene leave`.
     pub(super) fn pre_stop_script(&self) -> Option<&str> {
         let hook = pre_stop(self.container());
         if self.form == Form::Entrypoint || calls_convene(hook, "leave") {

@@ -190,8 +190,8 @@ fn allow_shared_nodes(view: &mut ClusterState) {
 }
 
 /// Applies an earlier version of deploy/components/one-node, which used a topology spread
-/// constraint. Keeps the required anti-affinity of deploy/server, as `kubectl apply` does if a
-/// patch added that rule.
+/// constraint. The required anti-affinity rule of deploy/server stays in place, because
+/// `kubectl apply` does not remove a rule that was added with `kubectl patch`.
 fn allow_shared_nodes_by_spread_constraint(view: &mut ClusterState) {
     let rule = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"});
     view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
@@ -382,16 +382,17 @@ fn privileged_port_error_is_not_mistaken_for_file_permissions() {
 }
 
 #[test]
-fn only_a_new_pod_in_which_nothing_has_failed_is_slow() {
+fn pod_is_slow_rather_than_stuck_only_if_new_and_nothing_has_failed() {
     let user_secret_missing = "failed for volume \"a\" : secret \"own\" not found";
-    let secure_secret_missing = "failed for volume \"a\" : secret \"consul-gossip\" not found";
-    for (created, reason, message, is_slow) in [
+    // `consul-secure` will create this Secret.
+    let generated_secret_missing = "failed for volume \"a\" : secret \"consul-gossip\" not found";
+    for (created, reason, message, is_slow_to_start) in [
         (JUST_NOW, "ContainerCreating", ATTACH_FAILED, true),
         (TWO_MINUTES_AGO, "ContainerCreating", ATTACH_FAILED, true),
         (
             TWO_MINUTES_AGO,
             "PodInitializing",
-            secure_secret_missing,
+            generated_secret_missing,
             true,
         ),
         (LONG_AGO, "ContainerCreating", ATTACH_FAILED, false),
@@ -407,14 +408,15 @@ fn only_a_new_pod_in_which_nothing_has_failed_is_slow() {
         let mut view = deploy_server(3);
         add_secure_component(&mut view);
         replace_pod(&mut view, 1, created, reason, message);
-        let actual = view.is_slow(&view.servers[1]);
-        assert_eq!(actual, is_slow, "{created} {reason} {message}");
+        let actual = view.is_slow_to_start(&view.servers[1]);
+        assert_eq!(actual, is_slow_to_start, "{created} {reason} {message}");
     }
 }
 
 #[test]
-fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
-    for (restarts, runs_convene, is_slow) in [(0, false, true), (1, false, false), (0, true, false)]
+fn init_container_is_slow_rather_than_stuck_unless_it_crashes_or_runs_convene() {
+    for (restarts, runs_convene, is_slow_to_start) in
+        [(0, false, true), (1, false, false), (0, true, false)]
     {
         let mut view = deploy_server(3);
         replace_pod(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", "");
@@ -425,7 +427,7 @@ fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
             runs_convene,
             ..Default::default()
         });
-        assert_eq!(view.is_slow(&view.servers[1]), is_slow);
+        assert_eq!(view.is_slow_to_start(&view.servers[1]), is_slow_to_start);
     }
 }
 

@@ -342,7 +342,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, B
     // Wait for a Pod that is starting or stopping, unless it was declared lost and has been
     // starting for longer than `AGENT_START_TIMEOUT`.
     let is_overdue = situation.is_declared_lost(server)
-        && situation.view.is_slow(server)
+        && situation.view.is_slow_to_start(server)
         && (server.created)
             .is_some_and(|time| !situation.view.is_within(AGENT_START_TIMEOUT, time));
     if matches!(server.state, PodState::Transitioning(_)) && !is_overdue {

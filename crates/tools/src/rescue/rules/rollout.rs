@@ -29,7 +29,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
     }
     let has_failed = |server: &&Server| {
         matches!(server.state, PodState::Down(_) | PodState::Unscheduled(_))
-            && !view.is_slow(server)
+            && !view.is_slow_to_start(server)
     };
     // With `OnDelete`, Kubernetes may never mark a rollout as complete.
     let is_in_progress =
@@ -50,7 +50,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
         names(updated_servers.iter().copied())
     );
     let mut slow_servers = updated_servers.clone();
-    slow_servers.retain(|server| view.is_slow(server));
+    slow_servers.retain(|server| view.is_slow_to_start(server));
     if let Some(blocker) = Blocker::slow_pods(&slow_servers) {
         return Err(blocker);
     }

@@ -160,7 +160,7 @@ impl<'a> Situation<'a> {
             .filter(|server| self.data(server) == ServerData::Unknown)
             .collect();
         let mut slow_servers = unknown_servers.clone();
-        slow_servers.retain(|server| self.view.is_slow(server));
+        slow_servers.retain(|server| self.view.is_slow_to_start(server));
         if let Some(blocker) = Blocker::slow_pods(&slow_servers) {
             return Err(blocker);
         }

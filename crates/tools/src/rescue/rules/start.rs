@@ -204,7 +204,7 @@ pub fn bind_pods(situation: &Situation) -> RuleResult {
         let PodState::Unscheduled(why) = &server.state else {
             continue;
         };
-        if view.is_slow(server) && server.expects_node() {
+        if view.is_slow_to_start(server) && server.expects_node() {
             continue;
         }
         let is_blocked_by_spreading =
