@@ -107,6 +107,7 @@ impl<'a> WaitReporter<'a> {
 
     async fn wait_with(&mut self, mut blocker: Failure, start_now_help: &str) {
         if let Some(cause) = &self.cause {
+            // Blocker messages normally start with "waiting", so this reads "Still waiting ...".
             blocker.message = format!("{cause}. Still {blocker}");
         }
         self.context

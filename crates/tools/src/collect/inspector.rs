@@ -263,8 +263,8 @@ impl Inspector {
 }
 
 /// Queries the agent through the cached tunnel, or else through a new tunnel of each kind, and
-/// caches the one that works. Gives up after a timeout, because a slow agent would be slow on any
-/// tunnel.
+/// caches the one that works. If a query times out, no further tunnel is tried, because a slow
+/// agent would be slow on any tunnel.
 async fn query_through_tunnel(
     shell: &Shell<'_>,
     ip: Option<IpAddr>,

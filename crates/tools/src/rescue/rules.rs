@@ -114,9 +114,9 @@ fn save(situation: &Situation, steps: &[RescueStep]) -> Option<RescueStep> {
     // only a copy of the leader's data.
     if !steps.iter().any(|step| step.action.is_destructive()) {
         unsaved.retain(|server| {
-            let is_copy =
+            let is_rejoined_follower =
                 server.reports_leader() && situation.history.emptied.contains(&server.name);
-            server.disk.get().is_some() && !is_copy
+            server.disk.get().is_some() && !is_rejoined_follower
         });
     }
     if unsaved.is_empty() {

@@ -38,9 +38,9 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         ));
     }
     let chosen = situation.newest(&servers_with_data)?;
-    // If the newest log is a copy of a voter's log, choose that voter instead.
+    // If `chosen` is a non-voter with a copy of a voter's log, choose that voter instead.
     let original = servers_with_data.iter().find(|other| {
-        is_copy(situation, chosen, other)
+        is_non_voting_copy(situation, chosen, other)
             && situation
                 .view
                 .voters_of(other)
@@ -68,10 +68,12 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         view.all_servers()
             .filter(|server| situation.data(server) != ServerData::Present),
     );
-    // Also count as lost the voters that match no server, and those whose server now holds only a
-    // copy.
+    // Also count as lost the voters that match no server, and those whose server has been
+    // replaced by a non-voter with a copy of the chosen server's log.
     let lost_voters = voters.iter().filter(|voter| match view.server_of(voter) {
-        Some(server) => is_copy(situation, server, chosen) && !lost.contains(&server.name),
+        Some(server) => {
+            is_non_voting_copy(situation, server, chosen) && !lost.contains(&server.name)
+        }
         None => true,
     });
     let lost_voters: Vec<_> = lost_voters.collect();
@@ -195,7 +197,7 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
         .servers
         .iter()
         .filter(|other| other.name != chosen.name && may_have_data(situation, other))
-        .filter(|other| !is_copy(situation, other, chosen))
+        .filter(|other| !is_non_voting_copy(situation, other, chosen))
         .filter(|other| !marker_fences_data || situation.is_declared_lost(other))
         .collect();
     if others
@@ -241,7 +243,7 @@ fn is_fenced_by_marker(situation: &Situation, chosen: &Server) -> bool {
 
 /// Whether `server` has the same last log position and the same voters as `original`, but is not
 /// one of those voters. Such a server can neither vote nor be elected.
-fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
+fn is_non_voting_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
     let voters = situation.view.voters_of(original);
     server.last_log().is_some()
         && server.last_log() == original.last_log()

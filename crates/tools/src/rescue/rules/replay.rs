@@ -62,7 +62,10 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         return Ok((None, ReplayOutcome::Kept));
     }
     let snapshot_log_action = Action::SnapshotLog(name.clone());
-    if situation.history.succeeded_since_last_leader(&snapshot_log_action) {
+    if situation
+        .history
+        .succeeded_since_last_leader(&snapshot_log_action)
+    {
         return Ok((None, ReplayOutcome::KeptInSnapshot));
     }
     require_copy_recoverable(situation, name)?;
@@ -85,7 +88,7 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
     let step = snapshot_log_action.because(format!(
         "as a forced leader, {name} would drop its most recent intentions, proxies and \
          configuration entries: first take a snapshot from a copy of its log. The agent's own \
-         snapshot can lack some of them, so it is used only if the saved log requires it"
+         snapshot can lack some of them, so it is only a fallback"
     ));
     Ok((Some(step), ReplayOutcome::KeptInSnapshot))
 }
