@@ -123,13 +123,13 @@ external:
   # The load balancer class. On GKE, it must support mixed TCP and UDP.
   loadBalancerClass: ""
 networkPolicy:
-  # Restricts ports 8300 and 8301 to this release's servers and clients, unless `external` or `node-address` is enabled. The API, DNS and metrics stay open.
+  # Restricts ports 8300 and 8301 to this release's servers and clients. The API, DNS and metrics stay open. With `external` or `node-address`, ports 8300 and 8301 stay open too.
   enabled: false
   # Extra ingress rules, for example for clients in other namespaces: `[{from: [{namespaceSelector: {}}]}]`.
   extraIngress: []
 
 backup:
-  # Takes scheduled backups, and verifies each with a test restore. The first backup starts immediately. Flux rolls back the release if it fails, unless you set `disableWaitForJobs`.
+  # Takes scheduled backups, and verifies each with a test restore. The first backup starts immediately. If that first backup fails, Flux rolls back the release, unless you set `disableWaitForJobs` in the HelmRelease.
   enabled: false
   # The backup schedule, in cron syntax.
   schedule: "0 * * * *"

@@ -6,7 +6,7 @@ metadata:
 rules:
   # To discover the other servers, and to determine why this server is stopping.
   # Without it: convene discovers the other servers through DNS. A scaled-down server does not leave
-  # the cluster. The cluster marker outlives the deletion of all volumes.
+  # the cluster. The cluster marker remains after you delete all PVCs.
   - apiGroups: [""]
     resources: [pods]
     resourceNames: [consul-server-0, consul-server-1, consul-server-2, consul-server-3, consul-server-4]
@@ -28,7 +28,7 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [consul-server], verbs: [get]}
   # To make the servers' PVCs the owners of the cluster marker, and to detect deleted PVCs. Their
   # names depend on the namespace.
-  # Without it: the cluster marker outlives the deletion of all volumes, so no new cluster forms.
+  # Without it: the cluster marker remains after you delete all PVCs, so no new cluster forms.
   # After losing a majority of the volumes, the cluster waits for `convene recover`. Copied volumes
   # are not detected.
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get]}
@@ -49,8 +49,8 @@ rules:
   # Without it: this information appears only in the logs.
   - {apiGroups: [""], resources: [events], verbs: [create]}
   # To transfer leadership using the chart's management token, which has full access to Consul.
-  # Without it: set CONSUL_HTTP_TOKEN_FILE. Otherwise every restart of the leader causes an
-  # election.
+  # Without it: every restart of the leader causes an election, unless you provide a token in
+  # CONSUL_HTTP_TOKEN_FILE.
   - {apiGroups: [""], resources: [secrets], resourceNames: [consul-bootstrap-acl-token], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -13,7 +13,7 @@ metadata:
 rules:
   # To discover the other servers, and to determine why this server is stopping.
   # Without it: convene discovers the other servers through DNS. A scaled-down server does not leave
-  # the cluster. The cluster marker outlives the deletion of all volumes.
+  # the cluster. The cluster marker remains after you delete all PVCs.
   - apiGroups: [""]
     resources: [pods]
     resourceNames: [consul-server-0, consul-server-1, consul-server-2, consul-server-3, consul-server-4]
@@ -34,7 +34,7 @@ rules:
   # Without it: no new cluster forms until you set CONVENE_EXPECT, and servers that were scaled down stay voters.
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [consul-server], verbs: [get]}
   # To make the servers' PVCs the owners of the cluster marker, and to detect deleted PVCs.
-  # Without it: the cluster marker outlives the deletion of all volumes, so no new cluster forms.
+  # Without it: the cluster marker remains after you delete all PVCs, so no new cluster forms.
   # After losing a majority of the volumes, the cluster waits for `convene recover`. Copied volumes
   # are not detected.
   - apiGroups: [""]

@@ -276,8 +276,8 @@ fn permissions() -> String {
     let sync = table(&columns, rules("deploy/sync/access/access.yaml"));
     format!(
         "This page lists the Kubernetes RBAC permissions that convene uses, and what happens if one is missing. Consul clients need no permissions unless they run [`convene sync`](#convene-sync). The `secure` component has [its own Role](../../deploy/components/secure/access.yaml), which lets it read and write the Secrets that it manages.\n\nThe Consul servers use the Role in [deploy/server/access.yaml](../../deploy/server/access.yaml):\n\n{}\n\
-         Kubernetes normally deletes the [cluster marker](../glossary.md#cluster-marker) together with the last PVC. Where the table says that the marker outlives the volumes, it stays behind instead, and new, empty servers wait until you [delete it](../runbook.md#no-volume-has-data).\n\n\
-         You can remove the rules for Events and Services and the `patch` permission on Pods. Unless you run on OpenShift, you can also remove the `delete` permission on the ConfigMap. If you cannot grant one of the other permissions, remove the whole Role instead. convene then [discovers the servers through DNS](../security.md#run-the-servers-without-a-role).\n\n\
+         Kubernetes normally deletes the [cluster marker](../glossary.md#cluster-marker) together with the last PVC. Without the `get` permission on Pods or PVCs, the marker remains instead. New, empty servers then wait until you [delete it](../runbook.md#no-volume-has-data).\n\n\
+         Three permissions are optional, at the cost shown in the table: `create` on Events, `get` on Services, and `patch` on Pods. The `delete` permission on the ConfigMap is needed only on OpenShift. If you cannot grant one of the other permissions, remove the whole Role instead. convene then [discovers the servers through DNS](../security.md#run-the-servers-without-a-role).\n\n\
          ## Fast failover\n\n\
          Setting the Helm value `fastFailover.enabled` adds [another Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
          ## A label selector\n\n\

@@ -87,8 +87,9 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
     }
     let step = snapshot_log_action.because(format!(
         "as a forced leader, {name} would drop its most recent intentions, proxies and \
-         configuration entries: first take a snapshot from a copy of its log. The agent's own \
-         snapshot can lack some of them, so it is only a fallback"
+         configuration entries: first take a snapshot from a copy of its log. If that is not \
+         possible, the rescue uses the running agent's snapshot, which can lack some of these \
+         entries"
     ));
     Ok((Some(step), ReplayOutcome::KeptInSnapshot))
 }
