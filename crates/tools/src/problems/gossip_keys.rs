@@ -28,7 +28,7 @@ impl<'a> KeySplit<'a> {
 
     /// Returns the servers whose key is left over from a reverted change: no server has a key
     /// configured, and the servers without one have a quorum on their own.
-    pub fn with_leftover_key(&self) -> &[&'a Server] {
+    pub fn servers_with_leftover_key(&self) -> &[&'a Server] {
         let is_key_configured = self
             .view
             .all_servers()

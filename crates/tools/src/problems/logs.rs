@@ -52,7 +52,7 @@ pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
     let Some(split) = KeySplit::of(view) else {
         return Some(view.finding(line, view.rescue_command()));
     };
-    let fix = match split.with_leftover_key() {
+    let fix = match split.servers_with_leftover_key() {
         [] => split.advice().to_owned(),
         _ => format!(
             "# the key in serf/*.keyring is left over from an earlier configuration\n{}",

@@ -1,6 +1,6 @@
 //! Checks for mistakes in how a StatefulSet uses convene.
 //!
-//! DNS, RBAC and network access can only be tested from inside the Pod, so these checks pass on the
+//! DNS, RBAC and network access can only be tested from inside the Pod, so these checks report the
 //! [`Diagnosis`] that convene made there, with the same reason and message as in the Pod's log.
 
 use super::check::Finding;

@@ -17,7 +17,7 @@ pub fn move_leftover_key_aside(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     };
     Ok(split
-        .with_leftover_key()
+        .servers_with_leftover_key()
         .iter()
         .filter(|server| can_restart(server))
         .map(|server| {

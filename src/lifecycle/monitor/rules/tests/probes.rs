@@ -62,7 +62,7 @@ fn server_stops_serving_after_30_s_or_after_1_s_of_isolation() {
             ],
         ),
         (
-            "the leader comes late",
+            "finding the leader resets the isolation timer",
             &[
                 (0, Ready, true),
                 (10, Isolated, true),
@@ -80,7 +80,7 @@ fn server_stops_serving_after_30_s_or_after_1_s_of_isolation() {
             ],
         ),
         (
-            "a slow check",
+            "a failed voter check does not reset the isolation timer",
             &[
                 (0, Ready, true),
                 (10, Isolated, true),
@@ -110,7 +110,7 @@ fn server_stops_serving_after_30_s_or_after_1_s_of_isolation() {
 }
 
 #[test]
-fn inconclusive_voter_check_neither_grants_readiness_nor_releases_the_lock() {
+fn inconclusive_voter_check_neither_grants_readiness_nor_releases_the_restart_lock() {
     for (previous_check, is_ready) in [(Election, false), (NotReady, false), (Ready, true)] {
         let mut state = MonitorState::default();
         record_check(&mut state, previous_check);
