@@ -163,7 +163,7 @@ pub async fn run(
         Role::Server => Duration::ZERO,
         Role::Client => MIN_RESTART_BACKOFF,
     };
-    let (mut disk_backoff, mut previous_stall) = (Duration::ZERO, None);
+    let (mut disk_backoff, mut stall_before_restart) = (Duration::ZERO, None);
     if !auto_repair.is_enabled() {
         info!(
             auto_repair = false,
@@ -176,14 +176,14 @@ pub async fn run(
         monitor
             .state()
             .replication
-            .set_previous_stall(previous_stall);
+            .set_stall_before_restart(stall_before_restart);
         let cause = match run_once(&mut signals, &monitor, command, args).await? {
             AfterRun::Exit(code) => return Ok(code),
             AfterRun::Restart(cause) => cause,
         };
         auto_repair = monitor.state().auto_repair.clone();
         if cause == RestartCause::LogSealed {
-            previous_stall = monitor.state().replication.stall_point();
+            stall_before_restart = monitor.state().replication.stall_point();
         }
         match cause {
             RestartCause::AddressChanged(_) => {}

@@ -92,9 +92,9 @@ pub enum Commits {
 #[derive(Debug, Clone, Default)]
 pub struct DiskView {
     /// How long the pending fsync has been blocked. Zero if none is pending.
-    pub waited: Duration,
+    pub current_fsync_wait: Duration,
     /// The total time that writes were blocked within the last [`Self::WINDOW`].
-    pub busy: Duration,
+    pub recent_fsync_wait: Duration,
     /// The error of the last write. `None` if it succeeded.
     pub error: Option<String>,
     /// `--disk-timeout`. `None` if the user disabled it.
@@ -171,11 +171,12 @@ impl ClusterView {
 }
 
 impl DiskView {
-    /// The period over which [`Self::busy`] is summed.
+    /// The period over which [`Self::recent_fsync_wait`] is summed.
     pub const WINDOW: Duration = Duration::from_secs(10);
 
     pub fn is_hung(&self) -> bool {
-        self.timeout.is_some_and(|timeout| self.waited >= timeout)
+        self.timeout
+            .is_some_and(|timeout| self.current_fsync_wait >= timeout)
     }
 
     /// Whether the block device still completes writes. A pending fsync is then queued behind other

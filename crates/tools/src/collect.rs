@@ -187,7 +187,11 @@ impl Collector {
                 later_view.server(name).and_then(Server::last_log) == Some(*position)
             });
         }
-        for server in view.servers.iter_mut().chain(&mut view.out_of_range) {
+        for server in view
+            .servers
+            .iter_mut()
+            .chain(&mut view.outside_replica_range)
+        {
             server.is_stalled = stalled.contains_key(&server.name);
         }
     }
@@ -195,7 +199,10 @@ impl Collector {
     /// Updates the selected servers in `view` from their Pods, concurrently.
     async fn query(&mut self, view: &mut ClusterState, should_query: impl Fn(&Server) -> bool) {
         let (inspector, objects) = (&self.inspector, &view.objects);
-        let servers = view.servers.iter_mut().chain(&mut view.out_of_range);
+        let servers = view
+            .servers
+            .iter_mut()
+            .chain(&mut view.outside_replica_range);
         let queries = servers.filter(|server| should_query(server)).map(|server| {
             let session = self.sessions.remove(&server.name).unwrap_or_default();
             async move {
@@ -217,7 +224,11 @@ impl Collector {
             .filter(|server| view.role(server) == RaftRole::Leader)
             .map(|server| server.name.clone())
             .collect();
-        for server in view.servers.iter_mut().chain(&mut view.out_of_range) {
+        for server in view
+            .servers
+            .iter_mut()
+            .chain(&mut view.outside_replica_range)
+        {
             if leaders.contains(&server.name)
                 && let Some(api) = self.api(&server.name)
             {

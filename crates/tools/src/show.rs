@@ -129,7 +129,7 @@ fn row(view: &ClusterState, server: &Server) -> [String; 5] {
         details.push(format!("last log index {index} in term {term}"));
     }
     if view
-        .out_of_range
+        .outside_replica_range
         .iter()
         .any(|other| other.name == server.name)
     {

@@ -35,7 +35,7 @@ pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Fai
         addresses: local.own_addresses,
         leader: report.and_then(|report| report.leader),
         starved_at,
-        busy: Some(state.disk.view().busy),
+        recent_fsync_wait: Some(state.disk.view().recent_fsync_wait),
     })
 }
 

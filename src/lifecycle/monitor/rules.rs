@@ -134,7 +134,7 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     // In a new cluster, convene's ACL token is created only once there is a leader, so disabling
     // autopilot's cleanup is retried while Consul does not know the token. The retry interval grows
     // to a twentieth of the agent's uptime, because a wrong token stays unknown forever.
-    let awaits_token = voter.is_readiness_recorded() && !voter.is_autopilot_attempt_final();
+    let awaits_token = voter.is_readiness_recorded() && !voter.is_done_disabling_cleanup();
     let token_backoff = RETRY_INTERVAL.max(state.now() / 20);
     let is_leader = agent
         .leader_status()
@@ -173,7 +173,7 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
 
 /// Returns every cause for a restart that currently applies, the most urgent first.
 fn restarts(state: &MonitorState) -> Vec<RestartCause> {
-    let fsync_wait = state.disk.view().waited;
+    let fsync_wait = state.disk.view().current_fsync_wait;
     let mut causes = Vec::new();
     if is_hung_leader(state) {
         causes.push(RestartCause::DiskHung(fsync_wait.as_secs()));
@@ -243,7 +243,9 @@ fn voters_with_working_disk(
 fn is_hung_leader(state: &MonitorState) -> bool {
     let (cluster, disk) = (state.replication.view(), state.disk.view());
     // Any progress of the log or a snapshot shows that the disk works, and restarts the timeout.
-    let hung_for = disk.waited.min(state.replication.unchanged_for());
+    let hung_for = disk
+        .current_fsync_wait
+        .min(state.replication.unchanged_for());
     disk.timeout
         .is_some_and(|timeout| hung_for >= timeout + snapshot_delay(state))
         && !disk.is_device_progressing()
@@ -271,7 +273,8 @@ fn snapshot_delay(state: &MonitorState) -> Duration {
 /// Returns the voters that have just reported a fast disk.
 pub fn fast_voters(state: &MonitorState) -> ServerAddrs {
     voters_with_working_disk(state, |peer| {
-        peer.busy.is_some_and(|busy| busy < FAST_DISK_MAX_WAIT)
+        peer.recent_fsync_wait
+            .is_some_and(|wait| wait < FAST_DISK_MAX_WAIT)
     })
 }
 
@@ -294,11 +297,11 @@ pub fn starved_at(state: &MonitorState) -> Option<LogPosition> {
     let MonitorState {
         replication, disk, ..
     } = state;
-    let is_starved = replication.stall_point() == replication.previous_stall()
+    let is_starved = replication.stall_point() == replication.stall_before_restart()
         && disk.has_no_snapshots()
         && disk.space() == DiskSpace::Ok
         && replication.stalled_for() >= SEALED_AFTER;
-    replication.previous_stall().filter(|_| is_starved)
+    replication.stall_before_restart().filter(|_| is_starved)
 }
 
 /// If this server is the leader, returns a voter that reports being [starved](starved_at). Only
@@ -306,7 +309,8 @@ pub fn starved_at(state: &MonitorState) -> Option<LogPosition> {
 pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
     let (cluster, disk) = (state.replication.view(), &state.disk);
     let term = cluster.term()?;
-    let would_survive_restart = disk.space() != DiskSpace::Full && disk.view().waited < SLOW_FSYNC;
+    let would_survive_restart =
+        disk.space() != DiskSpace::Full && disk.view().current_fsync_wait < SLOW_FSYNC;
     if disk.peers().is_empty()
         || !cluster.is_leader()
         || !would_survive_restart
@@ -411,7 +415,7 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
         warnings.push(Failure::new(Reason::VolumeNotWritable, message));
     }
     if disk.view().is_hung() {
-        let seconds = disk.view().waited.as_secs();
+        let seconds = disk.view().current_fsync_wait.as_secs();
         let message = format!("an fsync on the volume has been pending for {seconds} s");
         warnings.push(Failure::new(Reason::DiskHangs, message));
     }
@@ -419,7 +423,7 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
         disk.is_fast() && disk.view().error.is_none() && disk.space() == DiskSpace::Ok;
     if replication.is_unready_from_stall() {
         warnings.push(log_stalled_failure(disk.view()));
-    } else if replication.is_stall_overdue() && is_disk_healthy && disk.is_snapshot_idle() {
+    } else if replication.has_prolonged_stall() && is_disk_healthy && disk.is_snapshot_idle() {
         let message = "the leader's heartbeats arrive, but its log entries reach neither this \
                        server nor a majority. This server's disk is healthy: check whether the \
                        network drops large packets (MTU)";

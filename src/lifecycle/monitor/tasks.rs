@@ -71,7 +71,7 @@ impl Monitor {
                 let is_token_unknown = result.is_err_and(|error| error.is_unknown_token());
                 self.state()
                     .voter
-                    .record_autopilot_attempt(is_token_unknown);
+                    .record_disable_cleanup_attempt(is_token_unknown);
             }
             Task::AnnounceAddress => drop(join_running_servers(&self.context).await),
             Task::Search => self.search().await,

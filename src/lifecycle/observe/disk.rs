@@ -67,10 +67,10 @@ impl DiskWatcher {
         let history = self.history.borrow();
         let age = |time: Instant| time.elapsed().min(DiskView::WINDOW);
         DiskView {
-            waited: history
+            current_fsync_wait: history
                 .pending_since
                 .map_or(Duration::ZERO, |started| started.elapsed()),
-            busy: history
+            recent_fsync_wait: history
                 .completed
                 .iter()
                 .map(|fsync| age(fsync.start).saturating_sub(age(fsync.end)))

@@ -29,7 +29,8 @@ pub struct PeerDiskStatus {
     pub starved_at: Option<LogPosition>,
     /// The total time that the server has recently spent waiting for fsync. Earlier versions omit
     /// it.
-    pub busy: Option<Duration>,
+    #[serde(rename = "busy")]
+    pub recent_fsync_wait: Option<Duration>,
 }
 
 /// Queries the probe port at `address`. `None` for any failure: a disk counts as healthy only if

@@ -110,7 +110,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
             let state = observer.state();
             METRICS
                 .disk_wait
-                .set(state.disk.view().waited.as_secs().cast_signed());
+                .set(state.disk.view().current_fsync_wait.as_secs().cast_signed());
             METRICS
                 .log_stalled
                 .set(state.replication.stalled_for().as_secs().cast_signed());

@@ -29,7 +29,7 @@ impl RescueWorld {
             name: "consul".to_owned(),
             now: time(self.now),
             servers: (0..self.replicas).map(|at| self.server_view(at)).collect(),
-            out_of_range: (self.replicas..SERVERS)
+            outside_replica_range: (self.replicas..SERVERS)
                 .filter(|at| has_claims && self.servers[*at].pvc_created_at.is_some())
                 .map(|at| self.server_view(at))
                 .collect(),

@@ -119,7 +119,7 @@ impl RuleSet {
             Self::NoFence => (plan(view, request, history).into_iter().flatten())
                 .find(|step| matches!(step.action, Action::ForceLeader { .. })),
             Self::StartsEveryClaim if view.writes() != WriteAvailability::Accepted => {
-                view.out_of_range.last().map(|last| RescueStep {
+                view.outside_replica_range.last().map(|last| RescueStep {
                     action: Action::Scale(last.ordinal + 1),
                     reason: String::new(),
                     loss: Loss::Nothing,

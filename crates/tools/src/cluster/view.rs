@@ -21,7 +21,7 @@ pub struct ClusterState {
     /// One server for each of the StatefulSet's replicas.
     pub servers: Vec<Server>,
     /// Servers outside the replica range that still have a PVC or a Pod.
-    pub out_of_range: Vec<Server>,
+    pub outside_replica_range: Vec<Server>,
     pub first_ordinal: u32,
     pub has_claim_templates: bool,
     /// Whether the cluster marker exists: the ConfigMap in which convene records that a cluster has
@@ -70,7 +70,7 @@ impl RescueRecord {
 impl ClusterState {
     /// All servers, including those outside the replica range.
     pub fn all_servers(&self) -> impl Iterator<Item = &Server> {
-        self.servers.iter().chain(&self.out_of_range)
+        self.servers.iter().chain(&self.outside_replica_range)
     }
 
     pub fn server(&self, name: &str) -> Option<&Server> {

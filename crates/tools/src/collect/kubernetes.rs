@@ -121,8 +121,11 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         })
         .map(|revision| (revision.name_any(), revision.revision))
         .collect();
-    view.out_of_range = out_of_range_servers(&view, &pods.unwrap_or_default());
-    let servers = view.servers.iter_mut().chain(&mut view.out_of_range);
+    view.outside_replica_range = out_of_range_servers(&view, &pods.unwrap_or_default());
+    let servers = view
+        .servers
+        .iter_mut()
+        .chain(&mut view.outside_replica_range);
     try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
     if let Some(rescue) = &view.rescue_record {
         for server in &mut view.servers {
@@ -203,7 +206,10 @@ async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
 /// Determines where each server's data is stored. Call this after querying the agents, because
 /// their config provides the data directory.
 pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
-    let servers = view.servers.iter_mut().chain(&mut view.out_of_range);
+    let servers = view
+        .servers
+        .iter_mut()
+        .chain(&mut view.outside_replica_range);
     join_all(
         servers.map(async |server| server.storage = storage(kube, server, &view.objects).await),
     )

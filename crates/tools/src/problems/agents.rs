@@ -43,7 +43,7 @@ pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
             empty_servers.join(" and ")
         );
     }
-    Some(view.finding(details, view.wait_or_rescue()))
+    Some(view.finding(details, view.wait_or_rescue_fix()))
 }
 
 pub fn no_leader(view: &ClusterState) -> Option<Finding> {
@@ -85,7 +85,7 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
     details.extend(view.agents().filter_map(|(server, agent)| {
         Some(format!("{} reports leader {}", server.name, agent.leader?))
     }));
-    Some(view.finding(details.join("\n"), view.wait_or_rescue()))
+    Some(view.finding(details.join("\n"), view.wait_or_rescue_fix()))
 }
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
@@ -120,7 +120,7 @@ pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
                 "gossip lists {}, but Consul's server lookup table does not. A restart fixes this",
                 leader.name
             ),
-            view.delete_pods_of(&servers),
+            view.delete_pods_command(&servers),
         )
     };
     Some(Finding::new(objects.join(" "), details, fix))
@@ -156,7 +156,7 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
         );
         return Some(view.finding(
             format!("-bootstrap-expect waits for {expect} servers, but there are only {replicas}"),
-            view.chart_value_or(&format!("server.bootstrapExpect: {replicas}"), patch),
+            view.helm_fix_or(&format!("server.bootstrapExpect: {replicas}"), patch),
         ));
     }
     let error = view.server_join_error(|line| LogPattern::JoinFailed.matches(line));

@@ -100,7 +100,7 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
     match &server.state {
         PodState::Missing
             if view
-                .out_of_range
+                .outside_replica_range
                 .iter()
                 .all(|other| other.name != server.name) =>
         {

@@ -235,7 +235,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
              have the CA files, create one with: consul tls cert create -server\n\
              # then restart the servers that use it\n{}",
             certificate_locations(view, &suspects),
-            view.delete_pods_of(&suspects)
+            view.delete_pods_command(&suspects)
         )
     };
     Some(view.finding(details.join("\n"), fix))

@@ -175,7 +175,7 @@ impl ClusterState {
     }
 
     /// Returns the fix for servers that have no leader.
-    pub(super) fn wait_or_rescue(&self) -> String {
+    pub(super) fn wait_or_rescue_fix(&self) -> String {
         let slow = self.slow_servers();
         let possibly_running = self.servers.iter().filter(|server| !server.is_down());
         if !slow.is_empty() && !is_majority(possibly_running.count(), self.servers.len()) {
@@ -238,7 +238,7 @@ impl ClusterState {
     }
 
     /// Returns the command that sets `publishNotReadyAddresses` on a Service.
-    pub(super) fn publish_not_ready(&self, service: &str) -> String {
+    pub(super) fn publish_not_ready_command(&self, service: &str) -> String {
         self.patch(
             &format!("service/{service}"),
             &json!({"spec": {"publishNotReadyAddresses": true}}),
@@ -279,19 +279,19 @@ impl ClusterState {
             "{patch}\n\
              # restart all servers: a rollout would block on the first one, which cannot become \
              ready without the others\n{}",
-            self.delete_pods()
+            self.delete_all_pods_command()
         )
     }
 
-    /// Like [`Self::delete_pods_of`], for all servers.
-    pub(super) fn delete_pods(&self) -> String {
-        self.delete_pods_of(&Vec::from_iter(&self.servers))
+    /// Like [`Self::delete_pods_command`], for all servers.
+    pub(super) fn delete_all_pods_command(&self) -> String {
+        self.delete_pods_command(&Vec::from_iter(&self.servers))
     }
 
     /// Returns the command that deletes these Pods. Unless Consul is known to be down, it deletes
     /// only one, preferring a follower. Returns only a comment if the data would be lost with the
     /// Pods.
-    pub(super) fn delete_pods_of(&self, servers: &[&Server]) -> String {
+    pub(super) fn delete_pods_command(&self, servers: &[&Server]) -> String {
         if !self.objects.keeps_data() {
             return "# restart the agents inside their containers. Do not delete the Pods, because \
                     the data would be lost"
@@ -358,7 +358,7 @@ impl ClusterState {
 
     /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
     /// upgrade` would undo a patch. Returns `otherwise` for any other installation.
-    pub(super) fn chart_value_or(&self, value: &str, otherwise: String) -> String {
+    pub(super) fn helm_fix_or(&self, value: &str, otherwise: String) -> String {
         let release = self.objects.label("release");
         match release.filter(|_| self.is_hashicorps_chart()) {
             Some(release) => format!("change the values of the Helm release {release}: {value}"),

@@ -202,7 +202,7 @@ pub fn cpu_limit(view: &ClusterState) -> Option<Finding> {
     // Kubernetes normalizes limits below one core to millicores, such as `500m`.
     let limit: u32 = limit.0.strip_suffix('m')?.parse().ok()?;
     let patch = view.patch_container("resources", &json!({"limits": {"cpu": "2"}}));
-    let fix = view.chart_value_or("server.resources.limits.cpu: null", patch);
+    let fix = view.helm_fix_or("server.resources.limits.cpu: null", patch);
     (limit < MIN_CPU_MILLICORES).then(|| view.finding("", fix))
 }
 
@@ -234,7 +234,7 @@ pub fn even_servers(view: &ClusterState) -> Option<Finding> {
         "# {UPDATE_MANIFEST_HINT}\n{}",
         view.scale_command(odd_replicas)
     );
-    let fix = view.chart_value_or(&format!("server.replicas: {odd_replicas}"), scale);
+    let fix = view.helm_fix_or(&format!("server.replicas: {odd_replicas}"), scale);
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
 }
 
@@ -302,7 +302,7 @@ fn in_memory_finding(view: &ClusterState) -> Finding {
     );
     let steps = [
         view.replace_flag("-dev", &["-server", &expect, &join]),
-        view.delete_pods(),
+        view.delete_all_pods_command(),
         view.kubectl(&format!("rollout status {}", view.stateful_set_ref())),
     ];
     let fix = format!(
@@ -326,7 +326,7 @@ pub fn claims_deleted(view: &ClusterState) -> Option<Finding> {
     let patch = view.retain_claims_command();
     Some(view.finding(
         "",
-        view.chart_value_or("server.persistentVolumeClaimRetentionPolicy: null", patch),
+        view.helm_fix_or("server.persistentVolumeClaimRetentionPolicy: null", patch),
     ))
 }
 
@@ -372,7 +372,7 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
         let (name, selector) = (&view.name, quoted(&selector.to_string()));
         let create =
             format!("create poddisruptionbudget {name} --max-unavailable=1 --selector={selector}");
-        let fix = view.chart_value_or(
+        let fix = view.helm_fix_or(
             "server.disruptionBudget.enabled: true",
             format!("# add it to your manifest too\n{}", view.kubectl(&create)),
         );
@@ -406,7 +406,7 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
         json!({"maxUnavailable": 1})
     };
     let patch = view.patch(&object, &json!({ "spec": limit }));
-    let fix = view.chart_value_or("server.disruptionBudget.maxUnavailable: 1", patch);
+    let fix = view.helm_fix_or("server.disruptionBudget.maxUnavailable: 1", patch);
     Some(Finding::new(
         object,
         format!(

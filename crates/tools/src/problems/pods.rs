@@ -489,7 +489,7 @@ pub fn same_node(view: &ClusterState) -> Option<Finding> {
     } else {
         view.patch_pods(&json!({"spec": {"affinity": prefer_other_hosts(view)}}))
     };
-    let fix = view.chart_value_or(
+    let fix = view.helm_fix_or(
         "remove server.affinity. By default, the chart keeps servers on different nodes",
         fix,
     );
@@ -552,7 +552,7 @@ pub fn sidecar(view: &ClusterState) -> Option<Finding> {
     let (name, annotation, value) = containers
         .find_map(|container| SIDECARS.iter().find(|(name, ..)| container.name == *name))?;
     let patch = view.patch_pods(&json!({"metadata": {"annotations": {*annotation: value}}}));
-    let fix = view.chart_value_or(
+    let fix = view.helm_fix_or(
         &format!("server.annotations: '{annotation}: \"{value}\"'"),
         patch,
     );

@@ -123,7 +123,7 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
             "",
             format!(
                 "# if applications use this Service, first create a separate one for them\n{}",
-                view.publish_not_ready(name)
+                view.publish_not_ready_command(name)
             ),
         ),
         // Applications use this Service, so it must not route to servers that are not ready.
@@ -159,8 +159,12 @@ pub fn server_service(view: &ClusterState) -> Option<Finding> {
         }
         let details = "the Service does not publish not-ready addresses, but a server can become \
                        ready only if its peers can reach it";
-        (!publishes_not_ready(service))
-            .then(|| (details.to_owned(), view.publish_not_ready(&server.name)))
+        (!publishes_not_ready(service)).then(|| {
+            (
+                details.to_owned(),
+                view.publish_not_ready_command(&server.name),
+            )
+        })
     })
 }
 
@@ -267,7 +271,7 @@ fn add_convene_advice(view: &ClusterState) -> String {
     } else {
         ""
     };
-    view.chart_value_or(
+    view.helm_fix_or(
         &format!(
             "set server.image to an image that contains convene, as in \
              docs/migrate.md#hashicorps-chart{upgrade}"

@@ -210,7 +210,7 @@ fn fix(view: &ClusterState, servers: &[&Server]) -> String {
     format!(
         "{APPLY}\n# if you changed the Pod template, replace the Pods: a rollout would wait \
          forever for the first one\n{}",
-        view.delete_pods_of(servers)
+        view.delete_pods_command(servers)
     )
 }
 

@@ -89,10 +89,7 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
     } else {
         let patch = view.patch_pods(&json!({"spec": {"topologySpreadConstraints": [rule]}}));
         let chart_advice = format!("add to server.topologySpreadConstraints: {rule}");
-        format!(
-            "{}\n{move_advice}",
-            view.chart_value_or(&chart_advice, patch)
-        )
+        format!("{}\n{move_advice}", view.helm_fix_or(&chart_advice, patch))
     };
     Some(Finding::new(
         format!("zone/{zone}"),

@@ -206,8 +206,8 @@ pub fn make_unresponsive(view: &mut ClusterState, number: usize) {
 /// Scales the StatefulSet down, keeping the PVCs of the removed servers.
 pub fn scale(view: &mut ClusterState, replicas: usize) {
     (replicas..view.servers.len()).for_each(|number| stop(view, number, PodState::Missing));
-    view.out_of_range = view.servers.split_off(replicas);
-    view.out_of_range
+    view.outside_replica_range = view.servers.split_off(replicas);
+    view.outside_replica_range
         .iter_mut()
         .for_each(|server| server.created = None);
 }

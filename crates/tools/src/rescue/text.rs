@@ -274,11 +274,11 @@ pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<Strin
             format!("find a node for {unscheduled}"),
         ),
         (
-            !view.out_of_range.is_empty(),
+            !view.outside_replica_range.is_empty(),
             format!(
                 "delete the PVCs of {} before you scale up: their stale data could elect a second \
                  leader",
-                names(&view.out_of_range)
+                names(&view.outside_replica_range)
             ),
         ),
     ];

@@ -102,10 +102,10 @@ fn failure() -> Failure {
     Failure::new(Reason::AgentUnavailable, "")
 }
 
-fn disk_view(waited: u64, timeout: Option<Duration>) -> DiskView {
+fn disk_view(current_fsync_wait: u64, timeout: Option<Duration>) -> DiskView {
     DiskView {
-        waited: seconds(waited),
-        busy: seconds(waited.min(10)),
+        current_fsync_wait: seconds(current_fsync_wait),
+        recent_fsync_wait: seconds(current_fsync_wait.min(10)),
         error: None,
         timeout,
         device_idle: None,
@@ -118,7 +118,7 @@ fn peer_disk(number: u8, leader: Option<u8>) -> PeerDiskStatus {
         addresses: servers(&[100 + number, number]),
         leader: leader.map(at),
         starved_at: None,
-        busy: Some(Duration::ZERO),
+        recent_fsync_wait: Some(Duration::ZERO),
     }
 }
 
@@ -448,7 +448,7 @@ fn follower_is_starved_only_if_it_receives_nothing_after_its_restart() {
     ];
     for (name, timeline, expected) in cases {
         let starved_since = first_second_when(timeline, DISK_TIMEOUT, |state| {
-            state.replication.set_previous_stall(Some((1, 1)));
+            state.replication.set_stall_before_restart(Some((1, 1)));
             starved_at(state).is_some()
         });
         assert_eq!(starved_since, expected, "{name}");
@@ -683,12 +683,14 @@ fn peer_of_an_earlier_version_permits_a_kill_but_not_a_transfer() {
 
 #[test]
 fn stalled_majority_reports_not_replicated_unless_the_disk_is_hung() {
-    for (waited, expected) in [(0, Reason::NotReplicated), (30, Reason::DiskHangs)] {
+    for (current_fsync_wait, expected) in [(0, Reason::NotReplicated), (30, Reason::DiskHangs)] {
         let (mut state, mut view) = (MonitorState::default(), IDLE.status(Behind).view());
         view.others.get_mut(&at(2)).unwrap().last_log = view.last_log;
         for second in [0, 30] {
             state.advance_to(seconds(second));
-            state.disk.record_view(disk_view(waited, DISK_TIMEOUT));
+            state
+                .disk
+                .record_view(disk_view(current_fsync_wait, DISK_TIMEOUT));
             state.record_snapshots(Vec::new());
             state.record_cluster(view.clone());
         }
@@ -725,7 +727,7 @@ fn starvation_is_tied_to_the_leaders_term_at_the_restart() {
         let mut state = behind_leader_of(term);
         state
             .replication
-            .set_previous_stall(behind_leader_of(36).replication.stall_point());
+            .set_stall_before_restart(behind_leader_of(36).replication.stall_point());
         assert_eq!(starved_at(&state), expected);
     }
 }

@@ -48,13 +48,13 @@ impl DiskHealth {
     }
 
     pub fn is_fast(&self) -> bool {
-        self.view.busy < FAST_DISK_MAX_WAIT
+        self.view.recent_fsync_wait < FAST_DISK_MAX_WAIT
     }
 
     /// Whether fsync was pending for most of the last [`DiskView::WINDOW`]. Always false with
     /// `--disk-timeout=0`.
     pub fn is_slow(&self) -> bool {
-        self.view.timeout.is_some() && self.view.busy > DiskView::WINDOW / 2
+        self.view.timeout.is_some() && self.view.recent_fsync_wait > DiskView::WINDOW / 2
     }
 
     pub fn space(&self) -> DiskSpace {

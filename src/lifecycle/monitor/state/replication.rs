@@ -21,8 +21,8 @@ pub struct Replication {
     /// them if a query failed.
     peers: ServerAddrs,
     last_log: Option<LogPosition>,
-    /// See [`Self::set_previous_stall`].
-    previous_stall: Option<LogPosition>,
+    /// See [`Self::set_stall_before_restart`].
+    stall_before_restart: Option<LogPosition>,
     is_unready_from_stall: bool,
 
     /// This server reports no leader, although a majority has one.
@@ -76,7 +76,7 @@ impl Replication {
     }
 
     /// Whether the log has been stalled for [`UNREADY_AFTER`], and the latest view confirms that.
-    pub fn is_stall_overdue(&self) -> bool {
+    pub fn has_prolonged_stall(&self) -> bool {
         self.stalled_for() >= UNREADY_AFTER
             && self.view.replication_status() == ReplicationStatus::Behind
     }
@@ -101,14 +101,14 @@ impl Replication {
         Some((term, index))
     }
 
-    pub fn previous_stall(&self) -> Option<LogPosition> {
-        self.previous_stall
+    pub fn stall_before_restart(&self) -> Option<LogPosition> {
+        self.stall_before_restart
     }
 
     /// Sets the [stall point](Self::stall_point) of an earlier run that was restarted after a full
     /// volume.
-    pub fn set_previous_stall(&mut self, stall_point: Option<LogPosition>) {
-        self.previous_stall = stall_point;
+    pub fn set_stall_before_restart(&mut self, stall_point: Option<LogPosition>) {
+        self.stall_before_restart = stall_point;
     }
 
     /// Whether an unready server must be removed from its Services immediately, instead of after
@@ -153,7 +153,8 @@ impl Replication {
         self.view = view;
         // Require a caught-up majority, because `consul snapshot restore` stalls the logs of all
         // followers, and they must stay ready.
-        self.is_unready_from_stall |= self.is_stall_overdue() && self.view.is_majority_caught_up();
+        self.is_unready_from_stall |=
+            self.has_prolonged_stall() && self.view.is_majority_caught_up();
     }
 
     pub(super) fn record_leader_contact(&mut self) {

@@ -18,7 +18,7 @@ pub struct VoterHealth {
     /// leader as alive.
     leader_untracked: Streak,
     is_readiness_recorded: bool,
-    is_autopilot_attempt_final: bool,
+    is_done_disabling_cleanup: bool,
 }
 
 impl VoterHealth {
@@ -68,16 +68,16 @@ impl VoterHealth {
 
     /// Whether the attempt to disable autopilot's cleanup of dead servers has had a final result.
     /// An unknown ACL token is not final, because the token may not have been created yet.
-    pub fn is_autopilot_attempt_final(&self) -> bool {
-        self.is_autopilot_attempt_final
+    pub fn is_done_disabling_cleanup(&self) -> bool {
+        self.is_done_disabling_cleanup
     }
 
     pub fn mark_readiness_recorded(&mut self) {
         self.is_readiness_recorded = true;
     }
 
-    pub fn record_autopilot_attempt(&mut self, is_token_unknown: bool) {
-        self.is_autopilot_attempt_final = !is_token_unknown;
+    pub fn record_disable_cleanup_attempt(&mut self, is_token_unknown: bool) {
+        self.is_done_disabling_cleanup = !is_token_unknown;
     }
 
     /// Adopts a success that an earlier `convene check` process persisted on the volume.

@@ -27,7 +27,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     situation.require_data_status_known(&view.servers)?;
     let servers_with_data = situation.servers_with_present_data();
     if servers_with_data.is_empty() {
-        let advice = if view.out_of_range.is_empty() {
+        let advice = if view.outside_replica_range.is_empty() {
             String::new()
         } else {
             manual_scale_advice(situation)
@@ -156,7 +156,7 @@ fn require_all_accounted_for(
     // A server that is outside the replica range and has no Pod matters only if its PVC is newer
     // than the data of `chosen`, whose log may then not record that it joined.
     let first_start = chosen.disk.get().and_then(|disk| disk.first_start);
-    situation.require_data_status_known(view.out_of_range.iter().filter(|server| {
+    situation.require_data_status_known(view.outside_replica_range.iter().filter(|server| {
         server.state != PodState::Missing || server.claim().map(|claim| claim.created) > first_start
     }))?;
     let unknown_voters: Vec<_> = voters
@@ -272,7 +272,7 @@ fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, 
         });
     // These PVCs can always be deleted, because no Pod would be left waiting for a new volume.
     let beyond_replicas = view
-        .out_of_range
+        .outside_replica_range
         .iter()
         .filter(|server| server.state == PodState::Missing && server.claim().is_some())
         .map(|server| (server, true));

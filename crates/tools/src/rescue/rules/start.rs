@@ -257,13 +257,13 @@ pub fn scale(situation: &Situation) -> RuleResult {
         return scale_from_zero(situation);
     }
     if situation.has_leader()
-        || view.out_of_range.is_empty()
+        || view.outside_replica_range.is_empty()
         || situation.has_majority(&view.voters())
     {
         return Ok(Vec::new());
     }
     let beyond_replicas = view
-        .out_of_range
+        .outside_replica_range
         .iter()
         .filter(|server| server.ordinal >= view.first_ordinal);
     let voter_names = view.voter_names();
@@ -305,7 +305,7 @@ fn scale_from_zero(situation: &Situation) -> RuleResult {
     let (view, problem) = (situation.view, "the StatefulSet was scaled to 0");
     let may_have_data = view.objects.keeps_data()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
-    match view.out_of_range.first() {
+    match view.outside_replica_range.first() {
         Some(first) if first.ordinal != view.first_ordinal => Err(Blocker::needs_operator(
             format!("{problem}, and its first server has no PVC from which to read the voters"),
             manual_scale_advice(situation),
@@ -338,7 +338,7 @@ pub fn manual_scale_advice(situation: &Situation) -> String {
     ];
     format!(
         "If the PVCs of {} have this cluster's latest data, start them:\n   kubectl {}",
-        names(&view.out_of_range),
+        names(&view.outside_replica_range),
         view.kubectl.arguments(&scale).join(" ")
     )
 }

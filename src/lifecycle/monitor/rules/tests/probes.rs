@@ -286,7 +286,7 @@ fn unknown_token_is_retried_with_backoff() {
                 state.start_task(Task::DisableAutopilotCleanup);
                 state
                     .voter
-                    .record_autopilot_attempt(*second < token_known_from);
+                    .record_disable_cleanup_attempt(*second < token_known_from);
                 state.finish_task(Task::DisableAutopilotCleanup);
             }
             is_due

@@ -108,7 +108,7 @@ impl SimulatedCluster {
         match self.fault(server) {
             Some(GeneratedFault::Hangs) => disk_view(self.second - FAULT_START, DISK_TIMEOUT),
             Some(GeneratedFault::Slow) => DiskView {
-                busy: seconds(7),
+                recent_fsync_wait: seconds(7),
                 ..disk_view(1, DISK_TIMEOUT)
             },
             _ => disk_view(0, DISK_TIMEOUT),
@@ -171,7 +171,7 @@ impl SimulatedCluster {
                         .map(|peer| match self.mutation {
                             Mutation::AllDisksReportFast => peer_disk(peer, Some(self.leader)),
                             _ => PeerDiskStatus {
-                                busy: Some(self.disk(peer).busy),
+                                recent_fsync_wait: Some(self.disk(peer).recent_fsync_wait),
                                 ..peer_disk(peer, Some(self.leader))
                             },
                         })

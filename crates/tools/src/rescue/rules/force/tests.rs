@@ -205,7 +205,7 @@ fn servers_on_pvcs_of_an_earlier_cluster_are_not_started() {
     );
     // This PVC is newer than server 0's data. Its server may have joined the cluster while server 0
     // was reachable by gossip but received no log entries.
-    claim(&mut view.out_of_range[0]).created = ago(DAY);
+    claim(&mut view.outside_replica_range[0]).created = ago(DAY);
     assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
