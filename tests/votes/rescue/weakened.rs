@@ -61,7 +61,10 @@ impl RuleSet {
         let mut view = world.view();
         let best = view.most_current_server().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
-        let fewest = view.all_servers().filter_map(|it| Some(it.data_counts?.keys)).min();
+        let fewest = view
+            .all_servers()
+            .filter_map(|it| Some(it.data_counts?.keys))
+            .min();
         for server in &mut view.servers {
             let at = server.ordinal as usize;
             match self {

@@ -36,7 +36,11 @@ fn rescue_after_save(view: &ClusterState, last_chunk_index: u64) -> TestRescue {
 #[test]
 fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
     let with_convene = changed(two_disks_lost(), |view| disk(view, 0).has_convene = true);
-    for view in [two_disks_lost(), with_consul_1_22(two_disks_lost()), with_convene] {
+    for view in [
+        two_disks_lost(),
+        with_consul_1_22(two_disks_lost()),
+        with_convene,
+    ] {
         let mut rescue = rescue_after_save(&view, 95);
         for _ in 0..2 {
             assert_eq!(
