@@ -150,7 +150,7 @@ impl<'a> Timeline<'a> {
         }
         // Gray out one unit of height for each missing voter.
         let changes = writes
-            .voters
+            .voter_counts
             .iter()
             .map(|(at, _)| *at)
             .filter(|at| *at > begun);
@@ -193,7 +193,10 @@ impl<'a> Timeline<'a> {
 
 /// Returns the number of voters at time `at`.
 fn voters_at(writes: &Writes, at: Instant) -> usize {
-    let before = writes.voters.iter().rfind(|(changed, _)| *changed <= at);
+    let before = writes
+        .voter_counts
+        .iter()
+        .rfind(|(changed, _)| *changed <= at);
     before.map_or(3, |(_, count)| *count)
 }
 
