@@ -15,7 +15,9 @@ mod this_server;
 pub use adopt::adopt;
 
 use crate::lifecycle::cluster::marker::{MarkerStatus, new_id};
-use crate::lifecycle::cluster::record::{read_marker, read_volume, record_on, update_volume};
+use crate::lifecycle::cluster::record::{
+    read_marker, read_volume, record_from_marker, update_volume,
+};
 use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
 use convene_report::Failure;
@@ -129,7 +131,7 @@ pub async fn recover(
         read_marker(context).await
     };
     let cluster_id = new_id();
-    let record_recovery = record_on(context, marker, |ledger| {
+    let record_recovery = record_from_marker(context, marker, |ledger| {
         ledger.recover(
             &cluster_id,
             &this_server.node_id,

@@ -28,7 +28,7 @@ mod state_file;
 use crate::lifecycle::cluster::claims::deleted_claim;
 use crate::lifecycle::cluster::marker::MarkerStatus;
 use crate::lifecycle::cluster::pending_recovery;
-use crate::lifecycle::cluster::record::{read_marker, record_on, update_volume};
+use crate::lifecycle::cluster::record::{read_marker, record_from_marker, update_volume};
 use crate::lifecycle::cluster::remove::remove_predecessor;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::find_for_client;
@@ -132,7 +132,7 @@ async fn wait_for_start<'a>(
     own_ips: &BTreeSet<IpAddr>,
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
-    let predicted_crash = pending_recovery::predicted_crash(context);
+    let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context);
     let mut has_announced_predecessor = false;
     loop {
         let mut marker = read_marker(context).await;
@@ -142,7 +142,7 @@ async fn wait_for_start<'a>(
         let mut facts = observe(context, marker, own_ips, start_time).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
         cancel_obsolete_recovery(context, &mut facts)?;
-        if let Some(blocker) = &predicted_crash
+        if let Some(blocker) = &recovery_crash_blocker
             && facts.volume.has_peers_json
         {
             progress.wait(blocker.clone()).await;
@@ -215,10 +215,10 @@ fn warn_if_token_missing(config: &Config) {
         reason = %Reason::TokenMissing,
         "ACLs are enabled, but convene has no token, so it cannot choose the next leader, rejoin \
          servers, or remove the Raft peer of a lost disk. This server becomes ready before it is \
-         a voter, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. This server \
-         also has to leave the cluster through SIGINT, and Consul aborts that leave if it \
-         receives another signal. Only `convene run` without --exec then restarts the agent to \
-         finish the leave. {fix}"
+         a voter, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. To leave the \
+         cluster, convene must send SIGINT to the agent, and any second signal aborts that leave. \
+         `convene run` without --exec restarts the agent to finish an aborted leave, but the \
+         other modes cannot. {fix}"
     );
 }
 
@@ -248,7 +248,7 @@ async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<Mar
     let deleted_pvc_uid = deleted_claim(context, formed_marker, &context.config.pod_name)
         .await
         .ok()?;
-    record_on(context, marker.clone(), |ledger| {
+    record_from_marker(context, marker.clone(), |ledger| {
         ledger.found_empty(deleted_pvc_uid.as_deref())
     })
     .await
@@ -348,9 +348,10 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
 /// Deletes [`START_NOW`], which applies to a single start, and [`SERVER_METADATA_FILE`].
 ///
 /// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
-/// cluster that was down for a week would never come back. Deleting the file disables Consul's
-/// protection against stale servers, and convene can detect them only if it has a cluster marker.
-/// So a user who wants that protection sets `server_rejoin_age_max`, and the file is then kept.
+/// cluster that was down for a week would never come back. Deleting the file also disables Consul's
+/// protection against stale servers, which convene replaces only if it has a cluster marker. To
+/// keep Consul's protection, the user sets `server_rejoin_age_max`, and the file is then not
+/// deleted.
 fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
     if let Err(error) = data.delete_file(START_NOW) {

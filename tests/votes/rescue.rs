@@ -21,7 +21,7 @@
 //! limitation.
 //!
 //! The model assumes that collecting a view and acting on it are atomic, and that an action either
-//! succeeds or has no effect. Only an adoption changes servers one at a time. Addresses are never
+//! succeeds or has no effect. Only `MergeSplit` changes servers one at a time. Addresses are never
 //! reused by another server. A disk does not come back once its server has joined with an empty
 //! directory. Servers with convene follow a simplified version of its rules, in which the cluster
 //! marker is the fence. The catalog, gossip keys, full disks, snapshot restores and the correction
@@ -125,7 +125,7 @@ fn rescue_upholds_all_properties() {
     for kind in [
         "Save",
         "SaveStopped",
-        "Adopt",
+        "MergeSplit",
         "RemoveFile",
         "CreatePod",
         "BindPod",
@@ -282,7 +282,7 @@ fn rescues_common_failures_without_the_lost_flag() {
             "CreatePod",
         ),
         (PLAIN, vec![BreakJoinList, DeletePods(all)], "Join"),
-        (PLAIN, vec![SplitOff(0)], "Adopt"),
+        (PLAIN, vec![SplitOff(0)], "MergeSplit"),
         (PLAIN, vec![BadRollout], "RollBack"),
     ] {
         let mut trial = Trial::new(setup, RuleSet::Production);

@@ -2,7 +2,7 @@
 //! or stop.
 //!
 //! `collect` builds a [`cluster::ClusterState`], which is the only input to `problems`, `rescue`
-//! and `show`.
+//! and `show`. Variables and comments call that state the view.
 
 mod agent;
 pub mod cluster;

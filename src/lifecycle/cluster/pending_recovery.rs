@@ -75,7 +75,7 @@ pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
 
 /// Returns a failure if starting with this volume's `peers.json` would crash the agent. An
 /// unreadable log is left for Consul to handle.
-pub fn predicted_crash(context: &Context) -> Option<Failure> {
+pub fn recovery_crash_blocker(context: &Context) -> Option<Failure> {
     let data = &context.data;
     let would_crash =
         peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.would_crash();

@@ -40,12 +40,12 @@ pub async fn record(
     context: &Context,
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
 ) -> Result<MarkerStatus, Error> {
-    record_on(context, read_marker(context).await, change).await
+    record_from_marker(context, read_marker(context).await, change).await
 }
 
 /// Like [`record`], but starts from a previously read marker. On a conflict, applies `change` again
 /// to the latest version.
-pub async fn record_on(
+pub async fn record_from_marker(
     context: &Context,
     mut marker: MarkerStatus,
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,

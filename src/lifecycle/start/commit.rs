@@ -7,7 +7,9 @@ use super::decide::{
 use super::handle_unwritable_volume;
 use crate::lifecycle::cluster::ledger::{AgentStart, NodeIdSource};
 use crate::lifecycle::cluster::marker::{MarkerStatus, new_id};
-use crate::lifecycle::cluster::record::{self, RecordOutcome, archive, record_on, try_record};
+use crate::lifecycle::cluster::record::{
+    self, RecordOutcome, archive, record_from_marker, try_record,
+};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::Discovery;
 use crate::settings::{Container, Role};
@@ -68,7 +70,7 @@ async fn try_record_start(
 ) -> Result<Decision, record::Error> {
     let mut facts = facts.clone();
     if !requires_marker_write(start, &facts) {
-        record_on(context, facts.marker, |ledger| ledger.start(agent_start)).await?;
+        record_from_marker(context, facts.marker, |ledger| ledger.start(agent_start)).await?;
         return Ok(Decision::Start(start));
     }
     loop {

@@ -56,12 +56,12 @@ impl<'a> WaitReporter<'a> {
 
     /// Reports a blocker, and sleeps until the next retry.
     pub(super) async fn wait(&mut self, blocker: Failure) {
-        self.wait_with(blocker, "").await;
+        self.report_and_sleep(blocker, "").await;
     }
 
     /// Like [`Self::wait`], but also suggests [`START_NOW`].
     pub(super) async fn wait_and_suggest_start_now(&mut self, blocker: Failure) {
-        self.wait_with(blocker, &self.start_now_help()).await;
+        self.report_and_sleep(blocker, &self.start_now_help()).await;
     }
 
     /// Returns the instructions for forcing the start.
@@ -105,7 +105,7 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    async fn wait_with(&mut self, mut blocker: Failure, start_now_help: &str) {
+    async fn report_and_sleep(&mut self, mut blocker: Failure, start_now_help: &str) {
         if let Some(cause) = &self.cause {
             // Blocker messages normally start with "waiting", so this reads "Still waiting ...".
             blocker.message = format!("{cause}. Still {blocker}");

@@ -24,11 +24,11 @@ impl RescueWorld {
             | Action::CheckRecovery { .. }
             | Action::SnapshotLog(_)
             | Action::SnapshotAgent(_) => {}
-            Action::Adopt {
+            Action::MergeSplit {
                 servers,
                 to_suspend,
                 source,
-            } => self.adopt(
+            } => self.merge_split(
                 servers,
                 to_suspend,
                 saved[ordinal(source)].as_ref().unwrap(),
@@ -81,7 +81,7 @@ impl RescueWorld {
 
     /// Replaces the data and restarts the servers one at a time, while the leaders keep
     /// replicating.
-    fn adopt(&mut self, servers: &[String], to_suspend: &[String], data: &SimDisk) {
+    fn merge_split(&mut self, servers: &[String], to_suspend: &[String], data: &SimDisk) {
         for server in to_suspend {
             self.servers[ordinal(server)].stop();
         }

@@ -331,7 +331,7 @@ impl Trial {
             return Err(TrialEnd::Violation(Violation::LosslessJoinLost));
         }
         let replaced = match &step.action {
-            Action::Adopt { servers, .. } => servers.as_slice(),
+            Action::MergeSplit { servers, .. } => servers.as_slice(),
             Action::MoveDataAside(server) | Action::ReplaceDisk(server) => {
                 std::slice::from_ref(server)
             }
@@ -432,7 +432,7 @@ impl Trial {
                 return Err(Violation::Rival);
             }
         }
-        if let (Action::Adopt { .. }, Some(harm)) = (&step.action, self.world.harm) {
+        if let (Action::MergeSplit { .. }, Some(harm)) = (&step.action, self.world.harm) {
             return Err(Violation::Lost(harm));
         }
         if !self.world.keeps_all_writes() {

@@ -132,7 +132,7 @@ impl RuleSet {
                 .find(|step| matches!(step.action, Action::Join { .. } | Action::Scale(_))),
             Self::ReplacesWhileRunning => match next(view, request, history) {
                 RescueDecision::Do(mut step) => {
-                    if let Action::Adopt { to_suspend, .. } = &mut step.action {
+                    if let Action::MergeSplit { to_suspend, .. } = &mut step.action {
                         to_suspend.clear();
                     }
                     Some(step)

@@ -32,7 +32,7 @@ pub enum Action {
     /// Merges a split cluster: moves the data of `servers` aside, and replaces it with the data
     /// saved from `source`. The agents in `to_suspend` are suspended first, so that their old
     /// leader cannot append to the new data.
-    Adopt {
+    MergeSplit {
         servers: Vec<String>,
         to_suspend: Vec<String>,
         source: String,
@@ -108,7 +108,7 @@ pub enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Milestone {
     /// Merging a split cluster.
-    Adopt,
+    MergeSplit,
     /// Creating or binding a Pod, or scaling the StatefulSet.
     Start,
     /// Exchanging gossip keys.
@@ -239,7 +239,7 @@ impl Action {
     pub fn is_destructive(&self) -> bool {
         matches!(
             self,
-            Self::Adopt { .. }
+            Self::MergeSplit { .. }
                 | Self::RollBack { .. }
                 | Self::MoveDataAside(_)
                 | Self::ReplaceDisk(_)
@@ -254,7 +254,7 @@ impl Action {
     /// Returns what to record in the StatefulSet's rescue annotation for this action, if anything.
     pub fn milestone(&self) -> Option<Milestone> {
         match self {
-            Self::Adopt { .. } => Some(Milestone::Adopt),
+            Self::MergeSplit { .. } => Some(Milestone::MergeSplit),
             Self::CreatePod(_) | Self::BindPod { .. } | Self::Scale(_) => Some(Milestone::Start),
             Self::ShareKeys { .. } => Some(Milestone::Keyring),
             Self::RollBack { .. } => Some(Milestone::RollBack),
@@ -269,7 +269,7 @@ impl Milestone {
     /// The name stored in the StatefulSet's rescue annotation.
     pub fn stored_name(self) -> String {
         let name = match self {
-            Self::Adopt => "Adopt",
+            Self::MergeSplit => "Adopt",
             Self::Start => "Start",
             Self::Keyring => "Keyring",
             Self::RollBack => "Undo",

@@ -57,8 +57,9 @@ pub enum StepCommand {
     Save(Vec<Archive>),
     /// Pauses the GitOps controller that manages the StatefulSet. A failure is not fatal.
     PauseGitOps(Vec<String>),
-    /// Prepares a helper Pod that mounts a stopped server's volume.
-    Mount(Vec<String>),
+    /// A `kubectl` command that sets up or checks the helper Pod that mounts a stopped server's
+    /// volume. A failure is reported as `NotMounted`.
+    PrepareHelper(Vec<String>),
     /// Deletes the helper Pod. Runs even if an earlier command failed.
     CleanUp(Vec<String>),
     /// An instruction that the operator has to carry out manually.
@@ -118,7 +119,10 @@ pub struct CommandBuilder<'a> {
 impl StepCommand {
     /// Whether the command leaves Consul unchanged, so that Ctrl-C may abort it immediately.
     pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Save(_) | Self::Snapshot { .. } | Self::Mount(_))
+        matches!(
+            self,
+            Self::Save(_) | Self::Snapshot { .. } | Self::PrepareHelper(_)
+        )
     }
 }
 
@@ -130,8 +134,8 @@ impl Archive {
 }
 
 impl CommandBuilder<'_> {
-    /// Returns the commands for `action`, or `None` if the view lacks a server or fact that it
-    /// needs.
+    /// Returns the commands for `action`, or `None` if the collected cluster state lacks a server
+    /// or fact that the action needs.
     pub fn of(&self, action: &Action) -> Option<Vec<StepCommand>> {
         let view = self.view;
         let stateful_set = &format!("statefulset/{}", view.name);
@@ -155,11 +159,11 @@ impl CommandBuilder<'_> {
             Action::CheckRecovery { server, lost } => {
                 vec![self.recover(view.server(server)?, lost, &[])]
             }
-            Action::Adopt {
+            Action::MergeSplit {
                 servers,
                 to_suspend,
                 source,
-            } => self.adopt(servers, to_suspend, source, &old_raft_dir),
+            } => self.merge_split(servers, to_suspend, source, &old_raft_dir),
             Action::RemoveFile { server, file } => {
                 self.change_disk_and_restart(server, &format!("rm -f {file}"))?
             }
@@ -393,7 +397,7 @@ impl CommandBuilder<'_> {
 
     /// Unpacks the data of `source` on each server first, which is slow but harmless. Then suspends
     /// the agents in `to_suspend`, and only then swaps in the new data.
-    fn adopt(
+    fn merge_split(
         &self,
         servers: &[String],
         to_suspend: &[String],
@@ -428,9 +432,9 @@ impl CommandBuilder<'_> {
         copy.chain(suspend).chain(replace).collect()
     }
 
-    /// Returns the `convene recover` command, with the lost voters in `--stopped`. A voter that
-    /// `convene recover` could not match to a server name is also listed by its Raft address,
-    /// which every version of that command accepts.
+    /// Returns the `convene recover` command, with the `lost` servers in `--stopped`. If that
+    /// command might fail to match a voter to a server name, the voter's Raft address is added to
+    /// the flag too. Every version of convene accepts addresses there.
     fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> StepCommand {
         let (view, container) = (self.view, &self.view.objects.container);
         let unmatched_addresses = view.voters_of(server).into_iter().filter_map(|voter| {
@@ -562,10 +566,10 @@ impl CommandBuilder<'_> {
                 content,
             },
             // Remove any helper Pod left behind by a run that was killed.
-            StepCommand::Mount(delete.clone()),
-            StepCommand::Mount(create),
-            StepCommand::Mount(view.kubectl.arguments(&wait)),
-            StepCommand::Mount(view.kubectl.shell(&helper, HELPER_CONTAINER, &check_raft)),
+            StepCommand::PrepareHelper(delete.clone()),
+            StepCommand::PrepareHelper(create),
+            StepCommand::PrepareHelper(view.kubectl.arguments(&wait)),
+            StepCommand::PrepareHelper(view.kubectl.shell(&helper, HELPER_CONTAINER, &check_raft)),
             StepCommand::Save(vec![Archive {
                 server: server.to_owned(),
                 arguments: view
@@ -778,7 +782,7 @@ mod tests {
     }
 
     #[test]
-    fn trial_recovery_leaves_a_symlinked_raft_directory_unchanged() {
+    fn snapshot_log_script_leaves_a_symlinked_raft_directory_unchanged() {
         let root = tempfile::tempdir().unwrap();
         let stub = "consul() { cat raft.copy/raft/peers.json >>../seen 2>/dev/null || true; }";
         run_on_linked_raft(root.path(), &format!("{stub}\n{SNAPSHOT_LOG}"));

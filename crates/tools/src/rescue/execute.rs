@@ -71,7 +71,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         StepCommand::PauseGitOps(arguments) | StepCommand::CleanUp(arguments) => {
             run_kubectl(arguments, None).await?
         }
-        StepCommand::Mount(arguments) => {
+        StepCommand::PrepareHelper(arguments) => {
             run_kubectl(arguments, None)
                 .await
                 .map_err(|error| ActionError {

@@ -134,7 +134,7 @@ impl RescueHistory {
                 Action::MoveDataAside(server) | Action::ReplaceDisk(server) => {
                     self.emptied.insert(server.clone());
                 }
-                Action::Adopt { servers, .. } => self.emptied.extend(servers.iter().cloned()),
+                Action::MergeSplit { servers, .. } => self.emptied.extend(servers.iter().cloned()),
                 _ => {}
             }
         }

@@ -3,10 +3,10 @@
 //! A rule returns no steps if it does not apply. It returns a blocker if it cannot proceed and
 //! later rules must not run either.
 
-mod adopt;
 mod finish;
 mod force;
 mod join;
+mod merge_split;
 mod replay;
 mod reverted;
 mod rollout;
@@ -25,7 +25,7 @@ use situation::{RuleResult, Situation};
 /// anything else.
 const RULES: [fn(&Situation) -> RuleResult; 22] = [
     reverted::block_on_reverted_change,
-    adopt::adopt,
+    merge_split::merge_split,
     finish::block_on_full_disk,
     start::restart_agents_with_sealed_log,
     start::remove_blocking_file,

@@ -167,7 +167,7 @@ fn milestones_keep_their_stored_names() {
     use super::action::Milestone::*;
     assert_eq!(
         [
-            Adopt,
+            MergeSplit,
             Start,
             Keyring,
             RollBack,

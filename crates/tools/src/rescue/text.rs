@@ -129,7 +129,7 @@ fn command(command: &StepCommand) -> String {
             return lines.join(" &&\n");
         }
         StepCommand::PauseGitOps(arguments)
-        | StepCommand::Mount(arguments)
+        | StepCommand::PrepareHelper(arguments)
         | StepCommand::CleanUp(arguments) => {
             return kubectl(arguments, []);
         }

@@ -3,9 +3,9 @@
 use crate::problems::fixtures::*;
 use crate::problems::setup::tests::{INIT, RUN, example};
 
-/// The reasons that `doctor` copies from the diagnosis that convene reports on a server. Each also
-/// causes an outage, and so further findings. They are therefore tested here instead of in the
-/// shared table of check cases.
+/// The problems that convene diagnoses inside a server's Pod, and that `doctor` only relays. Each
+/// causes an outage, which triggers other checks too, so they are tested here and not in the shared
+/// table of check cases.
 pub const DIAGNOSED_IN_POD: [&str; 10] = [
     "ConfigNotLoaded",
     "DiscoveryFailed",

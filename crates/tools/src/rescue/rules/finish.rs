@@ -232,7 +232,7 @@ pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
     })))
 }
 
-/// After forcing a leader or adopting data, creates a management token if ACLs deny requests and
+/// After forcing a leader or merging clusters, creates a management token if ACLs deny requests and
 /// the operator provided none. Creating it uses the ACL reset file on the leader's disk.
 ///
 /// The token is needed to find stale catalog entries of replaced servers, which Consul's DNS would
@@ -254,7 +254,7 @@ pub fn reset_token(situation: &Situation) -> RuleResult {
     if !is_denied
         || has_token
         || !(situation.history.has_milestone(Milestone::ForceLeader)
-            || situation.history.has_milestone(Milestone::Adopt))
+            || situation.history.has_milestone(Milestone::MergeSplit))
     {
         return Ok(Vec::new());
     }

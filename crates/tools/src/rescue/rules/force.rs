@@ -4,8 +4,8 @@
 //! replacing its volume. Consul has no fencing of its own. If old disks come back and elect a
 //! leader, the forced leader follows it, and every write since the rescue is lost.
 
-use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
+use super::merge_split::{require_restartable, require_space};
 use super::replay::{self, ReplayOutcome};
 use super::rollout::template_with_corrected_expect;
 use super::situation::{

@@ -9,7 +9,7 @@ use crate::rescue::action::{Action, Blocker, Consent, Loss, Needs};
 use std::cmp::Reverse;
 
 /// Plans to replace the data of all other clusters with a copy from the cluster that is kept.
-pub fn adopt(situation: &Situation) -> RuleResult {
+pub fn merge_split(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let mut clusters = view.clusters().map_err(|server| {
         let problem = format!(
@@ -81,7 +81,7 @@ pub fn adopt(situation: &Situation) -> RuleResult {
     let (servers, source) = (server_names(discarded_servers), source.name.clone());
     let loss = Loss::Cluster(servers.clone());
     Ok(vec![
-        Action::Adopt {
+        Action::MergeSplit {
             servers,
             to_suspend,
             source,
@@ -247,13 +247,13 @@ mod tests {
     use crate::cluster::WriteAvailability;
     use crate::rescue::fixtures::*;
 
-    fn adopt_plan(servers: &[usize], to_suspend: &[usize], source: usize) -> PlanOutcome {
-        let adopt = Action::Adopt {
+    fn merge_plan(servers: &[usize], to_suspend: &[usize], source: usize) -> PlanOutcome {
+        let merge_split = Action::MergeSplit {
             servers: names(servers),
             to_suspend: names(to_suspend),
             source: name(source),
         };
-        Ok(vec![save(&[0, 1, 2]), adopt])
+        Ok(vec![save(&[0, 1, 2]), merge_split])
     }
 
     #[test]
@@ -269,7 +269,7 @@ mod tests {
         ] {
             assert_eq!(
                 outcome(&changed(two_clusters(), change)),
-                adopt_plan(&[0], &[], 1)
+                merge_plan(&[0], &[], 1)
             );
         }
         // Equal cluster IDs mean that old disks came back after a recovery. The empty cluster may
@@ -301,9 +301,9 @@ mod tests {
                     .iter()
                     .all(|flag| (advice(&view) + "\n").contains(flag))
             );
-            assert_eq!(outcome_of(&view, &lost(&[0])), adopt_plan(&[0], &[], 1));
+            assert_eq!(outcome_of(&view, &lost(&[0])), merge_plan(&[0], &[], 1));
             let expected = if is_stray_smaller {
-                adopt_plan(&[0], &[], 1)
+                merge_plan(&[0], &[], 1)
             } else {
                 Err(Needs::Operator)
             };
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn suspends_all_agents_of_a_cluster_before_replacing_data() {
         let (mut view, request) = (two_clusters(), lost(&[1, 2]));
-        assert_eq!(outcome_of(&view, &request), adopt_plan(&[1, 2], &[1, 2], 0));
+        assert_eq!(outcome_of(&view, &request), merge_plan(&[1, 2], &[1, 2], 0));
         let calls = kubectl_calls(&view, &outcome_of(&view, &request).unwrap()[1]);
         let last_stop = calls.iter().rposition(|call| call.contains("kill -STOP"));
         let first_move = calls.iter().position(|call| call.contains("mv raft "));
@@ -327,13 +327,13 @@ mod tests {
         assert_eq!(outcome_of(&view, &request), Err(Needs::Operator));
         // A single-server cluster has no peers that must be suspended first.
         view.servers[0].is_pid_1 = true;
-        assert_eq!(outcome(&view), adopt_plan(&[0], &[], 1));
+        assert_eq!(outcome(&view), merge_plan(&[0], &[], 1));
     }
 
     #[test]
     fn server_that_received_a_copy_is_not_fenced() {
         let mut rescue = TestRescue::with(&leaderless(3), &lost(&[1, 2]));
-        for action in adopt_plan(&[1, 2], &[], 0).unwrap() {
+        for action in merge_plan(&[1, 2], &[], 0).unwrap() {
             rescue.history.record_attempt(action, None, ago(60));
         }
         for number in 1..3 {
