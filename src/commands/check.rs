@@ -121,8 +121,11 @@ async fn is_log_stalled(local: &LocalAgent, leader: SocketAddr, data: &DataDir) 
         return false;
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
-    let leader_report = port::report(&local.agent, leader, port::RESPONSE_TIMEOUT).await;
-    if local.report().await.and_then(|report| report.last_log)
+    let leader_report = port::query_status(&local.agent, leader, port::RESPONSE_TIMEOUT).await;
+    if local
+        .server_status()
+        .await
+        .and_then(|report| report.last_log)
         >= leader_report.and_then(|report| report.last_log)
     {
         return false;

@@ -1,7 +1,7 @@
 //! Monitors the running agent and repairs it when necessary.
 //!
-//! One loop evaluates the rules and runs the tasks that are due. Tasks run concurrently, so a slow
-//! one blocks nothing else. Each layer depends only on those above it:
+//! One loop evaluates the [`rules`] and runs the tasks that are due. Tasks run concurrently, so a
+//! slow one blocks nothing else. Each layer depends only on those above it:
 //!
 //! | layer | modules | job |
 //! |---|---|---|

@@ -131,11 +131,12 @@ impl LocalAgent {
     }
 
     /// Queries the local server port, trying the advertised address first.
-    pub async fn report(&self) -> Option<ServerStatus> {
+    pub async fn server_status(&self) -> Option<ServerStatus> {
         let mut addresses = Vec::from_iter(&self.own_addresses);
         addresses.sort_by_key(|address| Some(**address) != self.advertised);
         for address in addresses {
-            if let Some(report) = port::report(&self.agent, *address, port::RESPONSE_TIMEOUT).await
+            if let Some(report) =
+                port::query_status(&self.agent, *address, port::RESPONSE_TIMEOUT).await
             {
                 return Some(report);
             }
@@ -148,7 +149,7 @@ impl LocalAgent {
         match self.agent.raft_peers().await {
             Ok(peers) => Ok(ServerAddrs::from_iter(peers)),
             Err(error) => self
-                .report()
+                .server_status()
                 .await
                 .and_then(|status| status.peers)
                 .ok_or(error),
@@ -178,11 +179,11 @@ impl LocalAgent {
             } else {
                 1
             };
-        view.others = port::reports(&self.agent, &leader_only, response_timeout).await;
+        view.others = port::query_statuses(&self.agent, &leader_only, response_timeout).await;
         let started = Instant::now();
         loop {
             view.others
-                .extend(port::reports(&self.agent, &followers, response_timeout).await);
+                .extend(port::query_statuses(&self.agent, &followers, response_timeout).await);
             followers = view.lagging_voters();
             let catch_up_timeout = if view.is_majority_caught_up() {
                 REPLICATION_TIMEOUT
@@ -202,7 +203,7 @@ impl LocalAgent {
             self.agent.leader(),
             self.agent.raft_peers(),
             self.agent.stale_raft_configuration(),
-            self.report(),
+            self.server_status(),
         );
         let leader_status = match &report {
             Some(report) if leader.is_err() => report.leader.into(),

@@ -242,7 +242,7 @@ async fn reports_leader(agent: &AgentClient, server: &RaftServer) -> bool {
     let Some(address) = server.socket() else {
         return false;
     };
-    port::report(agent, address, port::RESPONSE_TIMEOUT)
+    port::query_status(agent, address, port::RESPONSE_TIMEOUT)
         .await
         .is_some_and(|report| report.leader.is_some())
 }

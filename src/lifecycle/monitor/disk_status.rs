@@ -19,7 +19,7 @@ use tokio::time::timeout;
 pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Failure> {
     let local = observer.local_agent();
     let fsync = timeout(FSYNC_TIMEOUT, observer.disk.next_fsync());
-    let (fsync, report) = tokio::join!(fsync, local.report());
+    let (fsync, report) = tokio::join!(fsync, local.server_status());
     let state = observer.state();
     let starved_at = rules::starved_at(&state);
     if fsync.is_err()

@@ -179,9 +179,9 @@ impl AgentObserver {
         // down for all clients, and a leader reported by the RPC port must not hide that.
         if leader_status.is_unknown()
             && self.config.role == Role::Server
-            && let Some(report) = self.local_agent().report().await
+            && let Some(status) = self.local_agent().server_status().await
         {
-            leader_status = report.leader.into();
+            leader_status = status.leader.into();
         }
         let mut state = self.state();
         state
@@ -206,8 +206,8 @@ impl AgentObserver {
     }
 
     /// Checks whether this server can forward requests to the leader. Also detects the Consul bug
-    /// that drops a live leader from the agent's internal table of servers. The rules restart the
-    /// agent in that case.
+    /// that drops a live leader from the agent's internal table of servers, in which case
+    /// [`super::rules`] restarts the agent.
     async fn query_forwarding(&self) {
         let agent = &self.config.agent_client;
         let error = match agent.reach_leader().await {

@@ -44,7 +44,7 @@ pub async fn any_accepts(servers: &ServerAddrs) -> bool {
 
 /// Queries a server's leader, Raft peers and log position. Returns `None` if the server is
 /// unreachable, or if its first response takes longer than `limit`.
-pub async fn report(
+pub async fn query_status(
     agent: &AgentClient,
     server: SocketAddr,
     limit: Duration,
@@ -67,12 +67,14 @@ pub async fn report(
 }
 
 /// Queries all `servers` concurrently, and omits those that do not respond.
-pub async fn reports(
+pub async fn query_statuses(
     agent: &AgentClient,
     servers: &ServerAddrs,
     limit: Duration,
 ) -> BTreeMap<SocketAddr, ServerStatus> {
-    let requests = servers.iter().map(|server| report(agent, *server, limit));
+    let requests = servers
+        .iter()
+        .map(|server| query_status(agent, *server, limit));
     servers
         .iter()
         .zip(join_all(requests).await)

@@ -76,7 +76,7 @@ pub enum ShutdownMode {
     /// Keep the vote, and stop as soon as the other servers have a quorum without this server.
     #[default]
     Restart,
-    /// Try to leave the cluster. The rules can still make the server keep its vote.
+    /// Try to leave the cluster. [`super::rules`] can still make the server keep its vote.
     Leave,
 }
 

@@ -160,7 +160,7 @@ impl Shutdown<'_> {
         let mut next_removal_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
         let mut has_requested_removal = false;
         loop {
-            let reports = port::reports(&self.local.agent, &others, Duration::MAX).await;
+            let reports = port::query_statuses(&self.local.agent, &others, Duration::MAX).await;
             let is_removed = reports
                 .values()
                 .flat_map(|report| &report.peers)

@@ -18,7 +18,7 @@ pub struct ShutdownParams {
     pub grace_period: Duration,
     /// Whether the server runs in a Pod, and so may receive requests through Services.
     pub is_in_pod: bool,
-    /// Whether the server will return, and `--leave=auto` lets the rules cancel its leave.
+    /// Whether the server will return, and `--leave=auto` lets [`super::rules`] cancel its leave.
     pub is_expected_back: bool,
     /// Whether the server may never return. If it gave up its leave, it would remain a dead voter.
     pub is_permanent: bool,

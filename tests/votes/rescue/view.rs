@@ -68,7 +68,7 @@ impl RescueWorld {
             _ => PodState::Down("crashes".to_owned()),
         };
         (server.created, server.started) = (Some(time(pod.created)), pod.started.map(time));
-        (server.starts, server.revision) = (pod.starts, Some(pod.revision.to_string()));
+        (server.start_count, server.revision) = (pod.starts, Some(pod.revision.to_string()));
         if pod.starts > 0 || self.setup.keeps_addresses {
             server.addresses = vec![ip(pod.address)];
         }

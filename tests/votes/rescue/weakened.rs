@@ -72,7 +72,7 @@ impl RuleSet {
                     if !has_leader && server.has_data() && best != Some(server.ordinal) =>
                 {
                     (server.agent, server.state) = (Known::default(), PodState::Missing);
-                    (server.storage, server.starts) = (Storage::ClaimGone, 0);
+                    (server.storage, server.start_count) = (Storage::ClaimGone, 0);
                     server.disk = Known::default();
                 }
                 Self::SkipsUnknownLog if server.agent.get().is_none() && !server.is_down() => {
@@ -81,7 +81,7 @@ impl RuleSet {
                     server.agent = Known::Is(agent);
                 }
                 Self::EmptyIsLost if server.is_empty() => {
-                    (server.storage, server.starts) = (Storage::ClaimGone, 0);
+                    (server.storage, server.start_count) = (Storage::ClaimGone, 0);
                 }
                 Self::UndoesEndedRollout if !server.is_down() && world.revisions.current > 0 => {
                     server.revision = Some((world.revisions.current - 1).to_string());

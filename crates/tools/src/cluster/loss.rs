@@ -75,13 +75,15 @@ impl ClusterState {
             return OldVolume::Mounted;
         }
         match &server.storage {
-            Storage::ClaimGone if server.starts == 0 => OldVolume::Deleted,
+            Storage::ClaimGone if server.start_count == 0 => OldVolume::Deleted,
             // With claim templates, the volume's state is unknown instead, because the data may
             // still be on a PVC that the data directory no longer points to.
-            Storage::Pod | Storage::Container if !self.has_claim_templates => match server.starts {
-                0 => OldVolume::Deleted,
-                _ => OldVolume::Mounted,
-            },
+            Storage::Pod | Storage::Container if !self.has_claim_templates => {
+                match server.start_count {
+                    0 => OldVolume::Deleted,
+                    _ => OldVolume::Mounted,
+                }
+            }
             Storage::Claim(claim) => self.old_volume_of_claim(claim, server),
             _ => OldVolume::Unknown,
         }
@@ -93,7 +95,7 @@ impl ClusterState {
         let is_claims_first_pod = server
             .created
             .is_some_and(|created| created.duration_since(claim.created) <= MAX_CLAIM_TO_POD_DELAY);
-        match server.starts {
+        match server.start_count {
             0 if is_claims_first_pod && !claim.has_source => OldVolume::Deleted,
             1 if is_claims_first_pod => OldVolume::Mounted,
             _ if self.is_node_id_from_first_start(claim, server) == Some(true) => {

@@ -40,7 +40,7 @@ pub struct Server {
     /// When the Consul container started, if it is running.
     pub started: Option<Timestamp>,
     /// How many times the Consul container has started in this Pod.
-    pub starts: i32,
+    pub start_count: i32,
     pub storage: Storage,
 
     /// Read from the running container, or else from the manifest.

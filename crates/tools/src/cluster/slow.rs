@@ -48,7 +48,7 @@ impl ClusterState {
                 let is_blocked_by_convene =
                     server.init.as_ref().is_some_and(|init| init.runs_convene);
                 let missing_object_name = server.last_event().and_then(missing_object);
-                server.starts == 0
+                server.start_count == 0
                     && !is_blocked_by_convene
                     && missing_object_name.is_none_or(|name| self.is_created_by_consul_secure(name))
             }

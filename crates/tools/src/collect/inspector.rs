@@ -89,7 +89,7 @@ impl Inspector {
             record_name_id_and_address(server);
         }
         server.log = match server.state {
-            PodState::Running | PodState::Down(_) if is_running || server.starts > 0 => {
+            PodState::Running | PodState::Down(_) if is_running || server.start_count > 0 => {
                 self.log(&pod, &container.name).await.into()
             }
             _ => Known::Is(Vec::new()),

@@ -41,7 +41,7 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
     server.created = pod.creation_timestamp().map(|time| time.0);
     server.started =
         container_state.and_then(|state| Some(state.running.as_ref()?.started_at.as_ref()?.0));
-    server.starts = status.map_or(0, |status| {
+    server.start_count = status.map_or(0, |status| {
         let has_started = status.container_id.is_some() || server.started.is_some();
         status.restart_count + i32::from(has_started)
     });
@@ -145,7 +145,8 @@ fn is_kubelet_gone(pod: &Pod, now: Timestamp) -> bool {
         .as_ref()
         .is_some_and(|spec| spec.readiness_gates.is_some());
     // Even on a healthy node, ready containers can be in a Pod that is not ready: because of a
-    // readiness gate, or because the leader marked an unresponsive server's Pod (fast failover).
+    // readiness gate, or because convene on the leader marked an unresponsive server's Pod as not
+    // ready (fast failover).
     let is_marked_by_leader = unmet_condition(pod, "Ready")
         .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
     match &pod.metadata.deletion_timestamp {

@@ -42,6 +42,7 @@ pub(super) mod tests {
         (
             "AutoRepairDisabled",
             |view| annotate_auto_repair(view, 1, "false"),
+            // An invalid value is ignored.
             |view| annotate_auto_repair(view, 1, "paused"),
         ),
         (

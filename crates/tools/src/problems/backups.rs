@@ -105,7 +105,7 @@ pub(super) mod tests {
     #[test]
     fn prunable_backups_need_retain_policy() {
         for (policy, expected) in [("Delete", &["ClaimsDeleted"][..]), ("Retain", &[])] {
-            let mut view = deploy_server(3);
+            let mut view = example_cluster(3);
             let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
             view.objects.prunable_volume = Some(typed(volume));
             assert_eq!(reasons(&view), expected);

@@ -112,7 +112,7 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
         PodState::Unscheduled(why) => (why.contains("Insufficient")
             && !why.to_lowercase().contains("volume"))
         .then_some("no node has room for its Pod"),
-        PodState::Down(_) if server.starts == 0 => match &server.init {
+        PodState::Down(_) if server.start_count == 0 => match &server.init {
             // `convene init` deliberately blocks a server whose disk is empty, so the disk may be
             // the cause.
             Some(init) if init.runs_convene => None,

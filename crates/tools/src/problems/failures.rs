@@ -464,7 +464,7 @@ pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
     let message = view
         .servers
         .iter()
-        .filter(|server| server.starts > 1)
+        .filter(|server| server.start_count > 1)
         .find_map(|server| {
             server
                 .events

@@ -140,7 +140,7 @@ pub fn manifests<T: DeserializeOwned>(text: &str) -> Vec<T> {
 }
 
 /// A healthy cluster built from the manifests in `deploy/server`.
-pub fn deploy_server(replicas: u32) -> ClusterState {
+pub fn example_cluster(replicas: u32) -> ClusterState {
     let mut stateful_set: Value =
         manifests(include_str!("../../../../deploy/server/statefulset.yaml")).remove(0);
     stateful_set["spec"]["replicas"] = json!(replicas);

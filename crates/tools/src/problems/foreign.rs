@@ -138,14 +138,14 @@ pub(super) mod tests {
             ("dns:consul", "-retry-join=provider=k8s", false),
             ("dns:consul", "-config-dir=/config", false),
         ] {
-            let mut view = deploy_server(3);
+            let mut view = example_cluster(3);
             merge_with(&mut view, discover, flag);
             let is_reported = reasons(&view).contains(&"ForeignServers");
             assert_eq!(is_reported, is_foreign, "{discover} {flag}");
             assert_eq!(show::status_json(&view, &examine(&view))["raft_peers"], 6);
             assert!(show::status(&view).contains("3 of 6"));
         }
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         merge_with(&mut view, "statefulset", "-retry-join=consul");
         for pod in known(&mut view.objects.all_pods) {
             pod.metadata.namespace = Some("default".to_owned());

@@ -140,14 +140,14 @@ pub(super) mod tests {
 
     #[test]
     fn changed_node_id_is_a_known_cause() {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         set_all_waiting(&mut view, Reason::NodeIdChanged);
         assert!(known_cause(&view, &view.servers[0]).is_some());
     }
 
     #[test]
     fn duplicate_id_is_removed_only_from_empty_servers() {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         set_ids(&mut view, ["a"; 3]);
         for number in 0..3 {
             disk(&mut view, number).node_id = Some("a".to_owned());

@@ -109,7 +109,7 @@ pub(super) mod tests {
 
     #[test]
     fn seven_servers_exceed_both_the_role_and_the_services() {
-        let mut view = deploy_server(7);
+        let mut view = example_cluster(7);
         set_roles(&mut view, [role("consul-server", 0..5)]);
         assert_eq!(reasons(&view), ["ServerNotInRole", "ServerAddress"]);
         let (_, finding) = findings(&view).remove(0);
@@ -122,7 +122,7 @@ pub(super) mod tests {
 
     #[test]
     fn unreadable_roles_are_reported_as_not_checked() {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         view.objects.roles = Known::Unknown("forbidden".to_owned());
         assert_eq!(examine(&view).not_checked.len(), 1);
     }

@@ -130,7 +130,7 @@ pub(super) mod tests {
 
     /// Servers that mount the gossip key `new`, and have these keyrings.
     fn with_keyrings(keyrings: [&[&str]; 3]) -> ClusterState {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         add_secure_component(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
         for (ordinal, keys) in keyrings.into_iter().enumerate() {

@@ -385,7 +385,7 @@ pub(super) mod tests {
 
     #[test]
     fn service_must_target_overridden_port() {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         for server in &mut view.servers {
             server.settings.overridden_ports = [(8600, 8653)].into();
         }

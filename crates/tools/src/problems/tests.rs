@@ -39,13 +39,13 @@ fn faulty_views() -> impl Iterator<Item = ClusterState> {
     let fix_faults = FIXES.concat().into_iter().map(|(change, _)| change);
     case_faults
         .chain(fix_faults)
-        .map(|change| changed(deploy_server(3), change))
+        .map(|change| changed(example_cluster(3), change))
 }
 
 #[test]
 fn fixes_contain_expected_text() {
     for (change, expected) in FIXES.concat() {
-        let view = changed(deploy_server(3), change);
+        let view = changed(example_cluster(3), change);
         assert!(
             advises(&view, expected),
             "{expected}: {:?}",
@@ -99,7 +99,7 @@ fn every_fix_is_valid_shell_syntax() {
 #[test]
 fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
     for (reason, apply_fault, apply_harmless_change) in CASES.concat() {
-        let (mut faulty_view, mut harmless_view) = (deploy_server(3), deploy_server(3));
+        let (mut faulty_view, mut harmless_view) = (example_cluster(3), example_cluster(3));
         apply_fault(&mut faulty_view);
         assert_eq!(reasons(&faulty_view), [reason]);
         apply_harmless_change(&mut harmless_view);
@@ -123,7 +123,7 @@ fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
 #[test]
 fn secondary_symptoms_are_not_reported() {
     // The certificate error is only a consequence of the wrong datacenter.
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     log(
         &mut view,
         "couldn't join: error=\"Member 'consul-server-2' part of wrong datacenter 'dc1'\"\n\
@@ -132,7 +132,7 @@ fn secondary_symptoms_are_not_reported() {
     assert_eq!(reasons(&view), ["WrongDatacenter"]);
 
     // On three nodes, two of four servers always share a node.
-    let mut view = deploy_server(4);
+    let mut view = example_cluster(4);
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
     assert_eq!(reasons(&view), ["EvenServers"]);
     let fix = |view: &ClusterState| findings(view).pop().unwrap().1.fix;
@@ -156,14 +156,14 @@ fn secondary_symptoms_are_not_reported() {
 
 #[test]
 fn new_failure_is_reported_immediately() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     assert_eq!(examine(&view).not_checked, [""; 0]);
     set_all_waiting(&mut view, Reason::PeerUnknown);
     assert_eq!(reasons(&view), ["NoLeader"]);
     assert!(
         examine(&view).not_checked[0].contains("consul-server-0, consul-server-1, consul-server-2")
     );
-    let mut unreachable_view = deploy_server(3);
+    let mut unreachable_view = example_cluster(3);
     make_all_unreachable(&mut unreachable_view);
     assert!(examine(&unreachable_view).not_checked[0].contains("consul-server-0"));
 }
@@ -171,7 +171,7 @@ fn new_failure_is_reported_immediately() {
 /// The leader of one cluster can take over the other's servers, so no fix may restart a server.
 #[test]
 fn two_clusters_suppresses_other_findings() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     agent(&mut view, 2).cluster_id = Some("other".to_owned());
     // On its own, this probe would cause a finding whose fix restarts the servers.
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
@@ -218,7 +218,7 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
 
 #[test]
 fn fixes_include_an_explicit_context() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     view.kubectl.context = Some("prod".to_owned());
     enable_autopilot_cleanup(&mut view, true);
     assert!(findings(&view)[0].1.fix.starts_with("kubectl -n default "));
@@ -236,7 +236,7 @@ fn fixes_include_an_explicit_context() {
 
 #[test]
 fn the_output_in_the_runbook_is_up_to_date() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     enable_autopilot_cleanup(&mut view, true);
     assert_matches_runbook("convene doctor", &show::report(&view, &examine(&view)));
 }
@@ -265,7 +265,7 @@ fn check_with_missing_inputs_is_unknown() {
         }),
     ];
     for (reason, hide_input) in cases {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         assert!(matches!(run_check(&view, reason), CheckOutcome::No));
         hide_input(&mut view);
         assert!(
@@ -278,7 +278,7 @@ fn check_with_missing_inputs_is_unknown() {
 
 #[test]
 fn non_urgent_findings_are_hidden_during_an_outage() {
-    let mut view = deploy_server(4);
+    let mut view = example_cluster(4);
     set_cpu_limit(&mut view, "100m");
     assert_eq!(reasons(&view), ["EvenServers", "CpuLimit"]);
     lose_leader(&mut view);
@@ -287,7 +287,7 @@ fn non_urgent_findings_are_hidden_during_an_outage() {
 
 #[test]
 fn no_findings_if_only_pods_and_services_are_readable() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     make_all_unreachable(&mut view);
     (view.objects.services, view.objects.budgets, view.has_marker) = Default::default();
     view.objects.container.readiness_probe = None;
@@ -297,7 +297,7 @@ fn no_findings_if_only_pods_and_services_are_readable() {
 #[test]
 fn wiping_a_server_deletes_only_its_data_pvc() {
     let deleted_pvc = |command: &str, data_mount_path: &str| {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         set_args(&mut view, &[command]);
         let stateful_set = &mut view.objects.stateful_set;
         // Add a PVC for the `config` volume, which is the container's first mount.

@@ -121,7 +121,8 @@ fn never_had_data(server: &Server) -> bool {
         return server.storage == Storage::ClaimGone;
     };
     let is_at_creation = |time: Timestamp| time.duration_since(created).abs() < STARTUP_GRACE;
-    let was_never_ready = server.starts == 0 || not_ready_since(pod).is_some_and(is_at_creation);
+    let was_never_ready =
+        server.start_count == 0 || not_ready_since(pod).is_some_and(is_at_creation);
     let claim = server.claim();
     was_never_ready && claim.is_some_and(|claim| !claim.has_source && is_at_creation(claim.created))
 }

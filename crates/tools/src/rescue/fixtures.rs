@@ -101,7 +101,7 @@ pub fn server(view: &ClusterState, number: usize) -> Server {
         revision: Some("new".into()),
         created: Some(ago(DAY)),
         started: Some(ago(DAY)),
-        starts: 1,
+        start_count: 1,
         storage: Storage::Claim(Claim {
             name: format!("data-{}", name(number)),
             created: ago(100 * DAY + 5),
@@ -185,7 +185,7 @@ pub fn stop(view: &mut ClusterState, number: usize, state: PodState) {
     let server = &mut view.servers[number];
     (server.agent, server.disk, server.node_id) = (Known::default(), Known::default(), None);
     (server.started, server.is_ready) = (None, false);
-    server.starts = match state {
+    server.start_count = match state {
         PodState::Down(_) => 5,
         PodState::NodeUnreachable => 1,
         _ => 0,
@@ -347,7 +347,7 @@ pub fn slow_states() -> [PodState; 3] {
 pub fn replace_pod(view: &mut ClusterState, number: usize, state: &PodState, seconds: i64) {
     stop(view, number, state.clone());
     let server = &mut view.servers[number];
-    (server.starts, server.created) = (0, Some(ago(seconds)));
+    (server.start_count, server.created) = (0, Some(ago(seconds)));
 }
 
 pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterState {

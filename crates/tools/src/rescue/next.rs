@@ -136,7 +136,7 @@ pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) ->
         let crashed_server = view
             .servers
             .iter()
-            .filter(|server| server.is_down() && server.starts > 1)
+            .filter(|server| server.is_down() && server.start_count > 1)
             .find(|server| known_cause(view, server).is_none());
         let crashed_server = crashed_server.filter(|_| view.accepts_writes());
         let hint = crashed_server.map(|server| {

@@ -3,7 +3,8 @@
 use crate::lifecycle::monitor::restart_cause::RestartCause;
 use std::time::Duration;
 
-/// Holds a task's restart request until the rules evaluate it, and drops requests during backoff.
+/// Holds a task's restart request until the [rules](crate::lifecycle::monitor::rules) evaluate it,
+/// and drops requests during backoff.
 #[derive(Default)]
 pub struct RestartGate {
     /// How long the agent must have been running before it may be restarted. Some restart causes

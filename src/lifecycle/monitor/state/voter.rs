@@ -11,11 +11,11 @@ pub struct VoterHealth {
     result: Option<Result<String, Failure>>,
     /// Set if the most recent check was inconclusive.
     check_error: Option<Failure>,
-    /// The voter check was inconclusive.
+    /// Active while consecutive voter checks are inconclusive.
     inconclusive: Streak,
     forwarding_error: Option<Failure>,
-    /// Consul has dropped the leader from its internal table of servers, although gossip lists the
-    /// leader as alive.
+    /// Active while the leader is missing from Consul's internal table of servers, although gossip
+    /// lists the leader as alive.
     leader_untracked: Streak,
     is_readiness_recorded: bool,
     is_done_disabling_cleanup: bool,

@@ -96,7 +96,7 @@ pub const CASES: &[CheckCase] = &[
         |view| enable_autopilot_cleanup(view, true),
         |view| {
             // With a single server, cleanup is harmless: autopilot never removes the leader.
-            *view = deploy_server(1);
+            *view = example_cluster(1);
             enable_autopilot_cleanup(view, true);
         },
     ),
@@ -192,7 +192,7 @@ fn lose_quorum(view: &mut ClusterState) {
 
 #[test]
 fn reports_bootstrap_expect_above_replica_count() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     set_never_bootstrapped(&mut view, 5);
     let findings = findings(&view);
     assert!(
@@ -208,7 +208,7 @@ fn slow_pods_show_events_instead_of_suggesting_rescue() {
         (TWO_MINUTES_AGO, false),
         (LONG_AGO, true),
     ] {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         lose_leader(&mut view);
         for number in 1..3 {
             replace_pod(

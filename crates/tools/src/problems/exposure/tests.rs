@@ -16,7 +16,7 @@ fn expose_by_load_balancer(view: &mut ClusterState) {
 
 /// Builds a cluster without ACLs whose API is on port 9501, plus a Service with this spec.
 fn cluster_with_service(mut spec: Value) -> ClusterState {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     for agent in agents(&mut view) {
         agent
             .runtime_config

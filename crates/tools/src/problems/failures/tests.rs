@@ -179,7 +179,7 @@ fn log_failed_vote_request(view: &mut ClusterState, dialed_ip: &str) {
 /// Records repeated liveness probe failures for server 1, the last one at `time`.
 fn record_probe_failures(view: &mut ClusterState, time: &str) {
     let server = &mut view.servers[1];
-    (server.starts, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
+    (server.start_count, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
     let mut event = warning("Liveness probe failed: connection refused");
     (event.last_timestamp, event.count) = (Some(typed(json!(time))), Some(9));
     server.events = Known::Is(vec![event]);
@@ -191,7 +191,7 @@ fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
         let fix = findings(view).remove(0).1.fix;
         fix.split_once("delete pod ").unwrap().1.to_owned()
     };
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     log(
         &mut view,
         "error getting server health: x509: unknown authority",
@@ -219,7 +219,7 @@ fn server_that_is_not_persisting_reduces_failure_tolerance() {
         |view| view.servers[2].disk_wait_seconds = Some(10),
     ];
     for change in changes {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         assert_eq!(view.failure_tolerance(), Some(1));
         change(&mut view);
         assert_eq!(view.failure_tolerance(), Some(0));
@@ -228,7 +228,7 @@ fn server_that_is_not_persisting_reduces_failure_tolerance() {
 
 #[test]
 fn closed_port_is_reported_only_for_a_current_address() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     // No server has this address, although it starts with that of server 2.
     log_failed_vote_request(&mut view, "10.244.0.22");
     assert_eq!(reasons(&view), ["NoLeader"]);
@@ -258,7 +258,7 @@ fn closed_port_is_reported_only_for_a_current_address() {
 
 #[test]
 fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
     record_probe_failures(&mut view, JUST_NOW);
     assert_eq!(reasons(&view), ["LivenessProbe"]);

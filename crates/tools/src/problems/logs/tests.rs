@@ -148,7 +148,7 @@ fn log_id_conflict(view: &mut ClusterState, member: &str) {
 #[test]
 fn join_error_explains_unready_server() {
     let reasons_with = |not_ready_since: &str| {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         log_at(
             &mut view,
             &[TWO_MINUTES_AGO],
@@ -167,7 +167,7 @@ fn join_error_explains_unready_server() {
 
 #[test]
 fn unknown_token_is_ignored_without_a_leader() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     log(&mut view, UNKNOWN_TOKEN);
     assert_eq!(reasons(&view), ["TokenUnknown"]);
     agent(&mut view, 1).leader = None;
@@ -177,7 +177,7 @@ fn unknown_token_is_ignored_without_a_leader() {
 #[test]
 fn errors_resolved_before_leader_loss_are_ignored() {
     let reasons_with = |last_line: &str| {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         let lines = format!("{}\n{last_line}", decrypt_error_line("10.244.0.2"));
         log_at(&mut view, &[LONG_AGO], &lines);
         agent(&mut view, 1).leader = None;
@@ -189,7 +189,7 @@ fn errors_resolved_before_leader_loss_are_ignored() {
 
 #[test]
 fn reports_crash_looping_client_with_wrong_key() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     add_client_with_wrong_key(&mut view);
     log_at(
         &mut view,
@@ -207,7 +207,7 @@ fn reports_crash_looping_client_with_wrong_key() {
 
 #[test]
 fn sidecar_without_secret_is_reported_immediately_and_not_restarted() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     add_secure_component(&mut view);
     let sidecar = json!({"name": "consul", "args": ["consul", "agent"]});
     known(&mut view.objects.all_pods).push(typed(json!({

@@ -46,8 +46,8 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "EvenServers",
-        |view| *view = deploy_server(4),
-        |view| *view = deploy_server(5),
+        |view| *view = example_cluster(4),
+        |view| *view = example_cluster(5),
     ),
     (
         "DataNotPersistent",
@@ -222,7 +222,7 @@ fn start_from_script(view: &mut ClusterState, flags: &str) {
 #[test]
 fn serving_probe_is_treated_like_ready() {
     for path in ["/ready", "/serving"] {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         use_http_probe(&mut view, &json!([]));
         let probe = json!({"httpGet": {"path": path, "port": 8510}});
         view.objects.container.readiness_probe = Some(typed(probe.clone()));
@@ -267,7 +267,7 @@ fn data_outside_the_persistent_volume_is_an_error() {
         (&[r#"-hcl={"log_level":"debug"}"#], &[]),
     ];
     for (flags, expected) in cases {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         let args = view.objects.container.args.as_mut().unwrap();
         args.extend(flags.iter().map(ToString::to_string));
         assert_eq!(
@@ -278,11 +278,11 @@ fn data_outside_the_persistent_volume_is_an_error() {
     }
 
     // A config file sets the directory, so it is known only from the running agent.
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     view.objects.data_dir = Some("/tmp/consul".to_owned());
     assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
 
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
     mounts.push(typed(
         json!({"name": "tmp", "mountPath": "/consul/data/raft"}),
@@ -290,7 +290,7 @@ fn data_outside_the_persistent_volume_is_an_error() {
     assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
 
     // Without a PVC, ephemeral data may be intentional.
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     replace_pvc_with(&mut view, json!({"name": "data", "emptyDir": {}}));
     assert_eq!(severities(&view, "DataNotPersistent"), [Warning]);
 }

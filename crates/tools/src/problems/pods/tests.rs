@@ -88,7 +88,7 @@ pub const CASES: &[CheckCase] = &[
         "SameNode",
         |view| patch_pod(view, 1, json!({"spec": {"nodeName": "node0"}})),
         |view| {
-            *view = deploy_server(5);
+            *view = example_cluster(5);
             patch_pod(view, 3, json!({"spec": {"nodeName": "node3"}}));
             patch_pod(view, 4, json!({"spec": {"nodeName": "node3"}}));
         },
@@ -217,7 +217,7 @@ fn record_unclear_config(view: &mut ClusterState) {
 #[test]
 fn unbound_pvc_fix_depends_on_storage_class() {
     let finding = |classes: Value, requested_class: Value| {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         make_unschedulable(
             &mut view,
             "pod has unbound immediate PersistentVolumeClaims",
@@ -271,7 +271,7 @@ fn unbound_pvc_fix_depends_on_storage_class() {
 
 #[test]
 fn crash_finding_quotes_last_log_lines() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     crash(
         &mut view,
         "==> failed to parse /consul/config/a.json: 1 error occurred:\n\t* invalid config key dataDir\n\n",
@@ -292,12 +292,12 @@ fn crash_finding_quotes_the_line_with_the_cause() {
             .into(),
         format!("flag provided but not defined: -CAUSE\nUsage:\n{trace}"),
     ] {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         crash(&mut view, &message);
         let finding = findings(&view).remove(0).1;
         assert!(finding.message.ends_with("CAUSE"), "{finding:?}");
     }
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     crash(&mut view, "[ERROR] agent: earlier");
     let state = json!({"waiting": {"reason": "ErrImagePull", "message": "CAUSE"}});
     set_container_state(&mut view, state, json!({"terminated": {"exitCode": 1}}));
@@ -307,7 +307,7 @@ fn crash_finding_quotes_the_line_with_the_cause() {
 #[test]
 fn pod_marked_by_fast_failover_is_still_running() {
     for (reason, expect_running) in [("ServerSilent", true), ("", false)] {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         let conditions = json!([
             {"type": "Ready", "status": "False", "reason": reason},
             {"type": "ContainersReady", "status": "True"},
@@ -321,7 +321,7 @@ fn pod_marked_by_fast_failover_is_still_running() {
 #[test]
 fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
     for (unscheduled_ordinal, expect_scale_down) in [(2, true), (1, false)] {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         allow_shared_nodes_by_spread_constraint(&mut view);
         let message = "3 node(s) didn't match pod anti-affinity rules";
         let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
@@ -337,7 +337,7 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
 
 #[test]
 fn blocked_init_container_finding_quotes_last_log_line() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     set_waiting(&mut view.servers[1], LONG_AGO, Reason::PeerUnknown);
     let init = |name, id| json!({"name": name, "containerID": id, "state": {"running": {}}});
     let conditions = json!([
@@ -375,7 +375,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
 
 #[test]
 fn privileged_port_error_is_not_mistaken_for_file_permissions() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     crash(&mut view, "listen udp 0.0.0.0:53: bind: permission denied");
     assert_eq!(reasons(&view), ["PodNotRunning"]);
     assert!(findings(&view)[0].1.fix.contains("ip_unprivileged_port"));
@@ -405,7 +405,7 @@ fn pod_is_slow_rather_than_stuck_only_if_new_and_nothing_has_failed() {
         (JUST_NOW, "ImagePullBackOff", "", false),
         (JUST_NOW, "CreateContainerConfigError", "", false),
     ] {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         add_secure_component(&mut view);
         replace_pod(&mut view, 1, created, reason, message);
         let actual = view.is_slow_to_start(&view.servers[1]);
@@ -418,7 +418,7 @@ fn init_container_is_slow_rather_than_stuck_unless_it_crashes_or_runs_convene() 
     for (restarts, runs_convene, is_slow_to_start) in
         [(0, false, true), (1, false, false), (0, true, false)]
     {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         replace_pod(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", "");
         let init = json!({"name": "a", "restartCount": restarts, "state": {"running": {}}});
         let change = json!({"status": {"initContainerStatuses": [init]}});
@@ -434,7 +434,7 @@ fn init_container_is_slow_rather_than_stuck_unless_it_crashes_or_runs_convene() 
 #[test]
 fn pvc_deletion_is_suggested_only_after_ten_minutes_unscheduled() {
     for (created, is_advised) in [(TWO_MINUTES_AGO, false), (LONG_AGO, true)] {
-        let mut view = deploy_server(3);
+        let mut view = example_cluster(3);
         replace_pod(&mut view, 1, created, "ContainerCreating", "");
         make_unschedulable(&mut view, "1 node(s) had volume node affinity conflict");
         assert_eq!(reasons(&view), ["PodNotRunning"]);
@@ -444,7 +444,7 @@ fn pvc_deletion_is_suggested_only_after_ten_minutes_unscheduled() {
 
 #[test]
 fn fix_waits_for_objects_that_consul_secure_creates() {
-    let mut view = deploy_server(3);
+    let mut view = example_cluster(3);
     let message = "failed for volume \"config\" : configmap \"consul-ca\" not found";
     replace_pod(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", message);
     assert!(!advises(&view, "component=secure"));

@@ -247,7 +247,9 @@ mod tests {
         };
         let [unscheduled, _, creating] = slow_states();
         assert!(rolls_back(&rollout(&unscheduled, 600)) && rolls_back(&rollout(&creating, 600)));
-        let crashed = changed(rollout(&creating, 20), |view| view.servers[2].starts = 2);
+        let crashed = changed(rollout(&creating, 20), |view| {
+            view.servers[2].start_count = 2
+        });
         assert!(rolls_back(&crashed));
     }
 

@@ -126,7 +126,7 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
 /// Whether the server's files can be modified, either in its container or from a helper Pod.
 pub fn can_reach_disk(view: &ClusterState, server: &Server) -> bool {
     let has_mounted =
-        server.starts > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
+        server.start_count > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
     server.disk.get().is_some()
         || has_mounted && server.keeps_data() && !is_read_write_once_pod(view, server)
 }

@@ -58,7 +58,7 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
     ] {
         let mut view = two_disks_lost();
         claim(&mut view.servers[1]).created = ago(claim_age);
-        (view.servers[1].created, view.servers[1].starts) = (Some(ago(pod_age)), starts);
+        (view.servers[1].created, view.servers[1].start_count) = (Some(ago(pod_age)), starts);
         disk(&mut view, 1).first_start = Some(ago(node_id_age));
         let force_plan = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
         let expected = if is_lost {
@@ -184,7 +184,7 @@ fn lost_flag_is_not_suggested_for_a_pod_blocked_by_another_cause() {
                 number,
                 PodState::Down("is in ContainerCreating".into()),
             );
-            view.servers[number].starts = 0;
+            view.servers[number].start_count = 0;
             change(&mut view.servers[number]);
         }
         advice(&view).contains("--lost=")
