@@ -94,7 +94,7 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
     if report.is_empty() {
         report.push("unchanged, since the manifest has no StatefulSet".to_owned());
     }
-    if manifest.remove_server_fields() {
+    if manifest.remove_api_server_fields() {
         report.push("removed server-generated fields, such as `uid` and `status`".to_owned());
     }
     let (manifest, dropped_comment_lines) = manifest.print()?;

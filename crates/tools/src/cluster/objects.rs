@@ -89,7 +89,7 @@ impl Objects {
     }
 
     /// Returns a label or an annotation of the StatefulSet.
-    pub fn label(&self, name: &str) -> Option<&str> {
+    pub fn label_or_annotation(&self, name: &str) -> Option<&str> {
         [&self.metadata.labels, &self.metadata.annotations]
             .into_iter()
             .find_map(|all| Some(all.as_ref()?.get(name)?.as_str()))

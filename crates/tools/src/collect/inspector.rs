@@ -5,7 +5,7 @@
 //! permissions allow neither of those.
 
 use super::files::Shell;
-use super::pod::unfinished_init;
+use super::pod::blocking_init_container;
 use crate::agent::remote::Remote;
 use crate::cluster::command_line::is_convenes_init;
 use crate::cluster::objects::{Objects, joined_command};
@@ -94,7 +94,7 @@ impl Inspector {
             }
             _ => Known::Is(Vec::new()),
         };
-        if let Some(name) = unfinished_init(server) {
+        if let Some(name) = blocking_init_container(server) {
             let log = self.log(&pod, &name).await.unwrap_or_default();
             server.init = Some(InitContainer {
                 runs_convene: is_convenes_init(objects, &name),

@@ -1,4 +1,4 @@
-//! Reads the Kubernetes objects of a view.
+//! Reads a Consul cluster's Kubernetes objects into a [`ClusterState`], called the view.
 //!
 //! A missing Pod or PVC can count as evidence that a disk is lost. These objects are therefore read
 //! by name, because a list can be truncated.
@@ -18,9 +18,9 @@ use kube::ResourceExt;
 use std::collections::BTreeSet;
 
 /// The label selector of the CronJob of deploy/components/backup.
-const BACKUP_LABELS: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
-/// The label selector and the container of the Pod of deploy/components/secure.
-const SECURE_LABEL: &str = "app.kubernetes.io/component=secure";
+const BACKUP_SELECTOR: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
+/// The label selector and the container name of the Pod from deploy/components/secure.
+const SECURE_SELECTOR: &str = "app.kubernetes.io/component=secure";
 const SECURE_CONTAINER: &str = "secure";
 /// The label that marks the backup PVC as one that should not be deleted.
 const KEEP_LABEL: &str = "convene.dev/keep";
@@ -52,7 +52,7 @@ pub fn view_of(object: StatefulSet) -> ClusterState {
             ..Rollout::default()
         },
         rescue_record: objects
-            .label(RescueRecord::ANNOTATION)
+            .label_or_annotation(RescueRecord::ANNOTATION)
             .and_then(|record| serde_json::from_str(record).ok()),
         name,
         objects,
@@ -84,14 +84,14 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         kube.list::<PersistentVolumeClaim>("", ""),
         kube.list::<ControllerRevision>(&selector, ""),
         kube.get::<ConfigMap>(&marker),
-        kube.list::<Pod>(SECURE_LABEL, ""),
+        kube.list::<Pod>(SECURE_SELECTOR, ""),
         events(kube, &warnings_selector),
         kube.get(objects.stateful_set.service_name.as_ref().unwrap_or(name)),
         kube.list("", ""),
         kube.list_all_namespaces(),
     );
-    // Without these lists, a server removed by a scale-down would look as if it never existed, so
-    // fail on any error except missing permissions.
+    // Without the lists of Pods and PVCs, a server removed by a scale-down would look as if it
+    // never existed, so fail on any error except missing permissions.
     for error in [pods.as_ref().err(), claims.as_ref().err()]
         .into_iter()
         .flatten()
@@ -214,32 +214,32 @@ pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
         servers.map(async |server| server.storage = storage(kube, server, &view.objects).await),
     )
     .await;
-    read_replaceable(kube, view).await;
+    determine_replaceable_claims(kube, view).await;
 }
 
-/// Determines, for each empty server, whether a replacement PVC would get a volume.
-async fn read_replaceable(kube: &Kube, view: &mut ClusterState) {
+/// Determines, for each server without Raft state, whether a replacement PVC would get a volume.
+async fn determine_replaceable_claims(kube: &Kube, view: &mut ClusterState) {
     let mut empty_servers: Vec<_> = view
         .servers
         .iter_mut()
         .filter(|server| server.is_empty())
         .collect();
-    let needed = empty_servers.len();
+    let needed_count = empty_servers.len();
     for server in &mut empty_servers {
         if let Storage::Claim(claim) = &mut server.storage {
-            let has_volumes = offers_volumes(kube, &view.objects, &claim.name, needed).await;
+            let has_volumes = offers_volumes(kube, &view.objects, &claim.name, needed_count).await;
             claim.is_replaceable = has_volumes == Some(true);
         }
     }
 }
 
-/// Whether a PVC's StorageClass provisions volumes dynamically, or has at least `needed` unbound
-/// volumes.
+/// Whether a PVC's StorageClass provisions volumes dynamically, or has at least `needed_count`
+/// unbound volumes. `None` if that cannot be determined.
 async fn offers_volumes(
     kube: &Kube,
     objects: &Objects,
     claim_name: &str,
-    needed: usize,
+    needed_count: usize,
 ) -> Option<bool> {
     let mut claims = objects.claims.items_or_empty().iter();
     let claim = claims.find(|candidate| candidate.name_any() == claim_name)?;
@@ -259,7 +259,7 @@ async fn offers_volumes(
         .filter(|spec| {
             spec.claim_ref.is_none() && spec.storage_class_name.as_ref() == Some(class_name)
         });
-    Some(available.count() >= needed)
+    Some(available.count() >= needed_count)
 }
 
 async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
@@ -317,7 +317,7 @@ pub async fn read_doctor_objects(kube: &Kube) -> Objects {
         kube.list("", ""),
         kube.list("", ""),
         kube.list("", ""),
-        kube.list(BACKUP_LABELS, ""),
+        kube.list(BACKUP_SELECTOR, ""),
         kube.list_all_namespaces(),
         kube.list_all_namespaces(),
     );

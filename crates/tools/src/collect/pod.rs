@@ -109,7 +109,7 @@ pub fn last_termination<'a>(
 }
 
 /// Returns the name of the init container that has started and is blocking the Consul container.
-pub fn unfinished_init(server: &Server) -> Option<String> {
+pub fn blocking_init_container(server: &Server) -> Option<String> {
     let pod = server.pod.as_ref()?;
     unmet_condition(pod, "Initialized")?;
     // Init containers start in order, so only the last one that started can be blocking. An earlier
@@ -156,7 +156,8 @@ fn is_kubelet_gone(pod: &Pod, now: Timestamp) -> bool {
     }
 }
 
-/// Classifies a Pod on a reachable node. `status` is that of the Consul container.
+/// Classifies a Pod on a reachable node. `status` is the Consul container's, and `age` is the
+/// Pod's.
 fn pod_state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> PodState {
     if pod.metadata.deletion_timestamp.is_some() {
         return PodState::Transitioning("is terminating".to_owned());

@@ -89,7 +89,7 @@ impl Manifest {
         let Some(Document { value, .. }) = self.documents.get_mut(document) else {
             return;
         };
-        // A JSON file holds a single value, so wrap it in a `List`.
+        // A JSON file holds a single value, so wrap that value in a `List` to make room for more.
         if self.is_json && !is_list(value) && !objects.is_empty() {
             *value = json!({"apiVersion": "v1", "kind": "List", "items": [value.take()]});
         }
@@ -106,9 +106,10 @@ impl Manifest {
         self.documents.splice(document..document, new_documents);
     }
 
-    /// Removes server-generated fields from the objects of each modified document, since the API
-    /// server would otherwise refuse to recreate the objects. Returns whether any were removed.
-    pub fn remove_server_fields(&mut self) -> bool {
+    /// Removes the fields that the API server generates from the objects of each modified document.
+    /// With these fields, the objects could not be created again. Returns whether any fields were
+    /// removed.
+    pub fn remove_api_server_fields(&mut self) -> bool {
         let mut removed_any = false;
         for position in self.positions() {
             if !self

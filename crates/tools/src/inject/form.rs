@@ -22,7 +22,7 @@ impl Form {
     pub fn of(pod: &Value, container: &Value) -> Self {
         if calls_convene(container, "run") {
             let is_exec = words(container).contains(&"--exec")
-                || variable(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
+                || env_value(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
             return if is_exec {
                 Self::Exec
             } else {
@@ -56,7 +56,8 @@ pub fn pre_stop(container: &Value) -> &Value {
     &container["lifecycle"]["preStop"]["exec"]
 }
 
-/// Returns the command of a container or an `exec` action, with scripts split into unquoted words.
+/// Returns the words of the command of a container or an `exec` action. Inline scripts are split
+/// into words too, and quotes are removed.
 pub fn words(container: &Value) -> Vec<&str> {
     strings(&container["command"])
         .chain(strings(&container["args"]))
@@ -92,6 +93,6 @@ pub fn flag<'a>(container: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the literal value of an environment variable.
-pub fn variable<'a>(container: &'a Value, name: &str) -> Option<&'a str> {
+pub fn env_value<'a>(container: &'a Value, name: &str) -> Option<&'a str> {
     items(&container["env"]).find(|variable| variable["name"] == name)?["value"].as_str()
 }

@@ -1,7 +1,7 @@
 //! Detects how a container starts the Consul agent, and wraps that command in `convene run`.
 
 use super::form::{Form, calls_convene, pre_stop};
-use super::programs::{CONVENE, ENTRYPOINT, is_consul, is_convene, is_shell};
+use super::programs::{CONSUL_ENTRYPOINT, CONVENE, is_consul, is_convene, is_shell};
 use super::script::{self, ScriptRewrite};
 use super::values::{items, strings};
 use super::version;
@@ -15,7 +15,7 @@ pub const PROBE_PORT_VAR: &str = "CONVENE_PROBE_PORT";
 pub const AGENT_CONFIG: &str = "convene/agent.json";
 /// The prefix for a container's command.
 const RUN_PREFIX: [&str; 3] = [CONVENE, "run", "--"];
-/// The default command of Bitnami's image. This script starts Consul by absolute path and cannot be
+/// The default command of Bitnami's image. `run.sh` starts Consul by absolute path and cannot be
 /// wrapped, so [`BITNAMI_SCRIPT`] replaces it.
 const BITNAMI_DEFAULT_COMMAND: &str = "/opt/bitnami/scripts/consul/run.sh";
 const BITNAMI_SCRIPT: &str = r#". /opt/bitnami/scripts/consul-env.sh
@@ -31,7 +31,7 @@ exec /convene/convene run -- "$CONSUL_BASE_DIR/bin/consul" agent "$@" -config-di
 pub enum Placement {
     /// The container already uses convene, and its command needs no change.
     AlreadyUsesConvene,
-    /// The container already uses convene, but its script lacked `exec`.
+    /// The container already uses convene, but its script needs `exec` to pass SIGTERM on.
     AddExec(ScriptEdit),
     /// These arguments are prepended to the container's command.
     Command(Vec<&'static str>),
@@ -41,8 +41,8 @@ pub enum Placement {
     Bitnami,
     /// Without arguments, Consul's image runs `agent -dev`, which persists nothing.
     NoArguments,
-    /// The agent is started by a script that `inject` cannot edit, so the user has to. Holds the
-    /// script's path or a description, for the error message.
+    /// The agent is started by a script that `inject` cannot edit, so the user has to edit it.
+    /// Holds the script's path or a description, for the error message.
     Unclear(String),
     /// The inline script would not pass SIGTERM on.
     NoSigterm,
@@ -124,7 +124,7 @@ impl Placement {
             // Setting `command` overrides the image's entrypoint, so call the entrypoint
             // explicitly.
             let entrypoint =
-                (uses_entrypoint && runs_consul_image(container)).then_some(ENTRYPOINT);
+                (uses_entrypoint && runs_consul_image(container)).then_some(CONSUL_ENTRYPOINT);
             return Some(Self::Command(
                 RUN_PREFIX.into_iter().chain(entrypoint).collect(),
             ));

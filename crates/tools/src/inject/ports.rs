@@ -37,17 +37,18 @@ pub fn service_ports(configs: &[AgentConfig]) -> Vec<Value> {
     ports
 }
 
-/// Appends a port unless the list has its number and protocol. Port names must be unique within a
-/// Service, so a name that is taken gets the number as a suffix.
-pub fn add_port(ports: &mut Vec<Value>, mut new: Value) {
+/// Appends a port unless the list already has one with the same number and protocol. Port names
+/// must be unique within a Service, so a name that is taken gets the number as a suffix.
+pub fn add_port(ports: &mut Vec<Value>, mut new_port: Value) {
     let protocol = |port: &Value| port["protocol"].as_str().unwrap_or("TCP").to_owned();
-    let is_same = |port: &Value| port["port"] == new["port"] && protocol(port) == protocol(&new);
-    if !new.is_object() || ports.iter().any(is_same) {
+    let is_same =
+        |port: &Value| port["port"] == new_port["port"] && protocol(port) == protocol(&new_port);
+    if !new_port.is_object() || ports.iter().any(is_same) {
         return;
     }
-    if new["name"].is_null() || ports.iter().any(|port| port["name"] == new["name"]) {
-        let name = new["name"].as_str().unwrap_or("port");
-        new["name"] = format!("{name}-{}", new["port"]).into();
+    if new_port["name"].is_null() || ports.iter().any(|port| port["name"] == new_port["name"]) {
+        let name = new_port["name"].as_str().unwrap_or("port");
+        new_port["name"] = format!("{name}-{}", new_port["port"]).into();
     }
-    ports.push(new);
+    ports.push(new_port);
 }

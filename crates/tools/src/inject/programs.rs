@@ -5,14 +5,14 @@ use std::path::Path;
 /// The default path of convene in the agent's container.
 pub const CONVENE: &str = "/convene/convene";
 /// The entrypoint of Consul's image, which runs if a container has no `command`.
-pub const ENTRYPOINT: &str = "docker-entrypoint.sh";
+pub const CONSUL_ENTRYPOINT: &str = "docker-entrypoint.sh";
 
 /// Whether a program is Consul or the entrypoint of its image.
 pub fn is_consul(program: &str) -> bool {
     let name = Path::new(program)
         .file_name()
         .and_then(|name| name.to_str());
-    name.is_some_and(|name| name.starts_with("consul") || name == ENTRYPOINT)
+    name.is_some_and(|name| name.starts_with("consul") || name == CONSUL_ENTRYPOINT)
 }
 
 pub fn is_shell(program: &str) -> bool {

@@ -84,7 +84,8 @@ impl Invocation {
         {
             program = rest.trim_start();
         }
-        // A quote may hide a separator, in which case the command starts earlier.
+        // In a command with quotes, the separator that was found may be inside a string, in which
+        // case the command really starts earlier.
         let is_start_certain = !program.is_empty() && !command.contains(['"', '\'', '`']);
         Self {
             start: is_start_certain.then_some(at - program.len()),
@@ -204,7 +205,7 @@ fn flow_from_remaining_arguments(text: &str) -> Flow {
             (None, ')') if depth == 0 => return Flow::Forked,
             (None, ')') => depth -= 1,
             _ if depth > 0 => {}
-            // Nor do the redirections `2>&1`, `<&-` and `&>file`.
+            // The `&` in the redirections `2>&1`, `<&-` and `&>file` does not terminate it either.
             (None, '&') if matches!(previous, '>' | '<') || rest.starts_with("&>") => {}
             (None, '&' | '|') if rest.starts_with("&&") || rest.starts_with("||") => {
                 return Flow::Followed;

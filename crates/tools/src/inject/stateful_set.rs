@@ -17,7 +17,7 @@ use super::placement::{PROBE_PORT_VAR, Placement};
 use super::values::{add_if_missing, items, items_mut, name, object_at, remove, strings, upsert};
 use super::version;
 use agent_config::AgentRole;
-use binary::VOLUME;
+use binary::BINARY_VOLUME;
 use convene_kubernetes::pod::REACHABLE;
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ impl<'a> ServerSet<'a> {
                 AgentRole::Server | AgentRole::AssumedServer => servers.push(agent),
                 AgentRole::Client => {}
                 AgentRole::Unclear => {
-                    return Err(agent.refuse(
+                    return Err(agent.rejection(
                         Reason::CommandUnclear,
                         &format!(
                             "cannot tell whether the container {} runs a Consul server, since its \
@@ -81,7 +81,7 @@ impl<'a> ServerSet<'a> {
             return Ok(None);
         };
         if !servers.is_empty() {
-            return Err(server.refuse(
+            return Err(server.rejection(
                 Reason::CommandUnclear,
                 "two containers run a Consul server: give each its own StatefulSet",
             ));
@@ -103,7 +103,7 @@ impl<'a> ServerSet<'a> {
             container["image"].as_str().unwrap_or_default(),
         );
         if self.placement == Placement::NoArguments || self.flags().any(|flag| flag == "dev") {
-            return Err(self.refuse(
+            return Err(self.rejection(
                 Reason::ConsulWithoutData,
                 &format!(
                     "the container {name} runs `consul agent -dev`, which persists no data: use \
@@ -112,7 +112,7 @@ impl<'a> ServerSet<'a> {
             ));
         }
         if let Some(next_version) = version::next_upgrade(image) {
-            return Err(self.refuse(
+            return Err(self.rejection(
                 Reason::ConsulTooOld,
                 &format!(
                     "convene needs Consul 1.15.5, or 1.16.1 or newer, but the image is {image}: \
@@ -131,22 +131,22 @@ impl<'a> ServerSet<'a> {
                  runs it in a pipeline, in a subshell, in the background or before other \
                  commands: end the script with `{command}`"
             ),
-            Placement::Unclear(place) if self.form == Form::Entrypoint => format!(
-                "cannot put convene into the container {name} automatically. In {place}, write \
+            Placement::Unclear(script) if self.form == Form::Entrypoint => format!(
+                "cannot put convene into the container {name} automatically. In {script}, write \
                  `{command}` as the last command. Set the container's environment variable \
                  {PROBE_PORT_VAR} to \"8510\". Then run `convene inject` again"
             ),
-            Placement::Unclear(place) => format!(
+            Placement::Unclear(script) => format!(
                 "cannot tell whether the agent in the container {name} receives SIGTERM: end \
-                 {place} with `{command}`"
+                 {script} with `{command}`"
             ),
             _ => return Ok(()),
         };
-        Err(self.refuse(Reason::CommandUnclear, &problem))
+        Err(self.rejection(Reason::CommandUnclear, &problem))
     }
 
     /// Builds the error with which `inject` rejects this StatefulSet.
-    fn refuse(&self, reason: Reason, problem: &str) -> Failure {
+    fn rejection(&self, reason: Reason, problem: &str) -> Failure {
         Failure::new(reason, format!("statefulset/{}: {problem}", name(self.set)))
     }
 
@@ -214,7 +214,7 @@ impl<'a> ServerSet<'a> {
         object_at(spec, &["template", "metadata", "labels"])[REACHABLE] = json!("true");
         let pod = object_at(spec, &["template", "spec"]);
         self.patch_pod(pod, image);
-        if items(&pod["volumes"]).any(|volume| volume["name"] == VOLUME) {
+        if items(&pod["volumes"]).any(|volume| volume["name"] == BINARY_VOLUME) {
             let annotation =
                 &mut object_at(spec, &["template", "metadata", "annotations"])[SAFE_TO_EVICT];
             let volumes: Vec<&str> = annotation
@@ -222,8 +222,8 @@ impl<'a> ServerSet<'a> {
                 .into_iter()
                 .flat_map(|list| list.split(','))
                 .collect();
-            if !volumes.contains(&VOLUME) {
-                *annotation = json!([&volumes[..], &[VOLUME]].concat().join(","));
+            if !volumes.contains(&BINARY_VOLUME) {
+                *annotation = json!([&volumes[..], &[BINARY_VOLUME]].concat().join(","));
             }
         }
         set

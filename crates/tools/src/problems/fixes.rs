@@ -353,13 +353,13 @@ impl ClusterState {
     }
 
     pub(super) fn is_hashicorps_chart(&self) -> bool {
-        self.objects.label("chart") == Some("consul-helm")
+        self.objects.label_or_annotation("chart") == Some("consul-helm")
     }
 
     /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
     /// upgrade` would undo a patch. Returns `otherwise` for any other installation.
     pub(super) fn helm_fix_or(&self, value: &str, otherwise: String) -> String {
-        let release = self.objects.label("release");
+        let release = self.objects.label_or_annotation("release");
         match release.filter(|_| self.is_hashicorps_chart()) {
             Some(release) => format!("change the values of the Helm release {release}: {value}"),
             None => otherwise,

@@ -14,7 +14,7 @@ pub enum GitOpsController<'a> {
 
 impl<'a> GitOpsController<'a> {
     pub fn of(view: &'a ClusterState) -> Option<Self> {
-        let label = |name| view.objects.label(name);
+        let label = |name| view.objects.label_or_annotation(name);
         let tracking_application =
             label("argocd.argoproj.io/tracking-id").and_then(|id| id.split(':').next());
         if let Some(application) = tracking_application.or(label("argocd.argoproj.io/instance")) {

@@ -233,7 +233,10 @@ pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
 /// Returns the manifest changes that would prevent a recurrence, if any.
 pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<String> {
     let (view, history, replicas) = (commands.view, commands.history, commands.view.servers.len());
-    let rollback_advice = match view.objects.label("meta.helm.sh/release-name") {
+    let rollback_advice = match view
+        .objects
+        .label_or_annotation("meta.helm.sh/release-name")
+    {
         Some(release) => format!(
             "roll back your last change in Helm too, including its ConfigMaps: helm rollback \
              {release}"

@@ -34,8 +34,9 @@ impl ServerSet<'_> {
         if config_has("bootstrap_expect") || config_has("server=true") {
             return AgentRole::Server;
         }
-        // Without a ConfigMap, `PROBE_PORT_VAR` suggests that a script file starts and configures
-        // the agent.
+        // If the manifest has no ConfigMap for the agent, `PROBE_PORT_VAR` suggests that a script
+        // file starts and configures the agent: `inject` tells users of such a script to set that
+        // variable.
         let is_config_hidden = self.has_hidden_config()
             || self.config_maps().next().is_none()
                 && self.container().to_string().contains(PROBE_PORT_VAR);
@@ -76,7 +77,7 @@ impl ServerSet<'_> {
         !is_visible && self.has_hidden_config()
     }
 
-    /// Whether ACLs deny by default while the manifest gives convene no token.
+    /// Whether ACLs deny by default while the manifest gives convene no ACL token.
     pub fn lacks_token(&self) -> bool {
         let config = self.normalized_config();
         // `convene init` and the preStop hook run in different containers, and both need the token.

@@ -1,7 +1,7 @@
 //! Makes the convene binary available in the agent's container.
 
 use super::ServerSet;
-use crate::inject::form::{convene_path, flag, init_container, pre_stop, runs_init, variable};
+use crate::inject::form::{convene_path, env_value, flag, init_container, pre_stop, runs_init};
 use crate::inject::placement::Placement;
 use crate::inject::programs::CONVENE;
 use crate::inject::values::{add_if_missing, items, items_mut, push};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 
 /// The name of the volume that holds the binary, and of the init container that fills it.
-pub(super) const VOLUME: &str = "convene";
+pub(super) const BINARY_VOLUME: &str = "convene";
 /// Where the agent's container mounts that volume.
 const MOUNT_PATH: &str = "/convene";
 
@@ -42,10 +42,11 @@ impl ServerSet<'_> {
         )
     }
 
-    /// Returns the path at which the agent's container sees the copy from `init --install`.
+    /// Returns the path, in the agent's container, of the binary that `convene init --install`
+    /// copies.
     fn path_installed_by_init(&self) -> Option<String> {
         let init = init_container(self.pod())?;
-        let directory = flag(init, "--install").or(variable(init, "CONVENE_INSTALL"))?;
+        let directory = flag(init, "--install").or(env_value(init, "CONVENE_INSTALL"))?;
         items(&init["volumeMounts"]).find_map(|init_mount| {
             let relative = Path::new(directory)
                 .strip_prefix(init_mount["mountPath"].as_str()?)
@@ -57,21 +58,26 @@ impl ServerSet<'_> {
         })
     }
 
-    /// Adds the volume and the init container unless the user supplies the binary in another way,
-    /// and sets the image of every init container that runs convene's own image.
+    /// Adds the volume and the init container unless the user supplies the binary in another way.
+    /// Also updates every init container that runs convene's own image to `image`.
     pub(super) fn install_binary(&self, pod: &mut Value, image: &str) {
         let mount = items(&self.container()["volumeMounts"])
             .find(|mount| mount["mountPath"].as_str().map(Path::new) == Some(MOUNT_PATH.as_ref()));
-        if self.binary_path() == CONVENE && mount.is_none_or(|mount| mount["name"] == VOLUME) {
+        if self.binary_path() == CONVENE && mount.is_none_or(|mount| mount["name"] == BINARY_VOLUME)
+        {
             if !items(&pod["initContainers"]).any(fills_volume) {
                 push(pod, "initContainers", self.install_container(image));
             }
-            add_if_missing(pod, "volumes", json!({"name": VOLUME, "emptyDir": {}}));
+            add_if_missing(
+                pod,
+                "volumes",
+                json!({"name": BINARY_VOLUME, "emptyDir": {}}),
+            );
             if mount.is_none() {
                 push(
                     &mut pod["containers"][self.container_index],
                     "volumeMounts",
-                    json!({"name": VOLUME, "mountPath": MOUNT_PATH, "readOnly": true}),
+                    json!({"name": BINARY_VOLUME, "mountPath": MOUNT_PATH, "readOnly": true}),
                 );
             }
         }
@@ -88,9 +94,9 @@ impl ServerSet<'_> {
     fn install_container(&self, image: &str) -> Value {
         let consul = self.container();
         let is_name_taken =
-            items(&self.pod()["initContainers"]).any(|other| other["name"] == VOLUME);
+            items(&self.pod()["initContainers"]).any(|other| other["name"] == BINARY_VOLUME);
         let mut install = json!({
-            "name": if is_name_taken { "convene-install" } else { VOLUME },
+            "name": if is_name_taken { "convene-install" } else { BINARY_VOLUME },
             "image": image,
             "args": ["install", "/shared"],
             "securityContext": {
@@ -98,7 +104,7 @@ impl ServerSet<'_> {
                 "readOnlyRootFilesystem": true,
                 "capabilities": {"drop": ["ALL"]},
             },
-            "volumeMounts": [{"name": VOLUME, "mountPath": "/shared"}],
+            "volumeMounts": [{"name": BINARY_VOLUME, "mountPath": "/shared"}],
         });
         for field in ["runAsNonRoot", "runAsUser", "runAsGroup", "seccompProfile"] {
             if let Some(value) = consul["securityContext"].get(field) {
@@ -114,12 +120,12 @@ impl ServerSet<'_> {
 
 /// Whether an init container copies convene into the volume.
 fn fills_volume(container: &Value) -> bool {
-    // `convene init` copies the binary only on request. Any other container that mounts the volume
-    // is assumed to copy it.
+    // `convene init` copies the binary only with `--install` or `CONVENE_INSTALL`. Any other
+    // container that mounts the volume is assumed to copy the binary.
     let installs = !runs_init(container)
         || flag(container, "--install").is_some()
-        || variable(container, "CONVENE_INSTALL").is_some();
-    installs && items(&container["volumeMounts"]).any(|mount| mount["name"] == VOLUME)
+        || env_value(container, "CONVENE_INSTALL").is_some();
+    installs && items(&container["volumeMounts"]).any(|mount| mount["name"] == BINARY_VOLUME)
 }
 
 /// Whether an init container runs convene's own image, as opposed to another image that contains
@@ -130,6 +136,6 @@ fn runs_convene_image(container: &Value) -> bool {
     let image = container["image"].as_str().unwrap_or_default();
     uses_entrypoint
         && (runs_init(container)
-            || container["name"] == VOLUME
+            || container["name"] == BINARY_VOLUME
             || version::image_name(image) == "convene")
 }

@@ -54,7 +54,7 @@ impl ServerSet<'_> {
                     .any(|companion| is_same_object(object, companion))
         });
         match conflict {
-            Some(service) => Err(self.refuse(
+            Some(service) => Err(self.rejection(
                 Reason::ServiceExists,
                 &format!(
                     "convene needs the name {} for a per-Pod Service, but another Service \
@@ -88,8 +88,9 @@ impl ServerSet<'_> {
         usize::try_from(replicas).unwrap_or(usize::MAX)
     }
 
-    /// Returns how many replicas the generated objects cover. The Role of an earlier run never
-    /// shrinks, because servers that are being scaled down need it in order to leave.
+    /// Returns how many replicas the generated objects cover. This is never fewer than the Role
+    /// from an earlier `inject` covers, because servers that are being scaled down need their
+    /// permissions in order to leave.
     fn generated_replicas(&self) -> usize {
         let existing_role = self.input.iter().find(|object| {
             object["kind"] == "Role"
@@ -107,7 +108,8 @@ impl ServerSet<'_> {
             .count()
     }
 
-    /// Returns how many replicas the Role covers, and the user's Role if that sets the limit.
+    /// Returns how many replicas have the permissions that they need. If a Role that the user wrote
+    /// limits that number, also returns that Role.
     pub(super) fn covered_replicas(&self) -> (usize, Option<&Value>) {
         let generated_count = self.generated_replicas();
         // A Role that names no Pod applies to all of them, so it sets no limit.

@@ -2,7 +2,7 @@
 //! runs convene (its [`Form`]).
 
 use super::{ServerSet, liveness};
-use crate::inject::form::{Form, calls_convene, flag, pre_stop, variable, words};
+use crate::inject::form::{Form, calls_convene, env_value, flag, pre_stop, words};
 use crate::inject::placement::PROBE_PORT_VAR;
 use crate::inject::values::{add_if_missing, items_mut, object_at, remove};
 use serde_json::{Map, Value, json};
@@ -14,11 +14,11 @@ const PORT_NAME: &str = "convene";
 
 impl ServerSet<'_> {
     /// Returns the port of convene's HTTP probes. `None` if the kubelet and the peers cannot reach
-    /// them, because convene either exits before the agent starts or listens on loopback only.
+    /// that port, because convene either exits before the agent starts or listens on loopback only.
     pub(super) fn probe_port(&self) -> Option<u16> {
         let container = self.container();
         let setting = flag(container, "--probe-port")
-            .or(variable(container, PROBE_PORT_VAR))
+            .or(env_value(container, PROBE_PORT_VAR))
             .unwrap_or_default();
         let (address, port) = setting.rsplit_once(':').unwrap_or(("", setting));
         let is_loopback = address.starts_with("127.") || address == "[::1]";
@@ -51,8 +51,8 @@ impl ServerSet<'_> {
         if self.form != Form::Init {
             remove(container, "startupProbe");
         }
-        // Only convene may decide whether a server leaves the cluster, so any other hook is removed
-        // or replaced. As the entrypoint, convene needs no hook.
+        // Only convene may decide whether a server leaves the cluster, so any preStop hook other
+        // than convene's is removed or replaced. As the entrypoint, convene needs no hook.
         if self.form == Form::Entrypoint {
             if let Some(lifecycle) = container.get_mut("lifecycle") {
                 remove(lifecycle, "preStop");

@@ -8,7 +8,7 @@
 use crate::inject::form::calls_convene;
 use serde_json::{Value, json};
 
-/// The timing of a replaced probe.
+/// The timing of the probe that replaces the user's.
 const PERIOD_S: u64 = 10;
 const MIN_TIMEOUT_S: u64 = 5;
 const MIN_FAILURE_THRESHOLD: u64 = 6;

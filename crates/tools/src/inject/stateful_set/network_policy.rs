@@ -8,8 +8,8 @@ use super::ServerSet;
 use crate::inject::values::{is_same_namespace, items, name, selects, strings};
 use serde_json::Value;
 
-/// The usual ports of the API server. Port 443 of its Service is not enough, because policies apply
-/// to the target port.
+/// The ports on which the API server usually listens. Policies apply to the target port, so
+/// allowing port 443 of the `kubernetes` Service is not always enough.
 const API_PORTS: [u16; 3] = [443, 6443, 8443];
 
 #[derive(Clone, Copy, PartialEq, Eq)]

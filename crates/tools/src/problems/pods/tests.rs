@@ -357,7 +357,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
     log(&mut view, "earlier\nCAUSE");
     let server = &mut view.servers[1];
     let (name, log) = (
-        collect::pod::unfinished_init(server).unwrap(),
+        collect::pod::blocking_init_container(server).unwrap(),
         server.log.items_or_empty().to_vec(),
     );
     assert_eq!(name, "convene");
