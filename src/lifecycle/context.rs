@@ -36,7 +36,7 @@ pub struct Context {
     /// data is meant to be deleted with the Pod.
     pvc: OnceCell<Option<OwnerReference>>,
     /// Whether the Pod is known to have the label that its per-Pod Service selects.
-    in_service: AtomicBool,
+    is_in_service: AtomicBool,
     /// Whether this process started the agent with an address that outlives the Pod.
     has_stable_address: AtomicBool,
     /// Rate-limits the log messages about retried calls.
@@ -86,7 +86,7 @@ impl Context {
             events,
             start_blocker: watch::Sender::new(None),
             pvc: OnceCell::new(),
-            in_service: AtomicBool::new(false),
+            is_in_service: AtomicBool::new(false),
             has_stable_address: AtomicBool::new(false),
             log_limit: Mutex::default(),
         };
@@ -124,8 +124,8 @@ impl Context {
         self.has_stable_address.store(is_stable, Relaxed);
     }
 
-    /// Whether the `advertised` address can be inferred to be that of the per-Pod Service: convene
-    /// chose it, and it is not a Pod IP.
+    /// Whether `advertised` must be the address of the per-Pod Service, because convene chose the
+    /// address and it is not a Pod IP.
     fn is_service_address(&self, advertised: IpAddr) -> bool {
         self.config.advertise == Advertise::Auto && !self.config.pod_ips.contains(&advertised)
     }
@@ -181,11 +181,11 @@ impl Context {
     /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
     /// Does nothing once it has succeeded.
     pub async fn add_to_service(&self) {
-        if self.in_service.load(Relaxed) {
+        if self.is_in_service.load(Relaxed) {
             return;
         }
         match if_allowed(self.set_reachable(true).await) {
-            Ok(_) => self.in_service.store(true, Relaxed),
+            Ok(_) => self.is_in_service.store(true, Relaxed),
             Err(error) if self.may_log() => {
                 info!(%error, "could not set this Pod's label {}; retrying", pod::REACHABLE);
             }
@@ -195,7 +195,7 @@ impl Context {
 
     /// Sets the label that the per-Pod Service selects.
     pub async fn set_reachable(&self, is_reachable: bool) -> Result<(), Error> {
-        self.in_service.store(false, Relaxed);
+        self.is_in_service.store(false, Relaxed);
         let change = json!({"metadata": {"labels": {pod::REACHABLE: is_reachable.to_string()}}});
         self.kube
             .client()?
@@ -225,8 +225,8 @@ impl Context {
         kube.get(name).await
     }
 
-    /// Returns the client for Consul's APIs. If the user configured no token, it uses the bootstrap
-    /// token of HashiCorp's Helm chart.
+    /// Returns the client for Consul's APIs. If the user configured no ACL token, the client uses
+    /// the bootstrap token from the Secret of HashiCorp's Helm chart.
     pub async fn agent_client(&self) -> AgentClient {
         let mut agent_client = self.config.agent_client.clone();
         if let Some(name) = self.config.bootstrap_token_secret()

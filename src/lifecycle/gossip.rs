@@ -16,8 +16,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The file in which Consul keeps the gossip keys, relative to the data directory.
 pub const KEYRING: &str = "serf/local.keyring";
 
-/// Returns the member list of the agent at this gossip address, in the form of Consul's API. `None`
-/// on any error.
+/// Returns the member list of the agent at this gossip address, in the format of Consul's HTTP API.
+/// `None` on any error.
 pub async fn members(context: &Context, agent: SocketAddr) -> Option<Vec<convene_consul::Member>> {
     let members = exchange(agent, &encryption(context)?, &[]).await.ok()?;
     Some(

@@ -1,5 +1,6 @@
-//! Produces this server's response for the `/disk` endpoint, and collects those of its peers. A
-//! leader uses them to check that another server could take over: see [`peer_disk`].
+//! Produces this server's response for the `/disk` endpoint, and collects the responses of its
+//! peers. A leader uses the responses to check that another server could take over: see
+//! [`peer_disk`].
 
 use super::observer::AgentObserver;
 use super::{Monitor, rules};
@@ -14,12 +15,12 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Waits for this server's next fsync, and returns the server's `/disk` response. Fails if the
-/// fsync fails or times out, or if the Raft log is stalled. The exception is a
+/// fsync fails or times out, or if the Raft log is stalled. A stalled log is not a failure on a
 /// [starved](rules::starved_at) follower, which must be able to report its stall to the leader.
 pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Failure> {
     let local = observer.local_agent();
     let fsync = timeout(FSYNC_TIMEOUT, observer.disk.next_fsync());
-    let (fsync, report) = tokio::join!(fsync, local.server_status());
+    let (fsync, server_status) = tokio::join!(fsync, local.server_status());
     let state = observer.state();
     let starved_at = rules::starved_at(&state);
     if fsync.is_err()
@@ -33,7 +34,7 @@ pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Fai
     }
     Ok(PeerDiskStatus {
         addresses: local.own_addresses,
-        leader: report.and_then(|report| report.leader),
+        leader: server_status.and_then(|status| status.leader),
         starved_at,
         recent_fsync_wait: Some(state.disk.view().recent_fsync_wait),
     })

@@ -98,9 +98,10 @@ impl Failover {
         })
     }
 
-    /// Whether the StatefulSet controller would delete this Pod as soon as it is not ready. It does
-    /// that to outdated Pods under the `Parallel` policy (`stateful_set_control.go` in Kubernetes
-    /// 1.37). Marking such a Pod by mistake would restart a server out of order.
+    /// Whether the StatefulSet controller would delete this Pod as soon as the Pod is not ready.
+    /// The controller does that to Pods with an outdated revision under the `Parallel` policy
+    /// (`stateful_set_control.go` in Kubernetes 1.37). Marking such a Pod by mistake would restart
+    /// a server out of order.
     fn controller_would_delete(&self, pod: &Pod) -> bool {
         let StatefulSet {
             metadata,

@@ -197,7 +197,8 @@ impl AgentObserver {
         let Some(leader) = self.state().agent.leader_status().leader() else {
             return;
         };
-        // The check reads and writes the volume, which may hang, so it needs its own thread.
+        // The check reads and writes the volume. That I/O may hang, so run the check on its own
+        // thread.
         let this = Arc::clone(self);
         let result = SerialExecutor::default()
             .run(async move || vote::check(&this.config, leader).await)

@@ -65,7 +65,8 @@ const MIN_JOIN_INTERVAL: Duration = Duration::from_secs(5);
 /// Short, because the cluster may have no quorum without this server.
 const MAX_SERVER_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_CLIENT_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
-/// A transfer briefly rejects writes, so leadership must not keep rotating between slow disks.
+/// A leadership transfer briefly rejects writes, so this interval is long enough to keep leadership
+/// from rotating between slow disks.
 const SLOW_DISK_TRANSFER_INTERVAL: Duration = Duration::from_secs(300);
 const STUCK_LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to repeat the report of a skipped repair that is still due.
@@ -214,9 +215,10 @@ fn is_majority_caught_up(state: &MonitorState) -> bool {
     is_view_fresh(state) && state.replication.view().is_majority_caught_up()
 }
 
-/// Returns this cluster's voters that have just completed an fsync and match `filter`. A voter
-/// counts if it reports any of this cluster's voters as its leader. It may already follow a new
-/// leader, because a leader with a hung disk cannot even step down.
+/// Returns this cluster's voters that have just completed an fsync and match `filter`. A voter is
+/// included if it reports any of this cluster's voters as its leader, not only this server. The
+/// others may already have elected a new leader while this server, whose disk hangs, cannot even
+/// step down.
 fn voters_with_working_disk(
     state: &MonitorState,
     filter: impl Fn(&PeerDiskStatus) -> bool,
@@ -259,8 +261,8 @@ fn is_hung_leader(state: &MonitorState) -> bool {
 ///
 /// A snapshot file reaches its full size immediately and then shows no progress during its fsync.
 /// If the kernel has no write counter for the block device, only the file's size hints at how long
-/// the fsync may take. A restore gets the delay even with a counter, because a kill would abort the
-/// restore.
+/// the fsync may take, so the delay is proportional to that size. A restore gets the delay even
+/// with a counter, because a kill would abort the restore.
 fn snapshot_delay(state: &MonitorState) -> Duration {
     let last_log = state.replication.last_log();
     let bytes = match state.disk.view().device_idle {
@@ -391,8 +393,8 @@ pub fn after_search(
         (LeaderStatus::Leader(_), _) if agent.catalog_failure().is_some() => AfterSearch::Join,
         (LeaderStatus::Leader(_), _) if agent.members_failure().is_none() => AfterSearch::Wait,
         (_, Some(true)) if is_stuck && state.may_restart() => AfterSearch::Restart,
-        // In both cases the client already reaches a server, so another join would not help. Joins
-        // are also expensive, because each one exchanges the full member list.
+        // In the next two cases the client already reaches a server, so another join would not
+        // help. Joins are also expensive, because each one exchanges the full member list.
         (LeaderStatus::NoLeader, Some(false)) => AfterSearch::Wait,
         (LeaderStatus::NoLeader, None) if agent.has_joined() => AfterSearch::Wait,
         _ => AfterSearch::Join,

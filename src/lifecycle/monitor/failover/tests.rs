@@ -42,9 +42,9 @@ fn address(number: usize) -> IpAddr {
     format!("10.0.0.{number}").parse().unwrap()
 }
 
-/// Simulates rounds, and returns the ordinals of the Pods that were marked. Each entry gives a
-/// repeat count and the Pods that are unreachable. A marked Pod becomes ready again immediately, as
-/// if its kubelet were alive.
+/// Simulates rounds, and returns the ordinals of the marked Pods as a string of digits. Each entry
+/// of `rounds` gives a repeat count and the ordinals of the unreachable Pods. A marked Pod becomes
+/// ready again immediately, as if its kubelet were alive.
 fn marked_ordinals(failover: &Failover, rounds: &[(u32, &[usize])]) -> String {
     let (mut failover, mut ordinals) = (failover.clone(), String::new());
     for (repeat_count, unreachable) in rounds {
@@ -73,11 +73,11 @@ fn unreachable_pod_is_marked_only_while_a_majority_stays_ready() {
         ("three of five", "RRRRR", &[0, 1, 2], ""),
         ("one of two", "RR", &[1], ""),
         ("the only server", "R", &[0], ""),
-        ("Kubernetes was faster", "RRn", &[2], ""),
-        ("it is terminating", "RRt", &[2], ""),
-        ("another one is not ready", "RnR", &[2], ""),
-        ("another one is terminating", "RtR", &[2], ""),
-        ("another one does not exist", "R-R", &[2], ""),
+        ("the unreachable Pod is already not ready", "RRn", &[2], ""),
+        ("the unreachable Pod is terminating", "RRt", &[2], ""),
+        ("another Pod is not ready", "RnR", &[2], ""),
+        ("another Pod is terminating", "RtR", &[2], ""),
+        ("another Pod does not exist", "R-R", &[2], ""),
         ("one of five is not ready", "RnRRR", &[2], "2"),
         (
             "one of five is not ready, two unreachable",
@@ -85,8 +85,8 @@ fn unreachable_pod_is_marked_only_while_a_majority_stays_ready() {
             &[2, 3],
             "",
         ),
-        ("a rollout will replace it", "RRo", &[2], ""),
-        ("a rollout has replaced it", "oRR", &[2], "2"),
+        ("a rollout will replace the Pod", "RRo", &[2], ""),
+        ("a rollout has replaced the Pod", "oRR", &[2], "2"),
         ("a rollout will replace one of two", "RRRoR", &[3, 4], "4"),
     ] {
         let marked = marked_ordinals(&failover_with_pods(pods), &[(20, unreachable)]);

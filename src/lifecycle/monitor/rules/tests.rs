@@ -23,9 +23,9 @@ struct Sample {
     /// The size of the running agent's snapshot in bytes. 0 means no snapshot, and `None` means
     /// unknown.
     snapshot: Option<u64>,
-    /// The term and the index of that snapshot.
+    /// The term and the index of the snapshot.
     snapshot_at: LogPosition,
-    is_full: bool,
+    is_volume_full: bool,
     /// How many seconds convene's fsync has been pending.
     fsync_wait: u64,
 }
@@ -39,7 +39,7 @@ const IDLE: Sample = Sample {
     last_index: 1,
     snapshot: Some(0),
     snapshot_at: (1, 1),
-    is_full: false,
+    is_volume_full: false,
     fsync_wait: 0,
 };
 
@@ -81,8 +81,11 @@ impl Sample {
         view
     }
 
-    fn volume_full(self, is_full: bool) -> Self {
-        Self { is_full, ..self }
+    fn volume_full(self, is_volume_full: bool) -> Self {
+        Self {
+            is_volume_full,
+            ..self
+        }
     }
 
     fn fsync_wait(self, fsync_wait: u64) -> Self {
@@ -122,12 +125,12 @@ fn peer_disk(number: u8, leader: Option<u8>) -> PeerDiskStatus {
     }
 }
 
-/// Plays a scenario for 20 minutes, and returns the first second in which `holds` returns true.
-/// `holds` may modify the state before it evaluates its condition.
+/// Plays a scenario for 20 minutes, and returns the first second in which `condition` returns true.
+/// `condition` may also modify the state. `disk_timeout` is the value of `--disk-timeout`.
 fn first_second_when(
     timeline: Timeline,
-    timeout: Option<Duration>,
-    holds: impl Fn(&mut MonitorState) -> bool,
+    disk_timeout: Option<Duration>,
+    condition: impl Fn(&mut MonitorState) -> bool,
 ) -> Option<u64> {
     let mut state = MonitorState::default();
     // Use coarser steps after 150 s, to keep the tests fast.
@@ -136,8 +139,8 @@ fn first_second_when(
         state.advance_to(seconds(*second));
         state
             .disk
-            .record_view(disk_view(sample.fsync_wait, timeout));
-        state.record_space(sample.is_full);
+            .record_view(disk_view(sample.fsync_wait, disk_timeout));
+        state.record_space(sample.is_volume_full);
         if let Some(bytes) = sample.snapshot {
             let (term, index) = sample.snapshot_at;
             let snapshot = SnapshotFile {
@@ -154,7 +157,7 @@ fn first_second_when(
             .record_peers(vec![peer_disk(1, Some(0)), peer_disk(2, Some(0))]);
         state.finish_task(Task::Query(Query::Cluster));
         state.finish_task(Task::QueryPeerDisks);
-        holds(&mut state)
+        condition(&mut state)
     })
 }
 
@@ -490,8 +493,9 @@ fn stuck_leader_steps_down_only_if_it_would_survive_a_restart() {
     }
 }
 
-/// Puts server 1 behind, and has `peer_disk` report starvation in `term`. Returns the follower that
-/// the leader then considers starved.
+/// Makes server 1 lag behind, and records `peer_disk` as a response that reports starvation in
+/// `term`, or no starvation if `term` is `None`. Returns the follower that the leader then
+/// considers starved.
 fn report_starvation(
     state: &mut MonitorState,
     peer_disk: PeerDiskStatus,
@@ -513,7 +517,8 @@ fn report_starvation(
 
 #[test]
 fn starvation_report_applies_only_to_the_current_leader_and_term() {
-    // The server under test is server 0, the leader in term 5. Server 1 is behind.
+    // The server under test is server 0, the leader in term 5. Server 1 is behind. Each case gives
+    // the server that responds, the leader that it reports, and the term of its starvation.
     for (case, number, leader, term, expected) in [
         ("it is starved", 1, Some(0), Some(5), Some(at(1))),
         ("it only lags", 1, Some(0), None, None),
@@ -551,7 +556,8 @@ fn starvation_report_applies_only_to_the_current_leader_and_term() {
 
 #[test]
 fn kill_requires_a_majority_of_voters_with_working_disks() {
-    // Each peer is a pair of its server number and its leader's. The server under test is server 0.
+    // Each `/disk` response is a pair: the peer's server number, and the number of the leader that
+    // it reports. The server under test is server 0.
     for (case, voters, peer_disks, expected) in [
         ("two of three", 3, &[(1, Some(0)), (2, Some(0))][..], true),
         ("a new leader", 3, &[(1, Some(1)), (2, Some(1))], true),
@@ -714,7 +720,7 @@ fn log_stalled_failure_includes_the_disk_error() {
 
 #[test]
 fn starvation_is_tied_to_the_leaders_term_at_the_restart() {
-    let behind_leader_of = |term| {
+    let follower_behind_leader_in_term = |term| {
         let (mut state, mut view) = (MonitorState::default(), IDLE.status(Behind).view());
         view.others.get_mut(&at(1)).unwrap().last_log = Some((term, 2));
         state.record_snapshots(Vec::new());
@@ -724,10 +730,10 @@ fn starvation_is_tied_to_the_leaders_term_at_the_restart() {
         state
     };
     for (term, expected) in [(36, Some((36, 1))), (37, None)] {
-        let mut state = behind_leader_of(term);
+        let mut state = follower_behind_leader_in_term(term);
         state
             .replication
-            .set_stall_before_restart(behind_leader_of(36).replication.stall_point());
+            .set_stall_before_restart(follower_behind_leader_in_term(36).replication.stall_point());
         assert_eq!(starved_at(&state), expected);
     }
 }

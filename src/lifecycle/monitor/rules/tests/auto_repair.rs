@@ -55,7 +55,7 @@ fn make_third_pod_unreachable(state: &mut MonitorState) {
         .record_round(&[0, 1, 2].map(|number| (at(number).ip(), number != 2)));
 }
 
-fn repairs(due: &DueWork) -> Vec<Repair> {
+fn due_repairs(due: &DueWork) -> Vec<Repair> {
     let tasks = due.tasks.iter().filter_map(|task| task.repair());
     tasks
         .chain(due.restart.and_then(RestartCause::repair))
@@ -69,13 +69,13 @@ fn each_repair_is_reported_when_it_would_have_run() {
             setup(state);
             let due = decide(state);
             assert!(!due.tasks.contains(&Task::ReportSkipped(repair)));
-            repairs(&due).contains(&repair)
+            due_repairs(&due).contains(&repair)
         });
         let reported_at = first_second_when(timeline, DISK_TIMEOUT, |state| {
             state.auto_repair = AutoRepair::new(false);
             setup(state);
             let due = decide(state);
-            assert_eq!(repairs(&due), [], "{repair:?}");
+            assert_eq!(due_repairs(&due), [], "{repair:?}");
             due.tasks.contains(&Task::ReportSkipped(repair))
         });
         assert!(performed_at.is_some(), "{repair:?}");
@@ -86,7 +86,7 @@ fn each_repair_is_reported_when_it_would_have_run() {
 #[test]
 fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
     let report = Task::ReportSkipped(Repair::ReplaceSlowLeader);
-    let reports = std::cell::RefCell::new(Vec::new());
+    let report_times = std::cell::RefCell::new(Vec::new());
     let transferred_at = first_second_when(
         |_| IDLE.status(Leader).fsync_wait(6),
         DISK_TIMEOUT,
@@ -95,12 +95,15 @@ fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
             if decide(state).tasks.contains(&report) {
                 state.start_task(report);
                 state.finish_task(report);
-                reports.borrow_mut().push(state.now().as_secs());
+                report_times.borrow_mut().push(state.now().as_secs());
             }
             transfers_leadership(state)
         },
     );
-    assert_eq!((reports.take(), transferred_at), (vec![10, 310], Some(400)));
+    assert_eq!(
+        (report_times.take(), transferred_at),
+        (vec![10, 310], Some(400))
+    );
 }
 
 #[test]

@@ -143,8 +143,8 @@ fn server_that_cannot_be_queried_keeps_serving_for_30_s() {
 fn client_joins_or_restarts_only_if_that_can_help() {
     use AfterSearch::{Join, Restart, Wait};
     use LeaderStatus::{NoLeader, NoServer, RateLimited, TimedOut, Unknown};
-    // The agent's response, whether the servers have a leader, and the seconds since the first
-    // join.
+    // Each case gives the agent's response to a leader query, whether the servers have a leader,
+    // and the seconds since the first join.
     for (leader_status, servers_have_leader, seconds_since_join, expected) in [
         (NoLeader, Some(false), None, Wait),
         (NoLeader, Some(false), Some(6000), Wait),
