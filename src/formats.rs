@@ -5,7 +5,7 @@
 //! | format | state file | cluster marker |
 //! |---|---|---|
 //! | 1 | No `format` field. `left` means that the server has left, so its data is stale. | No `format`, `id` or `node_ids`. `left_out` lists the node IDs whose data is stale. |
-//! | 2 | Does not allow `null` for a name, port or list. | May have two IDs. Preserves format 3's `claims` and `addresses`, but does not update them. |
+//! | 2 | Does not allow `null` for a name, port or list. | May have two cluster IDs. A version that writes this format preserves format 3's `claims` and `addresses`, but does not update them. |
 //! | 3 | Same as format 2. | The current format. |
 //!
 //! Any other field that an earlier version did not write is read as unknown, and the code that uses
@@ -56,7 +56,8 @@ pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
             *value = placeholder;
         }
     }
-    // Earlier versions stored these two lists, so keep writing them, empty, in case of a rollback.
+    // Earlier versions stored the lists `earlier_ids` and `left_out` in `recovery`. Keep writing
+    // them, empty, so that those versions can read the file after a rollback.
     if let Some(Value::Object(recovery)) = stored.get_mut("recovery") {
         recovery.extend(["earlier_ids", "left_out"].map(|field| (field.to_owned(), json!([]))));
     }
@@ -65,8 +66,8 @@ pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
 
 /// Converts a stored marker's data to the current keys.
 pub fn read_marker(mut stored: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    // An older version of convene preserves `claims` and `addresses` without updating them. If it
-    // was the last writer, they may be stale, so discard them.
+    // An older version of convene preserves `claims` and `addresses` without updating them. If such
+    // a version wrote the marker last, those entries may be stale, so discard them.
     if stored
         .get(FORMAT)
         .is_none_or(|format| format != MARKER_FORMAT)
@@ -80,6 +81,6 @@ pub fn read_marker(mut stored: BTreeMap<String, String>) -> BTreeMap<String, Str
 }
 
 /// Stamps a marker's data with the current format version.
-pub fn write_marker(stored: &mut BTreeMap<String, String>) {
+pub fn stamp_marker_format(stored: &mut BTreeMap<String, String>) {
     stored.insert(FORMAT.to_owned(), MARKER_FORMAT.to_owned());
 }

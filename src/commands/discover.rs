@@ -32,8 +32,8 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .collect();
     let mut discovery = peers::discover(&config, &kube, &own_addresses).await;
     let mut problems = Vec::from_iter(config.init_mismatch.clone());
-    // Diagnose the agent only if discovery used the agent's own settings from the state file, which
-    // `--discover` would override.
+    // Diagnose the agent only if discovery used the sources that the agent itself uses. They come
+    // from the state file, unless `--discover` overrides them.
     if let Some(state) = state.filter(|state| state.discovery.is_some())
         && is_agent_running
         && args.discovery.discover.is_empty()
@@ -91,6 +91,7 @@ async fn diagnose_agent(
     if config.role == Role::Server {
         problems.extend(wiring::api_unavailable(config, kube).await);
     }
+    // An agent that reports a leader has joined the cluster, so skip the remaining checks.
     if let Ok(Some(_)) = config.agent_client.leader().await {
         return problems;
     }

@@ -39,8 +39,8 @@ pub fn arguments(argv: impl IntoIterator<Item = OsString>) -> Result<Vec<OsStrin
         .into_iter()
         .chain(command.iter().cloned())
         .collect();
-    // `PREPARED` is set if `convene run` has already prepared the agent, as in `convene run --
-    // docker-entrypoint.sh agent …`. Do not prepare the agent twice.
+    // The environment variable `PREPARED` is set if an outer `convene run` has already prepared the
+    // agent, as in `convene run -- docker-entrypoint.sh agent …`. Do not prepare the agent twice.
     let is_prepared = env_var(PREPARED).is_some();
     // Only agents that persist data need convene. That excludes `-dev`, the image's default, and
     // commands that start no agent.

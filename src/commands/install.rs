@@ -18,7 +18,8 @@ pub(super) fn install(directory: &Path) -> Result<ExitCode, Failure> {
 /// Copies the running binary to `target` atomically.
 fn copy_current_exe(target: &Path) -> std::io::Result<()> {
     let temporary_path = target.with_extension("new");
-    // `create_new` never follows a symlink, but fails on a leftover of an interrupted run.
+    // Use `create_new` because it never follows a symlink. It fails if the file exists, so first
+    // remove any leftover of an interrupted run.
     let _ = fs::remove_file(&temporary_path);
     let mut file = fs::File::create_new(&temporary_path)?;
     std::io::copy(&mut fs::File::open("/proc/self/exe")?, &mut file)?;

@@ -107,8 +107,8 @@ async fn run_unchanged(
             message,
         )));
     }
-    // convene has to keep running, instead of exec'ing the command, if it is PID 1 or serves
-    // probes.
+    // If convene is PID 1 or serves probes, it must keep running as the command's parent instead of
+    // exec'ing the command.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
         let observer = AgentObserver::new(&config, DiskWatcher::default());

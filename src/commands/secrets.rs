@@ -26,11 +26,11 @@ pub(super) async fn secrets(args: SecretsArgs) -> Result<ExitCode, Failure> {
         consul: consul_address()?,
         interval: args.interval,
     };
-    let work = async {
+    let run_controller = async {
         let kube = Kube::new(None, true).await?;
         Err(SecretsController::new(kube, config).run().await)
     };
-    unless_terminated(&mut signals, work)
+    unless_terminated(&mut signals, run_controller)
         .await
         .unwrap_or(Ok(ExitCode::SUCCESS))
 }

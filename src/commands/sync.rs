@@ -43,13 +43,13 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
     let pod = read_this_pod(&kube, &config.pod_name).await?;
     // Reload the agent's connection settings on every reconciliation, because the agent's container
     // may start after the controller's.
-    let sync = SyncController::new(kube, pod, || {
+    let controller = SyncController::new(kube, pod, || {
         read_config(data_dir).map_or_else(
             |_| config.agent_client.clone(),
-            |current| current.agent_client,
+            |reloaded_config| reloaded_config.agent_client,
         )
     });
-    match sync.run().await {}
+    match controller.run().await {}
 }
 
 /// Warns if HTTPS to a remote agent is unverified because no CA is set, unless the user opted out

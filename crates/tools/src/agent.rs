@@ -159,7 +159,7 @@ impl AgentState {
         // count of KV entries is too low until then, and is reported as unknown.
         let commit_index = parsed_self
             .as_ref()
-            .and_then(|it| it.numeric_raft_stat("commit_index"));
+            .and_then(|agent| agent.numeric_raft_stat("commit_index"));
         let has_applied_log = has_leader || commit_index > Some(0);
         // A Raft candidate is holding an election, so any leader that it reported is stale.
         let (leader, commits_writes) = if parsed_self.as_ref().is_some_and(AgentSelf::is_candidate)
@@ -223,9 +223,9 @@ impl RuntimeConfig {
         let setting = |path: &str| agent_self.pointer(&format!("/DebugConfig/{path}"));
         let text = |path: &str| setting(path).and_then(Value::as_str).unwrap_or_default();
         let flag_is = |path: &str, value: bool| setting(path) == Some(&Value::Bool(value));
-        let count = |key: &str| -> Option<usize> {
-            let count = agent_self.pointer(&format!("/Stats/serf_lan/{key}"))?;
-            count.as_str()?.parse().ok()
+        let gossip_stat = |key: &str| -> Option<usize> {
+            let value = agent_self.pointer(&format!("/Stats/serf_lan/{key}"))?;
+            value.as_str()?.parse().ok()
         };
         let default_policy_paths = ["ACLResolverSettings/ACLDefaultPolicy", "ACLDefaultPolicy"];
         // `legacy_name` is the setting's name before Consul 1.12.
@@ -245,7 +245,7 @@ impl RuntimeConfig {
             listeners.extend(list_setting("HTTPSAddrs"));
         }
         // With `auto_encrypt`, the RPC port issues a certificate to any caller that ACLs allow, so
-        // it counts as a port that requires none.
+        // it counts as a port that requires no client certificate.
         if !verifies_clients("InternalRPC", "VerifyIncomingRPC")
             || flag_is("AutoEncryptAllowTLS", true)
         {
@@ -260,8 +260,8 @@ impl RuntimeConfig {
                 || flag_is("TLS/InternalRPC/VerifyServerHostname", true),
             handshake_timeout: text("RPCHandshakeTimeout").to_owned(),
             suspicion_mult: setting("GossipLANSuspicionMult").and_then(Value::as_u64),
-            alive_members: count("members")
-                .and_then(|all| all.checked_sub(count("failed")? + count("left")?)),
+            alive_members: gossip_stat("members")
+                .and_then(|total| total.checked_sub(gossip_stat("failed")? + gossip_stat("left")?)),
         }
     }
 }

@@ -100,11 +100,12 @@ impl Collector {
         view.kubectl = self.inspector.kubectl.clone();
         self.query(&mut view, |_| true).await;
         // The responses are not simultaneous, so a leadership transfer can look like two leaders.
+        // Query again to rule that out.
         if view.writes() == WriteAvailability::SeveralLeaders {
             self.query(&mut view, |_| true).await;
         }
-        // Under write load, a follower's response can be newer than the leader's, so query the
-        // leader again.
+        // Under write load, a follower's response can be newer than the leader's, which makes its
+        // log look diverged. Query the leader again to rule that out.
         if view.all_servers().any(|server| view.has_diverged(server)) {
             let leader = view.leader().map(|leader| leader.name.clone());
             self.query(&mut view, |server| Some(&server.name) == leader.as_ref())
@@ -168,7 +169,7 @@ impl Collector {
         let Some(leader_log) = view.leader().and_then(Server::last_log) else {
             return;
         };
-        let mut stalled: BTreeMap<_, _> = view
+        let mut lagging_servers: BTreeMap<_, _> = view
             .all_servers()
             .filter_map(|server| Some((server.name.clone(), server.last_log()?)))
             .filter(|(_, position)| *position < leader_log)
@@ -177,13 +178,16 @@ impl Collector {
         // ahead of the leader's earlier one, and would look diverged.
         let mut later_view = view.clone();
         for delay in STALL_RECHECK_DELAYS {
-            if stalled.is_empty() {
+            if lagging_servers.is_empty() {
                 return;
             }
             sleep(delay).await;
-            self.query(&mut later_view, |server| stalled.contains_key(&server.name))
-                .await;
-            stalled.retain(|name, position| {
+            self.query(&mut later_view, |server| {
+                lagging_servers.contains_key(&server.name)
+            })
+            .await;
+            // Keep only the servers whose logs have not advanced.
+            lagging_servers.retain(|name, position| {
                 later_view.server(name).and_then(Server::last_log) == Some(*position)
             });
         }
@@ -192,7 +196,7 @@ impl Collector {
             .iter_mut()
             .chain(&mut view.outside_replica_range)
         {
-            server.is_stalled = stalled.contains_key(&server.name);
+            server.is_stalled = lagging_servers.contains_key(&server.name);
         }
     }
 

@@ -53,7 +53,7 @@ pub async fn peer_on_old_claim(
         // StatefulSet's name.
         let pod = pvc_name
             .rfind(stateful_set_name)
-            .and_then(|at| pvc_name.get(at..));
+            .and_then(|start| pvc_name.get(start..));
         let Some(pod) = pod.filter(|pod| *pod != context.config.pod_name) else {
             continue;
         };

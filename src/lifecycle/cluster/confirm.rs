@@ -40,8 +40,8 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     let ready = ReadyView {
         is_committed: agent.as_ref().is_some_and(has_committed_peers),
         raft_peers: agent.map(|agent| agent.raft_peers()),
-        // Leadership only matters for a recovery that the marker has not recorded, so skip the
-        // query otherwise.
+        // Leadership only matters while the marker has not yet recorded a `convene recover` on this
+        // volume, so skip the query otherwise.
         is_leader: state.recovery.is_some_and(|recovery| recovery.unrecorded)
             && LocalAgent::new(&context.config, state.advertise)
                 .own_view()

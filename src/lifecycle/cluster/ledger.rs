@@ -102,9 +102,9 @@ impl Ledger<'_> {
     /// Handles finding the volume empty at startup. `deleted_pvc_uid` is the UID of the PVC that
     /// held the server's data, if that PVC has been deleted.
     ///
-    /// The data is recorded as permanently lost if its PVC was deleted. The same applies if the
-    /// volume has the node ID that is in the marker, which means that the server was interrupted
-    /// before its agent wrote any data.
+    /// The data is recorded as permanently lost if its PVC was deleted, or if the empty volume
+    /// already has the node ID that is in the marker. In the second case, an earlier start made
+    /// this volume the latest one, and was interrupted before the agent wrote any data.
     pub fn found_empty(&mut self, deleted_pvc_uid: Option<&str>) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && marker.formed
@@ -141,8 +141,9 @@ impl Ledger<'_> {
         if !self.volume.has_peers_json {
             state.recovery = None;
         }
-        // Mark the recovery as unrecorded. If there is a marker, the next statement moves the
-        // recovery there, so the flag reaches the state file only without a marker.
+        // Flag the recovery as not yet recorded in the marker. If there is a marker, the next
+        // statement moves the recovery there, so the flag reaches the state file only without a
+        // marker.
         if let Some(recovery) = &mut state.recovery {
             recovery.unrecorded = true;
         }
@@ -178,7 +179,7 @@ impl Ledger<'_> {
             ..VolumeRecord::default()
         };
         if let MarkerStatus::Present(marker) = &mut self.marker {
-            marker.forget_data(self.server);
+            marker.clear_location_and_leaving(self.server);
             if votes {
                 marker.record_vote(self.server, self.claim);
             }
@@ -230,7 +231,7 @@ impl Ledger<'_> {
             }
             // Clear the server's "leaving" and "voting without data" states. `record_data` then
             // records its PVC again.
-            marker.forget_data(self.server);
+            marker.clear_location_and_leaving(self.server);
             match state.advertise.filter(|_| state.has_stable_address) {
                 Some(ip) => marker.addresses.insert(self.server.to_owned(), ip),
                 None => marker.addresses.remove(self.server),
@@ -265,7 +266,8 @@ impl Ledger<'_> {
     pub fn left(&mut self, will_return: bool) -> WriteFirst {
         if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
         {
-            // The data is not stale, even if a peer has recorded this server as removed.
+            // Undo any removal that a peer has recorded, which would make the data stale. This
+            // server's log contains its own removal, so the data is still valid.
             marker.leaving.remove(self.server);
             marker.node_ids.insert(self.server.to_owned(), id.clone());
             if !will_return {
@@ -276,7 +278,7 @@ impl Ledger<'_> {
     }
 
     /// Confirms the removal of each leaving server that is no longer in `raft_peers`. Does nothing
-    /// if the list lacks this server too, because such a list cannot be trusted.
+    /// if this server is missing from the list too, because such a list cannot be trusted.
     fn confirm_removals(&mut self, raft_peers: &[RaftPeer]) {
         let is_peer = |id: &String| raft_peers.iter().any(|peer| peer.id == *id);
         let MarkerStatus::Present(marker) = &mut self.marker else {

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 /// The placeholder node ID for a server that was removed from the cluster while it was down. It
 /// matches no volume, so all of that server's data is stale.
-const REMOVED: &str = "removed";
+const REMOVED_NODE_ID: &str = "removed";
 
 /// The result of reading the cluster marker.
 #[derive(Debug, Clone, PartialEq)]
@@ -104,20 +104,22 @@ impl Marker {
             Some(id) => self.node_ids.insert(server.to_owned(), id.to_owned()),
             None => self.node_ids.remove(server),
         };
-        let location = if self.started_to_vote(server) {
+        let to_latest_data = if self.started_to_vote(server) {
             LatestData::StartedToVote
         } else {
             LatestData::On
         };
         match claim.map(ClaimId::from) {
-            Some(claim) => self.latest_data.insert(server.to_owned(), location(claim)),
+            Some(claim) => self
+                .latest_data
+                .insert(server.to_owned(), to_latest_data(claim)),
             None => self.latest_data.remove(server),
         };
         self.add_owner(claim);
     }
 
     /// Clears a server's data location and pending removal, before a new location is recorded.
-    pub(super) fn forget_data(&mut self, server: &str) {
+    pub(super) fn clear_location_and_leaving(&mut self, server: &str) {
         self.latest_data.remove(server);
         self.leaving.remove(server);
     }
@@ -177,7 +179,8 @@ impl Marker {
     /// Records that a server was removed from the cluster, possibly without knowing it, which makes
     /// its data stale.
     pub fn record_removal(&mut self, server: &str) {
-        self.node_ids.insert(server.to_owned(), REMOVED.to_owned());
+        self.node_ids
+            .insert(server.to_owned(), REMOVED_NODE_ID.to_owned());
         self.leaving.remove(server);
         self.release_claim(server);
     }
@@ -208,7 +211,7 @@ impl Marker {
     /// immediately under its existing Raft membership. `None` if it needs a new node ID.
     pub(super) fn reusable_node_id(&self, server: &str) -> Option<&str> {
         let id = self.node_ids.get(server)?;
-        (id != REMOVED).then_some(id)
+        (id != REMOVED_NODE_ID).then_some(id)
     }
 
     /// Records that `convene recover` restarts the cluster from one server's data. The new cluster
@@ -266,11 +269,11 @@ impl Marker {
     }
 
     /// Whether the volume's cluster ID differs from the marker's. Between `convene recover` and the
-    /// next start a volume has two IDs, because the recovery can still be cancelled, and either may
-    /// match.
+    /// next start, a volume has both its old ID and the recovery's ID, because the recovery can
+    /// still be cancelled. The volume then belongs to the cluster if either ID matches.
     pub fn is_of_another_cluster(&self, state: &PersistedState) -> bool {
-        let recovery = state.recovery.iter().map(|recovery| &recovery.id);
-        let mut ids = state.marker_id.iter().chain(recovery).peekable();
+        let recovery_id = state.recovery.iter().map(|recovery| &recovery.id);
+        let mut ids = state.marker_id.iter().chain(recovery_id).peekable();
         !self.ids.is_empty() && ids.peek().is_some() && !ids.any(|id| self.ids.contains(id))
     }
 
@@ -282,9 +285,9 @@ impl Marker {
             return Some(pod);
         }
         let is_sibling = match self.node_ids.get(&peer.node) {
-            // No recorded node ID matched the peer, so it is this server only if the marker has
-            // replaced its ID with the placeholder.
-            Some(id) => id == REMOVED,
+            // The marker has a server with the peer's name, but with another node ID. The peer is
+            // that server only if the recorded ID is the `REMOVED_NODE_ID` placeholder.
+            Some(id) => id == REMOVED_NODE_ID,
             // The marker may lack a server's node ID, so fall back to the owning PVCs.
             None => self
                 .owners

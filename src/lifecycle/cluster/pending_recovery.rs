@@ -1,8 +1,8 @@
 //! Decides whether a prepared recovery is still valid, and cancels it if not.
 //!
 //! `convene recover` writes `peers.json`. The recovery takes effect when the cluster marker gets a
-//! new cluster ID, which makes all other data stale. The command writes that ID itself if the agent
-//! is stopped. Otherwise the ID is written on the next start or, if the Kubernetes API is
+//! new cluster ID, which makes the other servers' data stale. The command writes that ID itself if
+//! the agent is stopped. Otherwise the ID is written on the next start or, if the Kubernetes API is
 //! unavailable then, once the server is ready.
 //!
 //! A recovery is cancelled if the cluster has a leader, both at startup and while the agent runs.
@@ -90,9 +90,9 @@ pub fn recovery_crash_blocker(context: &Context) -> Option<Failure> {
 
 /// Archives a copy of the Raft log if applying `peers.json` could lose entries.
 ///
-/// When Consul applies the file, it replays the log since the last snapshot and may drop entries.
-/// A snapshot of the entire log would avoid the replay, but an init container has no Consul binary
-/// to build one.
+/// When Consul applies the file, it replays the log since the last snapshot and may drop entries. A
+/// snapshot of the entire log would avoid the replay, but an init container has no Consul binary to
+/// build one, so the log is copied instead.
 pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let data = &context.data;
     if !peers_json::exists(data)?

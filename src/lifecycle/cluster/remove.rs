@@ -62,17 +62,17 @@ async fn try_remove_predecessor(
     let name = &context.config.node_name;
     let agent = &context.config.agent_client;
     let leader = SocketAddr::new(leader, context.config.server_port);
-    // Wait until gossip has detected that the old server is gone. If this server joined before
-    // that, the leader could take up to 60 s to notice the new server, and the catalog would keep
-    // the name bound to the old node ID (Consul 1.22.6).
+    // Do nothing until gossip has detected that the old server is gone. If this server joined
+    // before that, the leader could take up to 60 s to notice the new server, and the catalog would
+    // keep the name bound to the old node ID (Consul 1.22.6).
     let Some(servers) = port::raft_peers_unless_alive(agent, leader, name).await? else {
         return Ok(false);
     };
     let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own_ips.contains(&ip));
     // If all peers have restarted since the old server stopped, they cannot resolve its name, so
     // fall back to matching by address.
-    let by_name = servers.iter().find(|server| server.node == *name);
-    let predecessor = by_name.or_else(|| {
+    let peer_with_own_name = servers.iter().find(|server| server.node == *name);
+    let predecessor = peer_with_own_name.or_else(|| {
         servers
             .iter()
             .find(|server| server.is_nameless() && has_own_address(server))
@@ -131,9 +131,9 @@ impl PartitionedPeers {
         }
     }
 
-    /// Whether the quorum for the external voters shrinks if this StatefulSet's servers leave. It
-    /// does not with one single-server StatefulSet per zone, where all servers may stop at once and
-    /// return together.
+    /// Whether the external voters need a smaller quorum once this StatefulSet's servers have left.
+    /// False, for example, with three zones that each have a single-server StatefulSet: those
+    /// servers stay voters, so that they can all stop at once and return together.
     fn leaving_lowers_quorum(&self) -> bool {
         let local_voters = self.siblings.iter().filter(|server| server.peer.voter);
         leave_lowers_quorum(local_voters.count(), self.external_voters.len())
@@ -308,14 +308,14 @@ mod tests {
         );
 
         // Gossip has no name for a server that has been down since the others restarted.
-        let nameless = [peer("(unknown)", "2"), peer("(unknown)", "other")];
+        let nameless_peers = [peer("(unknown)", "2"), peer("(unknown)", "other")];
         assert_eq!(
-            scaled_down_names(Some(&marker), &nameless, 1),
+            scaled_down_names(Some(&marker), &nameless_peers, 1),
             ["(unknown)"]
         );
 
         // Node names may differ from Pod names.
-        let renamed = [peer("a", "0"), peer("b", "2")];
-        assert_eq!(scaled_down_names(Some(&marker), &renamed, 1), ["b"]);
+        let renamed_peers = [peer("a", "0"), peer("b", "2")];
+        assert_eq!(scaled_down_names(Some(&marker), &renamed_peers, 1), ["b"]);
     }
 }

@@ -19,8 +19,8 @@ const ACL_BOOTSTRAP_PATH: &str = "/v1/acl/bootstrap";
 pub enum Remote {
     /// A local port that is forwarded into the Pod.
     Tunnel(Api),
-    /// The API server's Pod proxy, where `pod` is `NAME:PORT` or `https:NAME:PORT`. It is read-only
-    /// and never carries a token, because the last hop may be unencrypted.
+    /// The Kubernetes API server's Pod proxy, where `pod` is `NAME:PORT` or `https:NAME:PORT`. This
+    /// transport is read-only and never carries a token, because the last hop may be unencrypted.
     Proxy { kube: Kube, pod: String },
 }
 
@@ -62,7 +62,7 @@ impl Remote {
     }
 
     /// Sends a mutating request, and discards the response body.
-    pub async fn change(&self, method: Method, path: &str, body: &str) -> Result<(), Error> {
+    pub async fn send_write(&self, method: Method, path: &str, body: &str) -> Result<(), Error> {
         self.send(method, path, body.into(), TIMEOUT)
             .await
             .map(drop)
@@ -93,7 +93,7 @@ impl Remote {
             .collect();
         for key in keys {
             match other
-                .change(Method::POST, KEYRING, &json!({ "Key": key }).to_string())
+                .send_write(Method::POST, KEYRING, &json!({ "Key": key }).to_string())
                 .await
             {
                 // Consul installs the key on all reachable members, but returns 500 if any is

@@ -53,7 +53,7 @@ pub struct Settings {
 
 impl Settings {
     /// Parses the agent's command line and the contents of its config files. Anything unparsable is
-    /// skipped, because a running agent has already accepted it.
+    /// skipped rather than reported, because the running agent has already accepted this config.
     pub fn read<'a>(
         command: impl IntoIterator<Item = &'a str>,
         files: impl IntoIterator<Item = &'a str>,
@@ -95,7 +95,7 @@ impl Settings {
 
 /// Returns the data directory that `-hcl` sets in a manifest's command. Accepts only an absolute
 /// path, because any other value may be an unexpanded variable.
-pub fn data_dir_of_hcl<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
+pub fn data_dir_from_hcl_flags<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
     let flags = words.skip_while(|word| !word.starts_with("-hcl"));
     let flags = flags.filter(|word| !word.contains("-data-dir"));
     let config = with_flags(AgentConfig::default(), flags);

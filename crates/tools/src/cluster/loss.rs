@@ -76,8 +76,9 @@ impl ClusterState {
         }
         match &server.storage {
             Storage::ClaimGone if server.start_count == 0 => OldVolume::Deleted,
-            // With claim templates, the volume's state is unknown instead, because the data may
-            // still be on a PVC that the data directory no longer points to.
+            // Storage inside the Pod is deleted with the Pod. With claim templates, however, the
+            // data may still be on a PVC that the data directory no longer points to, so that case
+            // falls through to `Unknown`.
             Storage::Pod | Storage::Container if !self.has_claim_templates => {
                 match server.start_count {
                     0 => OldVolume::Deleted,

@@ -2,7 +2,7 @@
 //! from their manifest.
 
 use super::known::Known;
-use crate::agent::settings::data_dir_of_hcl;
+use crate::agent::settings::data_dir_from_hcl_flags;
 use convene_consul::agent_config::{DEFAULT_DATA_DIR, SERVER_PORT};
 use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
@@ -38,7 +38,7 @@ pub struct Objects {
     pub pod_spec: PodSpec,
     /// The container that runs the agent.
     pub container: Container,
-    /// The data directory of a running agent.
+    /// The data directory that a running agent uses. `None` if no agent could be inspected.
     pub data_dir: Option<String>,
     /// The StatefulSet's warning Events, oldest first.
     pub events: Known<Vec<Event>>,
@@ -62,6 +62,7 @@ pub struct Objects {
     /// Pods in all namespaces, for checking client agents and applications that should be
     /// registered.
     pub all_pods: Known<Vec<Pod>>,
+    /// The CronJobs that back up the cluster.
     pub backups: Known<Vec<CronJob>>,
     /// The backup volume, if `kubectl apply --prune` manages its PVC.
     pub prunable_volume: Option<PersistentVolume>,
@@ -88,7 +89,7 @@ impl Objects {
         }
     }
 
-    /// Returns a label or an annotation of the StatefulSet.
+    /// Returns the value of the StatefulSet's label with this name, or else of its annotation.
     pub fn label_or_annotation(&self, name: &str) -> Option<&str> {
         [&self.metadata.labels, &self.metadata.annotations]
             .into_iter()
@@ -138,7 +139,7 @@ impl Objects {
         let container = &self.container;
         let words = container.command.iter().chain(&container.args).flatten();
         // `-hcl` overrides `-data-dir`.
-        let hcl_data_dir = data_dir_of_hcl(words.map(String::as_str));
+        let hcl_data_dir = data_dir_from_hcl_flags(words.map(String::as_str));
         self.data_dir
             .clone()
             .or(hcl_data_dir)

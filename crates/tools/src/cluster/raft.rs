@@ -228,7 +228,7 @@ impl ClusterState {
     /// Describes a server's state as a phrase that follows its name, such as "has no data".
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
-            RaftRole::Down if self.is_slow_to_start(server) => return server.progress(),
+            RaftRole::Down if self.is_slow_to_start(server) => return server.progress_text(),
             RaftRole::Leader if server.is_not_persisting() => "leads, but is not persisting writes",
             RaftRole::Leader => "leads",
             RaftRole::Voter if server.is_not_persisting() => "votes, but is not persisting writes",
@@ -263,8 +263,8 @@ impl ClusterState {
     }
 
     /// Whether a server has data that the leader lacks: its log is newer or longer, or equally long
-    /// with a different number of voters. This happens only after a recovery that left the server
-    /// out, but did not stop it from returning with its old data.
+    /// with a different number of voters. Data diverges only if a recovery excluded the server, and
+    /// the server later returned with its old data.
     pub fn has_diverged(&self, server: &Server) -> bool {
         let Some(leader) = self.leader() else {
             return false;

@@ -59,8 +59,9 @@ pub struct Server {
     pub log: Known<Vec<LogLine>>,
     /// The init container that is blocking the Pod.
     pub init: Option<InitContainer>,
-    /// convene's response to the readiness probe, if the server is not ready.
-    pub probe: Option<String>,
+    /// The body of convene's response to a failing readiness probe. `None` if the server is ready,
+    /// or if convene did not respond.
+    pub probe_failure: Option<String>,
     /// The problems that `convene discover` reports in the Pod. `None` if it could not be run.
     pub diagnoses: Option<Vec<Diagnosis>>,
     /// Whether convene could not read the agent's configuration, and therefore started its command
@@ -212,7 +213,8 @@ impl Server {
     pub fn is_empty(&self) -> bool {
         match &self.agent {
             Known::Is(agent) => !agent.has_data(),
-            // Without an agent, only convene's files confirm that this is the data directory.
+            // Without a response from the agent, the inspected directory may be the wrong one.
+            // Trust it only if it contains files from convene or from a rescue.
             Known::Unknown(_) => self.disk.get().is_some_and(|disk| {
                 !disk.has_raft_dir && (disk.has_convene || disk.has_pre_rescue_raft_dir)
             }),
@@ -227,7 +229,7 @@ impl Server {
                 // probe therefore shows that the Pod is reachable, and that only the agent is not.
                 PodState::Running => {
                     self.lacks_agent
-                        || self.probe.is_some()
+                        || self.probe_failure.is_some()
                         || self.has_logged(LogPattern::ServerMetadataRejected)
                 }
                 _ => true,

@@ -82,7 +82,7 @@ impl Server {
     }
 
     /// Describes the Pod's state, followed by its latest Event.
-    pub fn progress(&self) -> String {
+    pub fn progress_text(&self) -> String {
         let state = self.state.text();
         let event = self.last_event();
         match event.and_then(|event| event.reason.as_ref().zip(event.message.as_ref())) {

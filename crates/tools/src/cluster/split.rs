@@ -41,8 +41,8 @@ impl ClusterState {
             cluster_id: agent.cluster_id.as_deref(),
             node_ids: agent.raft.iter().flatten().map(|peer| &*peer.id).collect(),
         });
-        let is_same_by_ids = one_membership.is_same_cluster(&other_membership);
-        if is_same_by_ids != Some(false)
+        let verdict_from_ids = one_membership.is_same_cluster(&other_membership);
+        if verdict_from_ids != Some(false)
             && one_agent.leader.is_some()
             && one_agent.leader == other_agent.leader
         {
@@ -58,11 +58,12 @@ impl ClusterState {
             return Some(false);
         }
         // If the IDs are inconclusive, identical lists of Raft peers indicate one cluster.
-        is_same_by_ids.or((one_agent.peers == other_agent.peers).then_some(true))
+        verdict_from_ids.or((one_agent.peers == other_agent.peers).then_some(true))
     }
 
-    /// Whether a majority of a server's voters have exactly the same voter set. Within one Raft
-    /// cluster, this never holds for two different sets.
+    /// Whether the voters in `server`'s Raft configuration can elect a leader: a majority of them
+    /// have exactly that voter set. Within one Raft cluster, two different sets never both have
+    /// such a majority.
     fn can_elect(&self, server: &Server) -> bool {
         let voters = self.voters_of(server);
         let agreeing_voters = self.servers_with_data().filter(|other| {

@@ -43,7 +43,7 @@ pub struct Rollout {
     /// The sequence number of each known ControllerRevision, by its name.
     pub numbers: BTreeMap<String, i64>,
     /// Whether the update strategy is `OnDelete`.
-    pub is_manual: bool,
+    pub is_on_delete: bool,
     /// Whether a rolling update has a `partition`, so that it skips the lower ordinals.
     pub has_partition: bool,
 }
@@ -96,6 +96,6 @@ impl ClusterState {
     /// Returns the update strategy that a rescue replaced with `OnDelete` and has not restored.
     pub fn paused_strategy(&self) -> Option<&Value> {
         let strategy = &self.rescue_record.as_ref()?.strategy;
-        (self.rollout.is_manual && strategy.get("type")? != "OnDelete").then_some(strategy)
+        (self.rollout.is_on_delete && strategy.get("type")? != "OnDelete").then_some(strategy)
     }
 }

@@ -20,8 +20,9 @@ const MAX_ATTEMPTS: usize = 3;
 const OUTPUT_TERMINATOR: char = '\x1e';
 /// The character that [`PRINT_CONFIG_FILES`] prints after each file.
 const FILE_TERMINATOR: char = '\x0c';
-/// Sets `p` to the agent's directory in /proc and prints its PID. Without an agent, it fails and
-/// sets `p` to the directory of PID 1, whose arguments may include the agent's command.
+/// A script that sets the shell variable `p` to the agent's directory in /proc, and prints the
+/// agent's PID. Without an agent, the script fails and sets `p` to the directory of PID 1, whose
+/// arguments may include the agent's command.
 const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
   p=${p%/comm}; tr '\0' '\n' <$p/cmdline | grep -qx agent && break; p=
 done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
@@ -81,7 +82,7 @@ impl Shell<'_> {
         Ok((settings, agent_pid))
     }
 
-    /// Returns the agent's certificate and private key as PEM. They are never written to disk.
+    /// Returns the agent's certificate and private key as PEM. They are kept only in memory.
     pub async fn identity(&self, tls: Option<&Tls>) -> Option<Secret> {
         let (certificate, key) = (&tls?.cert_file, &tls?.key_file);
         let [certificate, key] = self.run([&cat(certificate), &cat(key)]).await.ok()?;

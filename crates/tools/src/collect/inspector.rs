@@ -65,8 +65,8 @@ impl PodSession {
 }
 
 impl Inspector {
-    /// Fills in `server` from its Pod. Takes the cache from the previous view, and returns the
-    /// updated one.
+    /// Fills in `server` from its Pod. `session` is the cache from the previous view, and is
+    /// returned updated.
     pub async fn query(
         &self,
         server: &mut Server,
@@ -221,10 +221,11 @@ impl Inspector {
             (
                 Ok(agent),
                 Ok(AgentState {
-                    last_log: from_rpc, ..
+                    last_log: rpc_last_log,
+                    ..
                 }),
             ) => Ok(AgentState {
-                last_log: from_rpc,
+                last_log: rpc_last_log,
                 ..agent
             }),
             (Ok(agent), Err(_)) | (Err(_), Ok(agent)) => Ok(agent),
@@ -252,7 +253,7 @@ impl Inspector {
             && let Err(kubernetes::Error::Failed(call)) =
                 self.kube.get_from_pod(&target, "/ready").await
         {
-            server.probe = Some(
+            server.probe_failure = Some(
                 call.message
                     .trim_matches('"')
                     .trim_end_matches("\\n")
@@ -269,7 +270,7 @@ async fn query_through_tunnel(
     shell: &Shell<'_>,
     ip: Option<IpAddr>,
     port: u16,
-    cached: &mut Option<Tunnel>,
+    cached_tunnel: &mut Option<Tunnel>,
     query: impl AsyncFn(SocketAddr) -> Result<AgentState, consul::Error>,
 ) -> Result<AgentState, String> {
     let Shell {
@@ -279,7 +280,7 @@ async fn query_through_tunnel(
     } = *shell;
     let mut open_error = None;
     for transport in [
-        cached.take().map(PortAccess::Cached),
+        cached_tunnel.take().map(PortAccess::Cached),
         Some(PortAccess::Forward),
         ip.map(PortAccess::Pipe),
     ]
@@ -295,7 +296,7 @@ async fn query_through_tunnel(
             Err(error) => _ = open_error.insert(error.to_string()),
             Ok(tunnel) => match query(tunnel.address).await {
                 Ok(agent) => {
-                    *cached = Some(tunnel);
+                    *cached_tunnel = Some(tunnel);
                     return Ok(agent);
                 }
                 Err(error @ consul::Error::Timeout { .. }) => return Err(error.to_string()),
@@ -356,8 +357,9 @@ fn named_port(container: &Container, name: &str) -> Option<u16> {
     port.container_port.try_into().ok()
 }
 
-/// Returns convene's `POD:PORT` for the API server proxy. Earlier versions of `convene inject`
-/// declare no container port and only set `CONVENE_PROBE_PORT`, which may include an address.
+/// Returns convene's `POD:PORT` for the API server proxy. Falls back to `CONVENE_PROBE_PORT`,
+/// because earlier versions of `convene inject` declare no container port. That variable may have
+/// an address before the port.
 fn convene_proxy_target(server: &Server, container: &Container) -> Option<String> {
     let port = named_port(container, "convene").or_else(|| {
         let mut variables = container.env.iter().flatten();

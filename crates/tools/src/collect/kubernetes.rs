@@ -47,7 +47,7 @@ pub fn view_of(object: StatefulSet) -> ClusterState {
         rollout: Rollout {
             current: status.current_revision,
             newest: status.update_revision,
-            is_manual: strategy.type_.as_deref() == Some("OnDelete"),
+            is_on_delete: strategy.type_.as_deref() == Some("OnDelete"),
             has_partition: strategy.rolling_update.and_then(|update| update.partition) > Some(0),
             ..Rollout::default()
         },

@@ -193,12 +193,13 @@ pub fn lose_leader(view: &mut ClusterState) {
     agents(view).for_each(|agent| (agent.leader, agent.commits_writes) = (None, Some(false)));
 }
 
-/// Marks a Pod as not ready, with the warning Event that convene emits while waiting.
+/// Marks a Pod as not ready, with the warning Event that convene emits while waiting. The agent
+/// is unreachable, because it has not started.
 pub fn set_waiting(server: &mut Server, since: &str, reason: Reason) {
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": since});
     change_pod(server, &json!({"status": {"conditions": [condition]}}));
     server.events = Known::Is(vec![convene_warning(reason)]);
-    server.probe = Some(reason.to_string());
+    server.probe_failure = Some(reason.to_string());
     server.agent = Known::default();
 }
 
@@ -219,12 +220,12 @@ pub fn enable_acls(view: &mut ClusterState) {
     });
 }
 
-pub fn set_variable(view: &mut ClusterState, name: &str, value: &str) {
+pub fn add_env_var(view: &mut ClusterState, name: &str, value: &str) {
     let variables = view.objects.container.env.get_or_insert_default();
     variables.push(typed(json!({"name": name, "value": value})));
 }
 
-/// Adds the PVC of server 0. `metadata` holds its metadata other than the name.
+/// Adds a PVC to the Pod of server 0. `metadata` is the PVC's metadata, except for the name.
 pub fn add_claim(view: &mut ClusterState, mut metadata: Value) {
     let name = format!("data-{}", view.servers[0].name);
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
@@ -370,7 +371,7 @@ pub fn replace_pod(
     (server.events, server.agent) = (Known::Is(vec![event]), Known::default());
 }
 
-/// Whether any finding's fix contains `words`.
+/// Whether any finding's fix contains `text`.
 pub fn advises(view: &ClusterState, text: &str) -> bool {
     (findings(view).iter()).any(|(_, finding)| finding.fix.contains(text))
 }

@@ -101,7 +101,7 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
             return Some(waits_for_consul_secure(view, &why));
         }
         if view.is_slow_to_start(server) {
-            return Some((server.progress(), view.wait_for_pods_fix(&[server])));
+            return Some((server.progress_text(), view.wait_for_pods_fix(&[server])));
         }
         let fix = if why.contains("anti-affinity") {
             too_few_nodes_fix(view)
@@ -395,7 +395,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
                 event.message.as_ref()?
             ))
         });
-        let why = (server.probe.clone())
+        let why = (server.probe_failure.clone())
             .or_else(|| {
                 server
                     .init
@@ -406,7 +406,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
             .unwrap_or_default();
         let (why, fix) = if view.is_slow_to_start(server) && server.init.is_none() {
             (
-                format!("It {}", server.progress()),
+                format!("It {}", server.progress_text()),
                 view.wait_for_pods_fix(&[server]),
             )
         } else {

@@ -398,7 +398,7 @@ impl Blocker {
         }
         let mut problem = "Kubernetes is still working on these Pods:".to_owned();
         for server in servers {
-            problem += &format!("\n  {} {}", server.name, server.progress());
+            problem += &format!("\n  {} {}", server.name, server.progress_text());
         }
         Some(Self {
             advice: format!(

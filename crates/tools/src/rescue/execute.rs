@@ -88,7 +88,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             body,
         } => {
             api(collector, server)?
-                .change(method.clone(), path, body)
+                .send_write(method.clone(), path, body)
                 .await?;
         }
         StepCommand::Snapshot { server, path, file } => {

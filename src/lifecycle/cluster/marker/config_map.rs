@@ -27,8 +27,8 @@ impl Marker {
     /// Reads the marker of this server's StatefulSet. A missing ConfigMap yields an empty marker,
     /// whereas an error leaves it unknown whether a cluster exists.
     ///
-    /// Returns `None` without access to the Kubernetes API, or if the server has no PVC, because
-    /// its data is then deleted with its Pod.
+    /// Returns `None` without access to the Kubernetes API. Also returns `None` if the server has
+    /// no PVC: its data is then deleted with its Pod, so there is no volume to track.
     pub async fn read(context: &Context) -> Result<Option<Self>, Error> {
         if let Ok(None) = context.try_pvc().await {
             return Ok(None);
@@ -48,7 +48,7 @@ impl Marker {
         let (kube, stateful_set_name) = context.kube_and_stateful_set_name()?;
         let mut object = (*self.object).clone();
         let data = object.data.get_or_insert_default();
-        formats::write_marker(data);
+        formats::stamp_marker_format(data);
         for (key, value) in [
             (FORMED, self.formed.to_string()),
             (ID, Vec::from_iter(self.ids.clone()).join(" ")),

@@ -207,7 +207,7 @@ fn use_http_probe(view: &mut ClusterState, variables: &Value) {
 
 /// Simulates a rescue that paused rolling updates, and saved the previous update strategy.
 fn pause_for_rescue(view: &mut ClusterState, previous_strategy: &str) {
-    view.rollout.is_manual = true;
+    view.rollout.is_on_delete = true;
     view.rescue_record = Some(RescueRecord {
         strategy: json!({"type": previous_strategy}),
         ..RescueRecord::default()

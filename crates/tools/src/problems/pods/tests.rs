@@ -361,7 +361,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
         server.log.items_or_empty().to_vec(),
     );
     assert_eq!(name, "convene");
-    (server.init, server.probe) = (
+    (server.init, server.probe_failure) = (
         Some(InitContainer {
             name,
             log,

@@ -80,7 +80,7 @@ fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server)
     let address = server.addresses.first().map(ToString::to_string);
     // After changing the template, wait for Kubernetes to roll out the remaining Pods.
     let awaits_rollout = history.has_milestone(Milestone::BootstrapExpect)
-        && !view.rollout.is_manual
+        && !view.rollout.is_on_delete
         && !view.rollout.has_partition;
     let text = if server.agent.get()?.commits_writes != Some(true) {
         "cannot commit writes"

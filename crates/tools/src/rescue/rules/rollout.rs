@@ -33,7 +33,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
     };
     // With `OnDelete`, Kubernetes may never mark a rollout as complete.
     let is_in_progress =
-        rollout.current != rollout.newest && !(rollout.is_manual && old_servers.is_empty());
+        rollout.current != rollout.newest && !(rollout.is_on_delete && old_servers.is_empty());
     let good_revision = match old_servers.iter().find(|server| view.votes(server)) {
         Some(server) => server.revision.as_ref(),
         None => rollout
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(outcome(&all_crash), Err(Needs::Operator));
         all_crash.rollout.current = Some("old".into());
         assert_eq!(outcome(&all_crash), Ok(vec![roll_back(&[0, 1, 2])]));
-        all_crash.rollout.is_manual = true;
+        all_crash.rollout.is_on_delete = true;
         assert_eq!(outcome(&all_crash), Err(Needs::Operator));
     }
 

@@ -134,7 +134,7 @@ fn healthy_only_if_applications_can_use_every_server() {
 fn resumes_a_rescue_started_by_an_earlier_version() {
     let annotation = include_str!("tests/annotation.json");
     let mut view = healthy(3);
-    (view.rescue_record, view.rollout.is_manual) =
+    (view.rescue_record, view.rollout.is_on_delete) =
         (Some(serde_json::from_str(annotation).unwrap()), true);
     assert_eq!(
         json!(view.rescue_record),
