@@ -9,7 +9,7 @@
 //!
 //! [`Process::start`]: crate::lifecycle::run::process::Process::start
 
-use crate::lifecycle::run::process::{AGENT_ARGV0, Launch, PREPARED, become_agent, exec};
+use crate::lifecycle::run::process::{AGENT_ARGV0, Launch, PREPARED_ENV_VAR, become_agent, exec};
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::entrypoint::ENTRYPOINT;
 use convene_consul::env_var;
@@ -39,9 +39,9 @@ pub fn arguments(argv: impl IntoIterator<Item = OsString>) -> Result<Vec<OsStrin
         .into_iter()
         .chain(command.iter().cloned())
         .collect();
-    // The environment variable `PREPARED` is set if an outer `convene run` has already prepared the
-    // agent, as in `convene run -- docker-entrypoint.sh agent …`. Do not prepare the agent twice.
-    let is_prepared = env_var(PREPARED).is_some();
+    // An outer `convene run` sets this environment variable once it has prepared the agent, as in
+    // `convene run -- docker-entrypoint.sh agent …`. Do not prepare the agent twice.
+    let is_prepared = env_var(PREPARED_ENV_VAR).is_some();
     // Only agents that persist data need convene. That excludes `-dev`, the image's default, and
     // commands that start no agent.
     if is_prepared || AgentCommand::read(command.clone()).is_ok_and(|agent| !agent.persists_data) {
