@@ -31,7 +31,7 @@ pub struct Peer {
     /// The Serf port, if `retry_join`, `--discover` or the Pod's annotation sets one.
     pub serf_port: Option<u16>,
     /// False if the address came only from another server's Raft configuration. A server of another
-    /// cluster may have reused it, so it is queried but never joined.
+    /// cluster may have reused the address, so this peer is queried but never joined.
     pub is_discovered: bool,
     /// The Consul node name, if the server reported it.
     pub node_name: Option<String>,
@@ -51,7 +51,8 @@ pub struct Discovery {
     pub replicas: Option<u32>,
     /// Whether `retry_join` names a server outside of this server's StatefulSet.
     pub has_external_server: bool,
-    /// Whether a source returned this server too. That proves its name or selector to be correct.
+    /// Whether a source returned this server too, which proves that the source's DNS name or
+    /// selector is correct.
     pub includes_self: bool,
 }
 
@@ -134,8 +135,8 @@ pub async fn find_for_client(config: &Config, kube: &KubeApi) -> Discovery {
     discovery
 }
 
-/// Merges duplicate entries of the same server. DNS and selectors return its Pod IP, while its
-/// peers list it at the address of its per-Pod Service.
+/// Merges duplicate entries of the same server. They arise because DNS and selectors return a
+/// server's Pod IP, while the Raft configuration has the address of its per-Pod Service.
 pub async fn merge_by_pod(config: &Config, kube: &KubeApi, discovery: &mut Discovery) {
     for mut pod in candidates::pods_with_services(config, kube, discovery).await {
         let Some(first_index) = discovery.peers.iter().position(|peer| pod.is_same(peer)) else {
@@ -214,7 +215,8 @@ impl Discovery {
         config.sources.iter().map(empty_source_hint).collect()
     }
 
-    /// Whether `other` provably shares no node ID with any discovered server's view.
+    /// Whether `other` is the view of another cluster: it is known to share no node ID with the
+    /// view of any discovered server.
     fn is_foreign(&self, other: &PeerView) -> bool {
         self.in_cluster()
             .all(|(_, view)| view.membership().is_same_cluster(&other.membership()) == Some(false))
@@ -229,10 +231,10 @@ impl Discovery {
     }
 
     /// Recognizes servers at their former addresses. After the per-Pod Services were recreated,
-    /// each old address appears as an unresponsive peer without a name. This merges such a peer
-    /// into the server that had the address, using `addresses`, the cluster marker's map of Pod
-    /// names to addresses. Returns the old address of this server, `own_name`, if it was among
-    /// those peers.
+    /// each old address appears as an unresponsive peer, named after its IP. Such a peer is merged
+    /// into the server that had the address according to `addresses`, the cluster marker's map of
+    /// Pod names to addresses. `own_name` is this server's Pod name. Returns this server's old
+    /// address if it was among those peers.
     pub fn merge_recorded_addresses(
         &mut self,
         addresses: &BTreeMap<String, IpAddr>,

@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 const UNBOUNDED: LogPosition = (u64::MAX, u64::MAX);
 
 /// Whether `holds` is true of a majority of `servers`.
-fn majority_of(servers: &ServerAddrs, holds: impl Fn(&SocketAddr) -> bool) -> bool {
+fn holds_for_majority(servers: &ServerAddrs, holds: impl Fn(&SocketAddr) -> bool) -> bool {
     is_majority(
         servers.iter().filter(|server| holds(server)).count(),
         servers.len(),
@@ -66,6 +66,8 @@ impl ClusterView {
         voters
     }
 
+    /// Whether another server is caught up, or `None` if a log is unknown. A blocked leader is
+    /// never caught up.
     fn is_caught_up(&self, server: &SocketAddr) -> Option<bool> {
         let is_blocked = self.is_leader_blocked && self.leader_status.leader() == Some(*server);
         Some(!is_blocked && self.others.get(server)?.last_log? >= self.leader_last_log()?)
@@ -78,14 +80,14 @@ impl ClusterView {
 
     /// Whether `servers` include a majority of the voters, not counting this server.
     pub fn are_majority(&self, servers: &ServerAddrs) -> bool {
-        majority_of(&self.voters(), |voter| {
+        holds_for_majority(&self.voters(), |voter| {
             servers.contains(voter) && !self.own_addresses.contains(voter)
         })
     }
 
     /// Whether a majority is known to be caught up, not counting this server.
     pub fn is_majority_caught_up(&self) -> bool {
-        majority_of(&self.voters(), |voter| {
+        holds_for_majority(&self.voters(), |voter| {
             self.reports_leader(voter) && self.is_caught_up(voter) == Some(true)
         })
     }
@@ -98,17 +100,17 @@ impl ClusterView {
         let upper_bound = self
             .majority_last_log(down, Some(UNBOUNDED))
             .filter(|last_log| *last_log != UNBOUNDED);
-        let stalled = upper_bound.map_or(Commits::Unknown, Commits::StalledAt);
+        let stalled_or_unknown = upper_bound.map_or(Commits::Unknown, Commits::StalledAt);
         if self.replication_status() == ReplicationStatus::NoLeader {
-            return stalled;
+            return stalled_or_unknown;
         }
         match self.leader_last_log() {
-            Some(_) if self.is_leader_blocked && self.is_leader() => stalled,
+            Some(_) if self.is_leader_blocked && self.is_leader() => stalled_or_unknown,
             // A blocked leader may just be restoring a snapshot. Only the leader itself can tell,
             // so a follower draws no conclusion.
             Some(_) if self.is_leader_blocked => Commits::Unknown,
             Some(leader_last_log) if lower_bound >= Some(leader_last_log) => Commits::Working,
-            Some(leader_last_log) if upper_bound < Some(leader_last_log) => stalled,
+            Some(leader_last_log) if upper_bound < Some(leader_last_log) => stalled_or_unknown,
             _ => Commits::Unknown,
         }
     }
@@ -164,11 +166,11 @@ impl ClusterView {
             )
     }
 
-    /// Whether the `external` voters can run the cluster on their own: all of them are still
-    /// voters, and most of them report a leader.
+    /// Whether the `external` voters, those outside this StatefulSet, can run the cluster on their
+    /// own: all of them are still voters, and a majority of them report a leader.
     pub fn external_voters_have_quorum(&self, external: &ServerAddrs) -> bool {
         external.is_subset(&self.voters())
-            && majority_of(external, |voter| self.reports_leader(voter))
+            && holds_for_majority(external, |voter| self.reports_leader(voter))
     }
 
     /// Whether another leader and its followers are a majority of `peers`.
@@ -199,7 +201,7 @@ impl Discovery {
     /// Whether a majority of the leader's voters reports that leader and satisfies `agrees`.
     pub fn majority_follows_leader(&self, agrees: impl Fn(&PeerView) -> bool) -> bool {
         self.leader().is_some_and(|(_, leaders_view, leader)| {
-            majority_of(&leaders_view.possible_voters(), |voter| {
+            holds_for_majority(&leaders_view.possible_voters(), |voter| {
                 self.views_at(voter)
                     .any(|view| view.leader == Some(leader) && agrees(view))
             })
@@ -219,7 +221,9 @@ impl Discovery {
         )
     }
 
-    /// Whether this server and the peers that are running with data are a majority of the voters.
+    /// Whether this server and the peers that are running with data are a majority of the voters in
+    /// `raft_peers`. `node_id` is this server's ID. If it is unknown, this server counts as a
+    /// voter.
     pub fn can_elect(&self, raft_peers: &[RaftPeer], node_id: Option<&str>) -> bool {
         let voters = raft_peers.iter().filter(|peer| peer.voter);
         let running_voters = voters

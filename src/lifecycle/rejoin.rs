@@ -42,7 +42,7 @@ pub async fn join_running_servers(context: &Context) -> Discovery {
 
 /// Joins a server and logs the result. Returns `None` without joining if connecting to `address`
 /// times out, as it does for a deleted Pod. The agent performs one join at a time, so such an
-/// address would block it for 10 s.
+/// address would block all other joins for 10 s.
 pub async fn join(agent: &AgentClient, address: &str) -> Option<Result<(), Error>> {
     if let Ok(socket) = address.parse()
         && let Err(ErrorKind::TimedOut) = connect(socket).await

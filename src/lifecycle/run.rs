@@ -43,10 +43,11 @@ use tracing::{info, warn};
 /// example to release the restart lock of a scaled-down server.
 const STEPS_AFTER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bounds of the restart backoff, which is how long an agent must have run before auto-repair
-/// may restart it. It doubles with each restart, so that ineffective restarts become rare.
+/// may restart it. The backoff doubles with each restart, so that ineffective restarts become rare.
 const MIN_RESTART_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(3600);
-/// How long a client may take to exit during a restart. It leaves first, which takes 4 s.
+/// How long a client may take to exit during a restart. A client first leaves the cluster, which
+/// takes 4 s.
 const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
 /// The bounds of the delay before restarting a leader that was killed for a hung disk. The first
 /// restart is immediate. The maximum is low, because the cluster lacks a voter in the meantime.
@@ -68,9 +69,11 @@ struct Supervisor<'a> {
 
 /// Why [`Supervisor::supervise`] returned.
 enum SuperviseOutcome<T> {
+    /// The supervised work completed with this output.
     Done(T),
     /// convene received SIGTERM or SIGINT.
     Signaled(Signal),
+    /// The agent exited.
     Exited(ExitCode),
 }
 
@@ -83,7 +86,8 @@ enum AfterRun {
 /// The outcome of [`prepare_start`].
 pub enum Preparation {
     Done(Prepared),
-    /// Like `Done`, after completing a recovery. The server then has no log left to apply.
+    /// Like `Done`, after completing a recovery. The server then has no log left to apply, so it
+    /// needs no [`StandIn`].
     Recovered(Prepared),
     /// convene received a termination signal, or the recovery agent failed.
     Exit(ExitCode),
@@ -328,14 +332,14 @@ impl Supervisor<'_> {
     ) -> Result<(), Failure> {
         let (started, trigger) = (Instant::now(), Trigger::Signal(signal));
         while let Some(outcome) = self.shut_down(started, trigger).await
-            && let Some(until) = outcome.complete_before
-            && Instant::now() < until
+            && let Some(deadline) = outcome.complete_before
+            && Instant::now() < deadline
             && !self.must_exit
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
             self.process = Process::start(argv, self.launch)?;
             let responding = timeout_at(
-                until,
+                deadline,
                 until_responding(&self.monitor.context.config.agent_client),
             );
             if self.while_stopping(pin!(responding)).await.is_none() {
@@ -412,8 +416,8 @@ impl Supervisor<'_> {
                     self.must_exit = true;
                     if signal == Signal::SIGINT {
                         self.process.signal(Signal::SIGTERM);
-                        // Skip the second signal for a server in Kubernetes, which exits on SIGTERM
-                        // anyway, and would leave the cluster on SIGINT.
+                        // Skip the second signal for a server in Kubernetes (where the namespace is
+                        // set). It exits on SIGTERM anyway, and would leave the cluster on SIGINT.
                         let config = &self.monitor.context.config;
                         if config.role == Role::Client || config.namespace.is_none() {
                             self.process.signal(Signal::SIGINT);

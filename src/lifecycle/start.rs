@@ -112,7 +112,9 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
     identity::warn_if_node_id_changed(&facts);
     if start.rule == Rule::Vote {
-        report_loss(context, &facts).await;
+        // This server lost its data, and votes only because too few servers have data to elect a
+        // leader without it.
+        warn_about_data_loss(context, &facts).await;
     }
     if let Some(advertise) = address.ip
         && start.rule != Rule::Bootstrap
@@ -297,7 +299,7 @@ async fn is_start_forced(context: &Context, blocker: &Failure) -> Result<bool, F
 }
 
 /// Warns that the cluster continues with the data of a minority of its servers.
-async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
+async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
     let (peers_with_data, why) = match facts.marker.marker() {
         Some(marker) => (
             servers_with_data(marker, &facts.discovery),
@@ -349,9 +351,9 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
 ///
 /// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
 /// cluster that was down for a week would never come back. Deleting the file also disables Consul's
-/// protection against stale servers, which convene replaces only if it has a cluster marker. To
-/// keep Consul's protection, the user sets `server_rejoin_age_max`, and the file is then not
-/// deleted.
+/// protection against stale servers, and convene provides its own protection only with a cluster
+/// marker. So the file is kept if the user opts in to Consul's protection by setting
+/// `server_rejoin_age_max`.
 fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
     if let Err(error) = data.delete_file(START_NOW) {

@@ -5,7 +5,7 @@
 
 use super::this_server::ThisServer;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::run::process::HAS_STAND_IN;
+use crate::lifecycle::run::process::STAND_IN_ENV_VAR;
 use crate::volume::RecoverySpace;
 use convene_consul as consul;
 use convene_consul::agent_command::RunningAgent;
@@ -71,6 +71,6 @@ fn has_stand_in_api(context: &Context) -> bool {
         .is_some_and(|variables| {
             variables
                 .split(|byte| *byte == 0)
-                .any(|variable| variable.starts_with(HAS_STAND_IN.as_bytes()))
+                .any(|variable| variable.starts_with(STAND_IN_ENV_VAR.as_bytes()))
         })
 }

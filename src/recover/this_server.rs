@@ -1,7 +1,7 @@
 //! Reads the Raft state of the server in whose container the recovery runs.
 
 use crate::lifecycle::context::Context;
-use crate::lifecycle::observe::vote::check_name;
+use crate::lifecycle::observe::vote::check_agent_is_local;
 use crate::lifecycle::peers::PeerView;
 use convene_consul::raft_files::RaftFiles;
 use convene_consul::rpc::{Connection, LogPosition};
@@ -62,7 +62,7 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
     let mut node_id = data.node_id()?;
     let (raft_peers, last_log) = match &agent_self {
         Some(agent_self) => {
-            check_name(agent_self, data.state()?.as_ref())?;
+            check_agent_is_local(agent_self, data.state()?.as_ref())?;
             // If the node ID is set in the configuration, the volume may not have it yet.
             node_id.get_or_insert_with(|| agent_self.config.node_id.clone());
             let last_log = agent_self

@@ -11,7 +11,10 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Fails if the response came from another server's agent. This can happen if `CONSUL_HTTP_ADDR`
 /// points to a Service.
-pub fn check_name(agent: &AgentSelf, state: Option<&PersistedState>) -> Result<(), Failure> {
+pub fn check_agent_is_local(
+    agent: &AgentSelf,
+    state: Option<&PersistedState>,
+) -> Result<(), Failure> {
     let responding_name = &agent.config.node_name;
     let Some(node_name) = state.and_then(|state| state.node_name.as_ref()) else {
         return Ok(());
@@ -58,9 +61,9 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
         agent_self => Some(agent_self?),
     };
     if let Some(agent_self) = &agent_self {
-        check_name(agent_self, Some(&state)).map_err(VoterCheckError::Failed)?;
-        // Without a state file, convene assumes that the agent is a server, so a client can get
-        // here too. For a client, check only that its member list has a live server.
+        check_agent_is_local(agent_self, Some(&state)).map_err(VoterCheckError::Failed)?;
+        // If the volume has no `PersistedState`, convene assumes that the agent is a server, so a
+        // client can get here too. For a client, check only that it lists a live server.
         if !agent_self.config.server {
             check_members(agent)
                 .await
@@ -118,6 +121,8 @@ async fn check_membership(
         Err(error) if error.is_denied() => error,
         Err(error) => return Err(error.into()),
     };
+    // The token may not read the Raft configuration, so fall back to the list of Raft peers, which
+    // needs no token but does not show who votes.
     let peers = agent.raft_peers().await?;
     if own_ip.is_some_and(|own_ip| !peers.iter().any(|peer| peer.ip() == own_ip)) {
         return failed(Reason::NotAVoter, "this server is not a Raft peer");

@@ -100,8 +100,8 @@ fn are_outside_stateful_set(peers: &[Peer], stateful_set_ips: &BTreeSet<IpAddr>)
     addresses.peek().is_some() && !addresses.any(|ip| stateful_set_ips.contains(&ip))
 }
 
-/// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the user must set the
-/// server count.
+/// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the number of servers
+/// must come from `--expect`.
 async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError> {
     let ordinal = config
         .ordinal
@@ -140,7 +140,9 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         // Give the agent the peer's hostname, unless the peer has a per-Pod Service and so a stable
         // address.
         if !peer.as_ref().is_ok_and(|peer| !peer.service.is_empty()) {
-            discovery.dynamic_join_targets.extend(pod_host(config, pod));
+            discovery
+                .dynamic_join_targets
+                .extend(pod_dns_name(config, pod));
         }
         match peer {
             Ok(peer) => discovery.peers.push(peer),
@@ -166,7 +168,7 @@ async fn sibling(
         Ok(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
         Err(_) => {
             // The headless Service usually has the name of the StatefulSet.
-            let host = pod_host(config, &name).unwrap_or_else(|| {
+            let host = pod_dns_name(config, &name).unwrap_or_else(|| {
                 cluster_dns_name(config, &format!("{name}.{}", ordinal.stateful_set))
             });
             let addresses = resolve(config, &host).await?;
@@ -179,6 +181,8 @@ async fn sibling(
     Ok(peer)
 }
 
+/// Resolves `host`. Fails with a hint if a Service name has no address because the nameserver does
+/// not resolve Kubernetes Services at all.
 async fn resolve(config: &Config, host: &str) -> Result<BTreeSet<IpAddr>, AnyError> {
     let addresses = config.dns.addresses(host).await?;
     if addresses.is_empty() && host.contains(".svc") && !config.dns.resolves_services().await {
@@ -302,7 +306,7 @@ fn cluster_dns_name(config: &Config, name: &str) -> String {
 
 /// Returns a sibling Pod's DNS name. The headless Service in that name is taken from this Pod's
 /// entry in /etc/hosts, the only place that has it.
-fn pod_host(config: &Config, pod: &str) -> Option<String> {
+fn pod_dns_name(config: &Config, pod: &str) -> Option<String> {
     let hosts = std::fs::read_to_string("/etc/hosts").ok()?;
     let domain = hosts
         .split_whitespace()
@@ -313,7 +317,7 @@ fn pod_host(config: &Config, pod: &str) -> Option<String> {
 /// Finds the Pods that match a selector.
 async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
     let mut discovery = Discovery::default();
-    match pods(kube, selector).await {
+    match list_pods(kube, selector).await {
         Ok(pods) => {
             let namespace = selector.namespace.as_ref().or(config.namespace.as_ref());
             let is_own_namespace = namespace.is_some() && namespace == config.namespace.as_ref();
@@ -347,7 +351,7 @@ async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) 
     discovery
 }
 
-async fn pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError> {
+async fn list_pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError> {
     let kube = kube.client().map_err(|error| {
         format!("{error}, which a selector needs: set automountServiceAccountToken: true")
     })?;
@@ -421,21 +425,22 @@ async fn resolve_hosts(config: &Config, hosts: &[Host], own_ips: &BTreeSet<IpAdd
             discovery.failures.push(cause.to_string());
             BTreeSet::new()
         });
-        let is_address = host.name.parse::<IpAddr>().is_ok();
+        let is_ip_literal = host.name.parse::<IpAddr>().is_ok();
         // The agent stops retrying once it has joined itself, so it must not get its own hostname.
-        // A name shared by all servers is kept: if it resolves only to this server, this is the
-        // first one, and the servers that start later join it through that name.
+        // If there is only one host, it may be a name that all servers share, so keep it even if it
+        // resolves only to this server. This server is then the first to start, and later servers
+        // join it through that name.
         let resolves_only_to_self = !addresses.is_empty() && addresses.is_subset(own_ips);
         let is_pod_name = host.name.split('.').next() == config.pod_name.split('.').next();
         let is_own_hostname = is_pod_name || hosts.len() > 1 && resolves_only_to_self;
         // The Pod's own name is in /etc/hosts, so it resolves even without a Service, and does not
         // prove that discovery works.
         discovery.includes_self |= !is_pod_name && !addresses.is_disjoint(own_ips);
-        if !is_address && !is_own_hostname {
+        if !is_ip_literal && !is_own_hostname {
             discovery.dynamic_join_targets.push(host.to_string());
         }
         for ip in addresses {
-            let name = if is_address {
+            let name = if is_ip_literal {
                 ip.to_string()
             } else {
                 format!("{ip} ({})", host.name)

@@ -12,7 +12,8 @@ pub fn servers(numbers: &[u8]) -> ServerAddrs {
     numbers.iter().copied().map(at).collect()
 }
 
-/// Returns the view of server `own_number` in a healthy cluster whose last log index is 9.
+/// Returns the view of server `own_number` in a healthy cluster of `size` servers, which server
+/// `leader` leads. The last log index is 9.
 pub fn healthy(size: u8, own_number: u8, leader: u8) -> ClusterView {
     let peers: ServerAddrs = (0..size).map(at).collect();
     let status_of = |number| ServerStatus {
@@ -97,6 +98,7 @@ fn external_voters_must_all_remain_and_mostly_report_a_leader() {
 
 #[test]
 fn other_leader_requires_a_majority_of_followers() {
+    // `reported_leaders` lists the leader that each of the other servers reports, in order.
     for (case, reported_leaders, size, expected) in [
         ("no follower", &[][..], 3, false),
         ("two of three", &[1], 3, true),
@@ -107,8 +109,8 @@ fn other_leader_requires_a_majority_of_followers() {
         ("two leaders", &[1, 2], 5, false),
     ] {
         let mut view = healthy(size, 0, 0);
-        for (number, report) in view.others.values_mut().enumerate() {
-            report.leader = reported_leaders.get(number).copied().map(at);
+        for (index, status) in view.others.values_mut().enumerate() {
+            status.leader = reported_leaders.get(index).copied().map(at);
         }
         assert_eq!(view.has_other_leader(&view.voters()), expected, "{case}");
     }

@@ -1,7 +1,7 @@
 //! The HTTP server behind `convene run --probe-port`.
 //!
 //! `/ready`, `/live` and `/joined` return what `convene check` prints, without spawning a process
-//! per probe. While startup is blocked, `/ready` and `/joined` return the reason instead.
+//! per probe. While startup is blocked, `/ready` and `/joined` return why it is blocked.
 //! `/serving` is like `/ready`, but tolerates an election. `/metrics` is for Prometheus, and
 //! `/disk` reports this server's disk status to the other servers.
 //!
@@ -75,7 +75,8 @@ pub struct Probes {
 /// Binds the port, retrying until that succeeds. With `hostNetwork`, another Pod on the node may
 /// still hold it.
 async fn listen(ProbePort { ip, port }: ProbePort) -> TcpListener {
-    // The IPv6 wildcard accepts IPv4 too, but binding it fails on a node without IPv6.
+    // Try the IPv6 wildcard first, which accepts IPv4 too. Binding it fails on a node without IPv6,
+    // so fall back to the IPv4 wildcard.
     let wildcards = [
         IpAddr::from(Ipv6Addr::UNSPECIFIED),
         Ipv4Addr::UNSPECIFIED.into(),

@@ -31,21 +31,22 @@ const SIGNALS: [Signal; 9] = {
 /// The environment variable that marks an agent as prepared, meaning that convene has already made
 /// the start decision and rendered the config. If convene is also the image's entrypoint, the
 /// variable stops that second convene from preparing the agent again.
-pub const PREPARED: &str = "PREPARED_BY_CONVENE";
+pub const PREPARED_ENV_VAR: &str = "PREPARED_BY_CONVENE";
 
 /// The environment variable that marks an agent as using the [stand-in API](super::stand_in), which
 /// keeps it from dropping Raft log entries at startup.
-pub const HAS_STAND_IN: &str = "STAND_IN_BY_CONVENE";
+pub const STAND_IN_ENV_VAR: &str = "STAND_IN_BY_CONVENE";
 
 /// The `argv[0]` with which convene re-executes itself to become the agent.
 pub const AGENT_ARGV0: &str = "convene-agent";
-/// Keeps the agent in its process group, so that [`Process::kill`] reaches it. The entrypoint of
-/// Consul's image runs under `dumb-init`, which would otherwise start a new session.
+/// The environment variable and value that keep the agent in its process group, so that
+/// [`Process::kill`] reaches it. The entrypoint of Consul's image runs under `dumb-init`, which
+/// would otherwise start a new session.
 const KEEP_PROCESS_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
 /// The environment variable in which systemd passes the socket for a `Type=notify` service.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// The environment variables that point Consul's API client to files.
-const CLIENT_FILES: [&str; 5] = [
+const CLIENT_FILE_ENV_VARS: [&str; 5] = [
     "CONSUL_HTTP_TOKEN_FILE",
     "CONSUL_CACERT",
     "CONSUL_CAPATH",
@@ -56,7 +57,7 @@ const CLIENT_FILES: [&str; 5] = [
 /// How a command is launched, which determines the environment variables it gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Launch {
-    /// Sets [`PREPARED`].
+    /// Sets [`PREPARED_ENV_VAR`].
     Prepared,
     /// Like `Prepared`, and also points `CONSUL_HTTP_ADDR` to this address.
     WithStandIn(SocketAddr),
@@ -128,7 +129,7 @@ impl Process {
         let child = command
             .arg0(AGENT_ARGV0)
             .args(argv)
-            .envs(is_prepared.then_some((PREPARED, "true")))
+            .envs(is_prepared.then_some((PREPARED_ENV_VAR, "true")))
             .envs(is_prepared.then_some(KEEP_PROCESS_GROUP))
             .envs(socket.map(|socket| (NOTIFY_SOCKET, socket)))
             .process_group(0)
@@ -194,9 +195,9 @@ impl Process {
 /// wrapper script may need them.
 fn redirect_api_client(command: &mut Command, address: SocketAddr) {
     command.env("CONSUL_HTTP_ADDR", format!("http://{address}"));
-    command.env(HAS_STAND_IN, "true");
+    command.env(STAND_IN_ENV_VAR, "true");
     command.env_remove("CONSUL_HTTP_SSL");
-    for name in CLIENT_FILES {
+    for name in CLIENT_FILE_ENV_VARS {
         if env_var(name).is_some_and(|file| !Path::new(&file).exists()) {
             command.env_remove(name);
         }
@@ -228,7 +229,7 @@ fn spawn_watchdog(agent_pid: u32) -> Option<ChildStdin> {
 
 /// Replaces this process with the command. Returns only on failure.
 pub fn exec(argv: &[OsString], launch: Launch) -> Failure {
-    let prepared_env = (launch == Launch::Prepared).then_some((PREPARED, "true"));
+    let prepared_env = (launch == Launch::Prepared).then_some((PREPARED_ENV_VAR, "true"));
     convene_report::log::flush();
     match split_program(argv) {
         Ok((program, arguments)) => start_failure(

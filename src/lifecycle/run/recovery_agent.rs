@@ -32,19 +32,20 @@ pub enum RecoveryOutcome {
     Failed(u8),
 }
 
-/// Applies this server's `peers.json` by running the user's command with `last_flag` appended.
+/// Applies this server's `peers.json` by running the user's command with `config_argument`, the
+/// flag that holds convene's config, appended.
 pub async fn complete_recovery(
     context: &Context,
     command: &AgentCommand,
-    last_flag: &OsStr,
+    config_argument: &OsStr,
 ) -> Result<RecoveryOutcome, Failure> {
     let Context { config, data, .. } = context;
-    let argv = command.words_with_final_argument(last_flag);
+    let argv = command.words_with_final_argument(config_argument);
     let (wrapper, agent_argv) = argv.split_at(command.wrapper_word_count());
     let recovery = apply_peers_json(wrapper, agent_argv, data, config).await?;
-    // `apply_peers_json` inserts an `env` command after the wrapper. Retry without `env` only if
-    // the wrapper may have rejected it, and so not for exit codes from 128 up, which mean death by
-    // a signal.
+    // `apply_peers_json` inserts an `env` command after the wrapper. If the wrapper may have
+    // rejected that command, retry without it. An exit code of 128 or more is not a rejection: it
+    // means that a signal killed the process.
     if wrapper.is_empty() || !matches!(recovery, RecoveryOutcome::Failed(..128)) {
         return Ok(recovery);
     }

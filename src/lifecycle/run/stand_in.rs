@@ -69,7 +69,8 @@ impl Drop for StandIn {
     }
 }
 
-/// Logs once that a server starts without a stand-in. This affects only service mesh users.
+/// Logs once that a server starts without a stand-in, which is a risk only for service mesh users.
+/// Does nothing for a client.
 pub fn log_start_without_stand_in(config: &Config) {
     static REPORTED: Once = Once::new();
     if config.role == Role::Client {

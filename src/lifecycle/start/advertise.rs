@@ -21,11 +21,12 @@ use tracing::warn;
 /// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
 /// seconds.
 const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(15);
-/// Without this delay, the greeting would spin while the process is out of file descriptors.
+/// The delay after a failed `accept`. Without it, [`greet`] would spin while the process is out of
+/// file descriptors.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The shorter timeout for a Service that did not work at an earlier start. Such a Service may be
 /// unrelated, and share the Pod's name by coincidence.
-const UNLIKELY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
+const PREVIOUSLY_FAILED_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout per connection attempt. Packets are dropped while kube-proxy programs a Service, so
 /// reconnecting is faster than waiting for a retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -105,7 +106,7 @@ pub async fn find(
     let limit = if service_worked_before {
         SERVICE_READY_TIMEOUT
     } else {
-        UNLIKELY_SERVICE_TIMEOUT
+        PREVIOUSLY_FAILED_SERVICE_TIMEOUT
     };
     // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
     // as soon as the Service routes to the new Pod.
@@ -134,6 +135,7 @@ pub fn without_service(config: &Config, service_ips: Vec<IpAddr>) -> Advertised 
             Advertise::Given(ip) => ip,
             Advertise::Auto => config.pod_ips.first().copied(),
         },
+        // Without a namespace, convene runs outside Kubernetes, where a host keeps its address.
         has_stable_address: config.namespace.is_none(),
         service_ips,
     }
@@ -163,9 +165,9 @@ async fn is_self_reachable(config: &Config, ip: IpAddr, limit: Duration) -> bool
     false
 }
 
-/// Serves the greeting on the server RPC port until the agent starts. It signals to peers that this
-/// server is starting and whether it has data. Binds only this server's addresses, because other
-/// processes on the host may use the same port.
+/// Sends a greeting to each connection on the server RPC port, until the agent starts. The greeting
+/// is a line of text that shows peers that this server is starting and whether it has data. Binds
+/// only this server's addresses, because other processes on the host may use the same port.
 pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     let text = if has_data {
         GREETING.to_owned()

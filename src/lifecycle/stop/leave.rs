@@ -8,7 +8,7 @@ use crate::lifecycle::cluster::confirm::has_committed_peers;
 use crate::lifecycle::cluster::record::record;
 use crate::lifecycle::cluster::restart_lock;
 use crate::lifecycle::gossip;
-use crate::lifecycle::observe::vote::check_name;
+use crate::lifecycle::observe::vote::check_agent_is_local;
 use crate::lifecycle::observe::{agent_self_with_retries, port, unavailable_failure};
 use crate::lifecycle::view::ServerAddrs;
 use convene_consul::agent_command::RunningAgent;
@@ -42,7 +42,7 @@ impl Shutdown<'_> {
     /// Fails if no agent is running, or if the responding agent belongs to another server.
     pub(super) async fn check_agent(&self) -> Result<(), Failure> {
         match self.local.agent.agent_self().await {
-            Ok(agent_self) => check_name(&agent_self, Some(&self.state)),
+            Ok(agent_self) => check_agent_is_local(&agent_self, Some(&self.state)),
             Err(error) if error.is_refused() => Err(unavailable_failure(&error)),
             Err(_) => Ok(()),
         }
@@ -66,7 +66,7 @@ impl Shutdown<'_> {
         .await;
         let agent_self = response.as_ref().ok();
         if let Some(agent_self) = agent_self {
-            check_name(agent_self, Some(&self.state))?;
+            check_agent_is_local(agent_self, Some(&self.state))?;
         }
         // Marks this server's data as possibly stale. A failure is harmless, because the result of
         // the leave is recorded too.

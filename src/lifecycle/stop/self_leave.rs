@@ -2,7 +2,7 @@
 //! default, and servers only if the user configured it, for example with `leave_on_terminate`.
 
 use crate::lifecycle::context::Context;
-use crate::lifecycle::observe::vote::check_name;
+use crate::lifecycle::observe::vote::check_agent_is_local;
 use crate::lifecycle::observe::{agent_self_with_retries, unavailable_failure};
 use crate::settings::Role;
 use convene_consul::Error;
@@ -39,7 +39,7 @@ async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Resu
     let agent_self = agent_self_with_retries(&agent, api_deadline)
         .await
         .map_err(|error| unavailable_failure(&error))?;
-    check_name(&agent_self, Some(&context.state()))?;
+    check_agent_is_local(&agent_self, Some(&context.state()))?;
     if !agent_self.leaves_on(signal) {
         return Ok(());
     }

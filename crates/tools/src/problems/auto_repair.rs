@@ -47,8 +47,8 @@ pub(super) mod tests {
         ),
         (
             "AutoRepairDisabled",
-            |view| set_variable(view, "CONVENE_AUTO_REPAIR", "off"),
-            |view| set_variable(view, "CONVENE_AUTO_REPAIR", "true"),
+            |view| add_env_var(view, "CONVENE_AUTO_REPAIR", "off"),
+            |view| add_env_var(view, "CONVENE_AUTO_REPAIR", "true"),
         ),
         ("AutoRepairDisabled", disable_by_flag, |view| {
             disable_by_flag(view);

@@ -176,6 +176,7 @@ impl ClusterState {
 
     /// Returns the fix for servers that have no leader.
     pub(super) fn wait_or_rescue_fix(&self) -> String {
+        // Advise only waiting if the running servers need the slow ones to reach a majority.
         let slow = self.slow_servers();
         let possibly_running = self.servers.iter().filter(|server| !server.is_down());
         if !slow.is_empty() && !is_majority(possibly_running.count(), self.servers.len()) {
@@ -191,6 +192,7 @@ impl ClusterState {
         )
     }
 
+    /// Returns the command that prints the last log lines of the `consul-secure` Deployment.
     pub(super) fn secure_log_command(&self) -> String {
         self.kubectl("logs deployment/consul-secure --tail=3")
     }
@@ -257,7 +259,8 @@ impl ClusterState {
     }
 
     /// Returns the commands that patch the Pod template and get the change rolled out. They are
-    /// commented out if replacing the Pods would lose the data.
+    /// commented out if replacing the Pods would lose the data. During an outage, they also delete
+    /// the Pods, because the rollout would block.
     pub(super) fn patch_pods(&self, change: &Value) -> String {
         let patch = self.patch(
             &self.stateful_set_ref(),

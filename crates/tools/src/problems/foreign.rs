@@ -69,7 +69,7 @@ fn stays_in_namespace(objects: &Objects, namespace: &str, service: Option<&str>)
 
 /// Whether a discovery source is known to find only servers in `namespace`.
 fn is_local(source: &str, namespace: &str, service: Option<&str>) -> bool {
-    // A variable or a cloud auto-join provider can resolve to anything.
+    // An environment variable or a cloud auto-join provider can resolve to anything.
     if source.contains('$') || source.contains("provider=") {
         return false;
     }
@@ -104,15 +104,15 @@ pub(super) mod tests {
 
     pub const CASES: &[CheckCase] = &[(
         "ForeignServers",
-        |view| merge_with(view, "statefulset", "-retry-join=consul"),
+        |view| add_remote_peers(view, "statefulset", "-retry-join=consul"),
         // The other namespace's servers join this cluster on purpose.
-        |view| merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
+        |view| add_remote_peers(view, "statefulset", "-retry-join=consul.default.svc"),
     )];
 
     /// Adds three Pods in the namespace `other` as Raft peers. `discover` is this cluster's
     /// `--discover` value, and `flag` is passed to the other servers.
-    fn merge_with(view: &mut ClusterState, discover: &str, flag: &str) {
-        set_variable(view, "CONVENE_DISCOVER", discover);
+    fn add_remote_peers(view: &mut ClusterState, discover: &str, flag: &str) {
+        add_env_var(view, "CONVENE_DISCOVER", discover);
         for number in 10..13 {
             agents(view).for_each(|agent| agent.peers.push(address(number)));
             let container = json!({"name": "consul", "args": ["consul", "agent", flag]});
@@ -139,14 +139,14 @@ pub(super) mod tests {
             ("dns:consul", "-config-dir=/config", false),
         ] {
             let mut view = example_cluster(3);
-            merge_with(&mut view, discover, flag);
+            add_remote_peers(&mut view, discover, flag);
             let is_reported = reasons(&view).contains(&"ForeignServers");
             assert_eq!(is_reported, is_foreign, "{discover} {flag}");
             assert_eq!(show::status_json(&view, &examine(&view))["raft_peers"], 6);
             assert!(show::status(&view).contains("3 of 6"));
         }
         let mut view = example_cluster(3);
-        merge_with(&mut view, "statefulset", "-retry-join=consul");
+        add_remote_peers(&mut view, "statefulset", "-retry-join=consul");
         for pod in known(&mut view.objects.all_pods) {
             pod.metadata.namespace = Some("default".to_owned());
         }

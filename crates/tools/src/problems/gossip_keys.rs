@@ -45,6 +45,7 @@ impl<'a> KeySplit<'a> {
         &self.with_key
     }
 
+    /// Describes which servers have a key and which do not.
     pub fn text(&self) -> String {
         format!(
             "there is a gossip key on {}, but none on {}",

@@ -10,6 +10,7 @@ use convene_report::Reason;
 
 const REMOVE_ID_ADVICE: &str = "remove -node-id or node_id from the Consul configuration";
 
+/// Finds servers that wait to start because their configured node ID differs from the stored one.
 pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
     let waiting = view.server_names_where(|server| server.is_waiting_for(Reason::NodeIdChanged));
     waiting.first()?;
@@ -19,15 +20,16 @@ pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
     ))
 }
 
+/// Finds servers with data whose log shows that they started with a changed node ID.
 pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::NodeIdChanged.to_string();
-    let started = view.server_names_where(|server| {
+    let server_names = view.server_names_where(|server| {
         let mut log = server.log.items_or_empty().iter();
         server.has_data() && log.any(|line| line.text.contains(&reason))
     });
-    started.first()?;
+    server_names.first()?;
     let fix = format!("{REMOVE_ID_ADVICE}: each server already stores its node ID on its volume");
-    Some(view.finding(started.join(", "), fix))
+    Some(view.finding(server_names.join(", "), fix))
 }
 
 pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
@@ -64,7 +66,7 @@ pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the command that deletes a server's `node-id` file, if the server has never been part of
-/// a cluster. convene persists a configured ID there, so removing the flag is not enough.
+/// a cluster. convene persists a configured ID in that file, so removing `-node-id` is not enough.
 fn remove_id_command(view: &ClusterState, server: &Server) -> Option<String> {
     let stores_configured_id = server.disk.get()?.node_id == server.settings.node_id;
     let file = quoted(&format!("{}/node-id", server.settings.data_dir));
@@ -116,7 +118,7 @@ pub(super) mod tests {
         (
             "NodeIdChanged",
             |view| set_all_waiting(view, Reason::NodeIdChanged),
-            // The server has since started.
+            // The Event is stale: the server has since started.
             |view| view.servers[0].events = Known::Is(vec![convene_warning(Reason::NodeIdChanged)]),
         ),
         (

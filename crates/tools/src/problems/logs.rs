@@ -25,8 +25,8 @@ pub fn wrong_datacenter(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(line, fix))
 }
 
-/// Returns a server that its peers reject for `reason`, and the log line that shows it. Ignores
-/// clients, which do not affect quorum.
+/// Returns the name of a server that its peers reject for `reason`, and the log line with the
+/// rejection. Ignores clients, which do not affect quorum.
 pub(super) fn rejected_server(view: &ClusterState, reason: LogPattern) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
         let line = view.server_join_error(|line| {
@@ -64,7 +64,7 @@ pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
 
 /// Finds clients that cannot join because the servers cannot decrypt their gossip messages.
 pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
-    let (mut objects, mut secret_copies, mut client_fixes) =
+    let (mut objects, mut copy_secret_commands, mut client_fixes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
     for address in clients_with_wrong_key(view) {
         let Some(pod) = client_at(view, address) else {
@@ -76,7 +76,7 @@ pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
         };
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
         if mounts_gossip_secret(&view.objects.pod_spec) && namespace != view.kubectl.namespace {
-            secret_copies.insert(copy_gossip_secret(view, &namespace));
+            copy_secret_commands.insert(copy_gossip_secret_command(view, &namespace));
         }
         objects.push(format!("pod/{name}"));
         if has_no_secret(view, pod) {
@@ -93,7 +93,10 @@ pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
         ));
     }
     objects.first()?;
-    let fixes: Vec<_> = secret_copies.into_iter().chain(client_fixes).collect();
+    let fixes: Vec<_> = copy_secret_commands
+        .into_iter()
+        .chain(client_fixes)
+        .collect();
     let fix = format!(
         "{}\n\
          # if this does not help, the servers still use an older key than the one in their \
@@ -148,7 +151,7 @@ fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
 }
 
 /// Returns the command that copies the servers' gossip Secret into `namespace`.
-fn copy_gossip_secret(view: &ClusterState, namespace: &str) -> String {
+fn copy_gossip_secret_command(view: &ClusterState, namespace: &str) -> String {
     let get_secret = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
     // The API server would reject a copy that has these three fields.
     let strip_fields = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
@@ -160,8 +163,8 @@ fn copy_gossip_secret(view: &ClusterState, namespace: &str) -> String {
 }
 
 pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
-    // Skip the check while a server has no leader: one that has not joined the cluster has no
-    // tokens at all.
+    // Skip the check while any server reports no leader. That server may not have joined the
+    // cluster yet, and would then reject every token as unknown.
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {
         return None;
     }

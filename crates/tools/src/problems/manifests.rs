@@ -116,9 +116,9 @@ pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
     // Without a token, convene cannot see whether its server is a voter. That is harmless with
     // per-Pod Services, because the server then remains a voter across restarts.
     let is_ready_too_early = lacks_token(view) && !has_stable_addresses(view);
-    // With convene, an early restart is safe regardless of the probe: the next server waits until
-    // the previous one is a voter again. A cluster marker shows that the servers use convene, and
-    // if its existence is unknown, assume that they do.
+    // With convene, a rollout is safe regardless of the probe: each server delays its shutdown
+    // until the previously restarted server is a voter again. A cluster marker shows that the
+    // servers use convene. If it is unknown whether the marker exists, assume that they do.
     let is_rollout_safe = checks_voter || view.has_marker != Some(false);
     if has_min_ready_delay || is_rollout_safe && !is_ready_too_early || !has_multiple_servers(view)
     {
@@ -238,8 +238,8 @@ pub fn even_servers(view: &ClusterState) -> Option<Finding> {
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
 }
 
-/// Finds servers that have a PVC but write their data elsewhere, so that it only appears to be
-/// persistent.
+/// Finds servers that have a PVC but write their data elsewhere, so that the data only appears to
+/// be persistent.
 pub fn data_outside_volume(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let data_dir = objects
@@ -250,6 +250,7 @@ pub fn data_outside_volume(view: &ClusterState) -> Option<Finding> {
     let pvc_mount =
         mounts().find(|mount| objects.claim_templates().any(|name| name == mount.name))?;
     let mut volumes = pod.volumes.iter().flatten();
+    // The Raft directory is on the volume with the longest matching mount path.
     let is_persistent = mounts()
         .filter(|mount| raft_dir.starts_with(&mount.mount_path))
         .max_by_key(|mount| mount.mount_path.len())
@@ -382,13 +383,13 @@ pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
         .status
         .as_ref()
         .filter(|status| status.expected_pods > 0)?;
-    let (servers, must_stay) = (status.expected_pods, status.desired_healthy);
-    let evictable = servers - must_stay;
+    let (servers, required_healthy) = (status.expected_pods, status.desired_healthy);
+    let evictable = servers - required_healthy;
     // The budget must allow an eviction. It may allow several only if a majority remains.
     if evictable == 1
         || evictable > 1
             && is_majority(
-                must_stay.unsigned_abs() as usize,
+                required_healthy.unsigned_abs() as usize,
                 servers.unsigned_abs() as usize,
             )
     {

@@ -61,9 +61,9 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
     ),
 ];
 /// The scheduler's message for an unbound PVC.
-const UNBOUND_CLAIM: &str = "unbound immediate PersistentVolumeClaims";
+const UNBOUND_CLAIM_MESSAGE: &str = "unbound immediate PersistentVolumeClaims";
 /// The annotation that marks the default StorageClass.
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 /// For each service mesh: its sidecar container's name, and the annotation and value that disable
 /// injection.
 pub const SIDECARS: [(&str, &str, &str); 3] = [
@@ -86,13 +86,13 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
             return None;
         }
         let why = why_not_running(view, server)?;
-        // The first text is from Kubernetes before 1.34, the second from newer versions.
+        // The scheduler uses the first wording before Kubernetes 1.34, and the second since then.
         let node_affinity_errors = [
             "volume node affinity conflict",
             "PersistentVolume's node affinity",
         ];
-        if why.contains(UNBOUND_CLAIM)
-            && let Some(details_and_fix) = missing_class(view)
+        if why.contains(UNBOUND_CLAIM_MESSAGE)
+            && let Some(details_and_fix) = missing_storage_class(view)
         {
             return Some(details_and_fix);
         }
@@ -110,7 +110,7 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
             .find(|(fragment, _)| why.contains(fragment))
         {
             (*fix).to_owned()
-        } else if why.contains(UNBOUND_CLAIM) {
+        } else if why.contains(UNBOUND_CLAIM_MESSAGE) {
             let why = "no volume was provisioned for the PersistentVolumeClaim".to_owned();
             return Some((why, view.kubectl("describe pvc")));
         } else if node_affinity_errors
@@ -180,9 +180,9 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
             or apply deploy/components/one-node, and then increase the replicas again"
             .to_owned();
     }
-    // deploy/components/one-node lets servers share nodes, but the live StatefulSet still has a
-    // required anti-affinity. That rule comes from an earlier patch, so `kubectl apply` leaves it
-    // in place, and the fix removes it with another patch.
+    // The manifest only prefers separate nodes, as with deploy/components/one-node, but the live
+    // StatefulSet also has a required anti-affinity. That rule comes from an earlier patch, so
+    // `kubectl apply` leaves it in place, and the fix removes it with another patch.
     let affinity =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     // The anti-affinity of running Pods also repels new Pods, so replace the running ones first.
@@ -217,12 +217,12 @@ fn waits_for_consul_secure(view: &ClusterState, why: &str) -> (String, String) {
 }
 
 /// Returns the details and the fix if the PVCs' StorageClass is known to be missing.
-fn missing_class(view: &ClusterState) -> Option<(String, String)> {
+fn missing_storage_class(view: &ClusterState) -> Option<(String, String)> {
     let classes = view.objects.storage_classes.get()?;
     let has_default = classes.iter().any(|class| {
         class
             .annotations()
-            .get(DEFAULT_CLASS)
+            .get(DEFAULT_CLASS_ANNOTATION)
             .is_some_and(|value| value == "true")
     });
     let claims = view
@@ -251,7 +251,7 @@ fn missing_class(view: &ClusterState) -> Option<(String, String)> {
     }
     let name = names.first().map_or("NAME", String::as_str);
     let fix = format!(
-        "{} annotate storageclass {name} {DEFAULT_CLASS}=true --overwrite",
+        "{} annotate storageclass {name} {DEFAULT_CLASS_ANNOTATION}=true --overwrite",
         view.plain_kubectl()
     );
     Some((format!("no StorageClass is the default. {class_list}"), fix))
@@ -431,13 +431,15 @@ fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
     }
 }
 
+/// Finds servers whose agent convene started unchanged, because it could not read the agent's
+/// configuration.
 pub fn unprotected(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ConfigurationUnclear.to_string();
     view.per_server_finding("pod", |server| {
         let mut events = server.events.items_or_empty().iter();
         let event = events.rfind(|event| event.reason.as_ref() == Some(&reason));
         // Prefer the server's current status to the Event, because the container may have restarted
-        // since then with a repaired configuration.
+        // after the Event with a repaired configuration.
         let is_unprotected = server.is_unprotected.unwrap_or(event.is_some());
         let why = event.and_then(|event| event.message.clone());
         let logs = format!(
@@ -487,7 +489,7 @@ pub fn same_node(view: &ClusterState) -> Option<Finding> {
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOST) {
         move_server_command(view, &servers)
     } else {
-        view.patch_pods(&json!({"spec": {"affinity": prefer_other_hosts(view)}}))
+        view.patch_pods(&json!({"spec": {"affinity": preferred_anti_affinity(view)}}))
     };
     let fix = view.helm_fix_or(
         "remove server.affinity. By default, the chart keeps servers on different nodes",
@@ -502,7 +504,7 @@ pub fn same_node(view: &ClusterState) -> Option<Finding> {
 
 /// Returns a preferred anti-affinity rule that spreads the servers across nodes. It never blocks
 /// scheduling and, unlike a topology spread constraint, keeps Kubernetes' default zone spreading.
-fn prefer_other_hosts(view: &ClusterState) -> Value {
+fn preferred_anti_affinity(view: &ClusterState) -> Value {
     let affinity = view.objects.pod_spec.affinity.clone().unwrap_or_default();
     let rules = affinity.pod_anti_affinity.unwrap_or_default();
     let term =

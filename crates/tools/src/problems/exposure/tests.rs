@@ -6,7 +6,7 @@ use crate::problems::fixtures::*;
 pub const CASES: &[CheckCase] = &[("OpenApi", expose_by_load_balancer, |view| {
     expose_by_load_balancer(view);
     enable_acls(view);
-    set_variable(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
+    add_env_var(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
 })];
 
 fn expose_by_load_balancer(view: &mut ClusterState) {

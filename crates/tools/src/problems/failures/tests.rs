@@ -162,7 +162,8 @@ pub const FIXES: &[FixCase] = &[
     ),
 ];
 
-/// Logs a failed vote request to `dialed_ip`, in a cluster whose servers all started long ago.
+/// Makes the cluster lose its leader, and logs a vote request for server 2 that timed out while
+/// dialing `dialed_ip`. All servers started long ago.
 fn log_failed_vote_request(view: &mut ClusterState, dialed_ip: &str) {
     lose_leader(view);
     view.servers
@@ -229,7 +230,7 @@ fn server_that_is_not_persisting_reduces_failure_tolerance() {
 #[test]
 fn closed_port_is_reported_only_for_a_current_address() {
     let mut view = example_cluster(3);
-    // No server has this address, although it starts with that of server 2.
+    // No server has this address. The address of server 2, 10.244.0.2, is only a prefix of it.
     log_failed_vote_request(&mut view, "10.244.0.22");
     assert_eq!(reasons(&view), ["NoLeader"]);
     assert!(findings(&view)[0].1.message.contains("10.244.0.22:8300"));
@@ -257,7 +258,7 @@ fn closed_port_is_reported_only_for_a_current_address() {
 }
 
 #[test]
-fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
+fn leader_dependent_probe_is_a_root_cause_only_if_acls_deny_its_request() {
     let mut view = example_cluster(3);
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
     record_probe_failures(&mut view, JUST_NOW);

@@ -2,7 +2,7 @@
 
 use crate::problems::fixtures::*;
 
-const UNKNOWN_TOKEN: &str =
+const UNKNOWN_TOKEN_LINE: &str =
     "agent.anti_entropy: failed to sync remote state: error=\"ACL not found\"";
 
 pub const CASES: &[CheckCase] = &[
@@ -14,7 +14,7 @@ pub const CASES: &[CheckCase] = &[
     (
         "GossipKeyDiffers",
         |view| log(view, &decrypt_error_line("10.244.0.2")),
-        // The mismatched key has since been corrected.
+        // The errors stopped two minutes ago, so the key has been corrected.
         |view| {
             log_at(
                 view,
@@ -25,10 +25,10 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "TokenUnknown",
-        |view| log(view, UNKNOWN_TOKEN),
+        |view| log(view, UNKNOWN_TOKEN_LINE),
         // Consul has accepted the new token.
         |view| {
-            log(view, UNKNOWN_TOKEN);
+            log(view, UNKNOWN_TOKEN_LINE);
             let (time, text) = (NOW.parse().unwrap(), "agent: Synced node info".to_owned());
             known(&mut view.servers[1].log).push(LogLine { time, text });
         },
@@ -37,17 +37,18 @@ pub const CASES: &[CheckCase] = &[
         "GossipKeyDiffers",
         // Consul 2 starts its log messages in lowercase.
         |view| log(view, &decrypt_error_line("[fd00::9]").to_lowercase()),
+        // A single error may be transient.
         |view| log_at(view, &[JUST_NOW], &decrypt_error_line("[fd00::9]")),
     ),
     (
         "TokenUnknown",
-        |view| log(view, UNKNOWN_TOKEN),
+        |view| log(view, UNKNOWN_TOKEN_LINE),
         // Each server of a new cluster with ACLs logs this once or twice, before its token exists.
         |view| {
             log_at(
                 view,
                 &["2026-01-01T11:58:59Z", "2026-01-01T11:59:01Z"],
-                UNKNOWN_TOKEN,
+                UNKNOWN_TOKEN_LINE,
             )
         },
     ),
@@ -87,20 +88,23 @@ pub const FIXES: &[FixCase] = &[
         "| kubectl -n clients apply --server-side --force-conflicts -f -",
     ),
     (|view| log(view, &decrypt_error_line("10.244.0.2")), RESCUE),
-    (|view| log(view, UNKNOWN_TOKEN), "a token that Consul knows"),
+    (
+        |view| log(view, UNKNOWN_TOKEN_LINE),
+        "a token that Consul knows",
+    ),
     (
         |view| {
             let variable =
                 json!({"name": "CONSUL_HTTP_TOKEN_FILE", "value": "/consul/config/token"});
             view.objects.container.env = Some(vec![typed(variable)]);
-            log(view, UNKNOWN_TOKEN);
+            log(view, UNKNOWN_TOKEN_LINE);
         },
         r#"-secret="$(cat /consul/config/token)""#,
     ),
     (
         |view| {
             add_secure_component(view);
-            log(view, UNKNOWN_TOKEN);
+            log(view, UNKNOWN_TOKEN_LINE);
         },
         "rollout restart statefulset/consul-server",
     ),
@@ -168,7 +172,7 @@ fn join_error_explains_unready_server() {
 #[test]
 fn unknown_token_is_ignored_without_a_leader() {
     let mut view = example_cluster(3);
-    log(&mut view, UNKNOWN_TOKEN);
+    log(&mut view, UNKNOWN_TOKEN_LINE);
     assert_eq!(reasons(&view), ["TokenUnknown"]);
     agent(&mut view, 1).leader = None;
     assert_eq!(reasons(&view), [""; 0]);

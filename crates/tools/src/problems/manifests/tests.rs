@@ -88,6 +88,7 @@ pub const CASES: &[CheckCase] = &[
     (
         "ReadinessProbe",
         |view| view.objects.container.readiness_probe = None,
+        // The cluster marker shows that the servers use convene, which makes a rollout safe.
         |view| {
             view.objects.container.readiness_probe = None;
             view.has_marker = Some(true);
@@ -96,6 +97,7 @@ pub const CASES: &[CheckCase] = &[
     (
         "DisruptionBudget",
         |view| view.objects.budgets = Known::Is(Vec::new()),
+        // The PodDisruptionBudgets could not be read.
         |view| view.objects.budgets = Known::default(),
     ),
     (
@@ -117,13 +119,13 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "DisruptionBudget",
-        |view| require_available(view, 3),
-        |view| require_available(view, 2),
+        |view| set_budget_min_available(view, 3),
+        |view| set_budget_min_available(view, 2),
     ),
     (
         "DisruptionBudget",
-        |view| require_available(view, 1),
-        |view| require_available(view, 2),
+        |view| set_budget_min_available(view, 1),
+        |view| set_budget_min_available(view, 2),
     ),
     (
         "UpdatesPaused",
@@ -145,7 +147,7 @@ pub const FIXES: &[FixCase] = &[
                 &mut known(&mut view.objects.budgets)[0],
                 &json!({"spec": limit}),
             );
-            require_available(view, 1);
+            set_budget_min_available(view, 1);
         },
         r#"'{"spec":{"minAvailable":2}}'"#,
     ),
@@ -164,7 +166,7 @@ pub const FIXES: &[FixCase] = &[
 ];
 
 /// Makes the PodDisruptionBudget require `min_available` of the three servers to be available.
-fn require_available(view: &mut ClusterState, min_available: u32) {
+fn set_budget_min_available(view: &mut ClusterState, min_available: u32) {
     let status = json!({"expectedPods": 3, "desiredHealthy": min_available, "currentHealthy": 3, "disruptionsAllowed": 3 - min_available});
     merge(
         &mut known(&mut view.objects.budgets)[0],

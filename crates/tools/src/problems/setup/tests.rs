@@ -12,7 +12,7 @@ type ManifestEdits<'a> = &'a [(&'a str, &'a str)];
 
 const ONE_REPLICA: (&str, &str) = ("replicas: 3", "replicas: 1");
 const FIVE_REPLICAS: (&str, &str) = ("replicas: 3", "replicas: 5");
-const ORDERED: (&str, &str) = ("Policy: Parallel", "Policy: OrderedReady");
+const ORDERED_READY: (&str, &str) = ("Policy: Parallel", "Policy: OrderedReady");
 const NO_BUDGET: (&str, &str) = ("kind: PodDisruptionBudget", "kind: Other");
 const NO_SERVICE: (&str, &str) = ("kind: Service", "kind: Other");
 const NO_NOT_READY_ADDRESSES: (&str, &str) = ("Addresses: true", "Addresses: false");
@@ -65,12 +65,12 @@ pub const CASES: &[CheckCase] = &[
     ),
     ("TokenMissing", enable_acls, |view| {
         enable_acls(view);
-        set_variable(view, "CONSUL_HTTP_TOKEN", "s3cret");
+        add_env_var(view, "CONSUL_HTTP_TOKEN", "s3cret");
     }),
     (
         "VariableIgnored",
-        |view| set_variable(view, "CONSUL_LOCAL_CONFIG", "{\"datacenter\": \"eu1\"}"),
-        |view| set_variable(view, "CONSUL_DATA_DIR", "/consul/data"),
+        |view| add_env_var(view, "CONSUL_LOCAL_CONFIG", "{\"datacenter\": \"eu1\"}"),
+        |view| add_env_var(view, "CONSUL_DATA_DIR", "/consul/data"),
     ),
     (
         "BootstrapForced",
@@ -150,7 +150,7 @@ fn harmless_edits_to_the_examples_are_not_reported() {
             &[ONE_REPLICA],
             &[FIVE_REPLICAS],
             &renamed,
-            &[ONE_REPLICA, ORDERED, NO_BUDGET],
+            &[ONE_REPLICA, ORDERED_READY, NO_BUDGET],
         ] {
             let check_names = reasons(&example(manifest, changes));
             assert_eq!(check_names, [""; 0], "{changes:?}");
@@ -179,8 +179,8 @@ fn harmful_edits_to_the_examples_are_reported() {
     let budget_for_other_pods = "spec:\n  maxUnavailable: 1\n  selector: {matchExpressions: [{key: app, \
                       operator: In, values: [web]}]}\nold:\n  maxUnavailable";
     let cases: [(&str, ManifestEdits<'_>, &str); 13] = [
-        (RUN, &[ORDERED], "OrderedStart"),
-        (INIT, &[ORDERED], "OrderedStart"),
+        (RUN, &[ORDERED_READY], "OrderedStart"),
+        (INIT, &[ORDERED_READY], "OrderedStart"),
         (RUN, &[NO_BUDGET], "DisruptionBudget"),
         (
             INIT,
@@ -296,7 +296,7 @@ fn reports_expect_above_replicas() {
 fn ignored_variables_are_named_without_their_values() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[]);
-        set_variable(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"encrypt": "s3cret"}"#);
+        add_env_var(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"encrypt": "s3cret"}"#);
         set_variable_via_env_from(&mut view, "CONSUL_BIND_INTERFACE");
         assert_eq!(reasons(&view), ["VariableIgnored"]);
         let text = format!("{:?}", findings(&view));
@@ -304,7 +304,7 @@ fn ignored_variables_are_named_without_their_values() {
         assert!(!text.contains("s3cret"));
     }
     let mut view = example(RUN, &[("args: [consul, agent", "args: [agent")]);
-    set_variable(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"ui": true}"#);
+    add_env_var(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"ui": true}"#);
     assert_eq!(reasons(&view), [""; 0]);
 }
 
