@@ -25,6 +25,7 @@ pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
     if uncovered.is_empty() {
         return None;
     }
+    // `convene inject` puts this label on the Roles that it generates.
     let fix = if role.labels().contains_key("convene.dev/stateful-set") {
         format!(
             "set replicas to {} in your manifest, run convene inject again, and apply the result",

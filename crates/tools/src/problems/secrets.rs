@@ -60,8 +60,9 @@ pub fn gossip_not_encrypted(view: &ClusterState) -> Option<Finding> {
     })
 }
 
-/// Finds a configured key that the servers ignore, because their volumes hold a different one.
-pub fn key_not_used(view: &ClusterState) -> Option<Finding> {
+/// Finds a configured gossip key that the servers ignore, because their volumes hold a different
+/// one. If that already keeps a server from joining, [`stale_key_blocks_join`] reports it instead.
+pub fn configured_key_ignored(view: &ClusterState) -> Option<Finding> {
     stale_key_finding(view).filter(|_| !is_any_server_locked_out(view))
 }
 
@@ -80,6 +81,7 @@ fn is_any_server_locked_out(view: &ClusterState) -> bool {
         .any(|key| disks().any(|disk| !disk.keyring.is_empty() && !disk.keyring.contains(key)))
 }
 
+/// Whether the server encrypts with a key from its volume that differs from the configured key.
 fn has_stale_key(server: &Server) -> bool {
     let active_key = server.disk.get().and_then(|disk| disk.keyring.first());
     active_key
@@ -128,8 +130,9 @@ pub(super) mod tests {
         }];
     }
 
-    /// Servers that mount the gossip key `new`, and have these keyrings.
-    fn with_keyrings(keyrings: [&[&str]; 3]) -> ClusterState {
+    /// Returns a cluster whose servers have these keyrings, and are configured with the gossip key
+    /// `"new"` from the Secret.
+    fn cluster_with_keyrings(keyrings: [&[&str]; 3]) -> ClusterState {
         let mut view = example_cluster(3);
         add_secure_component(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
@@ -143,7 +146,7 @@ pub(super) mod tests {
 
     #[test]
     fn reports_gossip_secret_without_a_key() {
-        let mut view = with_keyrings([&[]; 3]);
+        let mut view = cluster_with_keyrings([&[]; 3]);
         assert_eq!(reasons(&view), [""; 0]);
         for server in &mut view.servers {
             server.settings.gossip_key = None;
@@ -156,14 +159,17 @@ pub(super) mod tests {
 
     #[test]
     fn stale_key_is_reported_before_it_blocks_a_join() {
-        assert_eq!(reasons(&with_keyrings([&["new", "old"]; 3])), [""; 0]);
+        assert_eq!(
+            reasons(&cluster_with_keyrings([&["new", "old"]; 3])),
+            [""; 0]
+        );
         for (keyrings, is_cause) in [
             ([&["old"][..], &["old"], &["old"]], false),
             ([&["old"], &["old"], &["new"]], true),
             // A rescue has added both keys to every keyring, so the server is about to join.
             ([&["old", "new"], &["old", "new"], &["new", "old"]], false),
         ] {
-            let mut view = with_keyrings(keyrings);
+            let mut view = cluster_with_keyrings(keyrings);
             agent(&mut view, 2).leader = None;
             assert_eq!(reasons(&view), ["GossipKeyDiffers"], "{keyrings:?}");
             assert_eq!(!causes(&view).is_empty(), is_cause, "{keyrings:?}");

@@ -64,6 +64,7 @@ fn discovery_service(view: &ClusterState) -> DiscoveryService {
         return DiscoveryService::Named(name.to_owned());
     }
 
+    // A source with `$` refers to an environment variable, whose value is unknown here.
     if sources.is_empty()
         || sources
             .iter()
@@ -88,6 +89,7 @@ fn selects_servers(view: &ClusterState, name: &str) -> bool {
         .any(|spec| spec.selector.is_some() && selects(&spec.selector, &labels))
 }
 
+/// Finds a discovery Service that is missing, or that hides the servers until they are ready.
 pub fn headless_service(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let governing_service = objects.stateful_set.service_name.as_deref();
@@ -139,20 +141,21 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
     Some(Finding::new(format!("service/{name}"), details, fix))
 }
 
+/// Finds a per-Pod Service that does not select its server's Pod, or routes to it only when ready.
 pub fn server_service(view: &ClusterState) -> Option<Finding> {
     view.per_server_finding("service", |server| {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
         // it stops.
         if !selects(&service.spec.as_ref()?.selector, pod.labels()) && !is_terminating(pod) {
-            let show = view.kubectl(&format!(
+            let show_command = view.kubectl(&format!(
                 "get service,pod {} --show-labels -o wide",
                 server.name
             ));
             let fix = format!(
                 "# correct the selector. If you use namePrefix in kustomize, use a namespace \
                  instead\n\
-                 {show}"
+                 {show_command}"
             );
             let details = "the Service's selector does not match the labels of the server's Pod";
             return Some((details.to_owned(), fix));
@@ -282,6 +285,7 @@ fn add_convene_advice(view: &ClusterState) -> String {
     )
 }
 
+/// Finds a preStop hook that runs `consul leave`, although the servers have stable addresses.
 pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
     let hook = setup::pre_stop(&view.objects)?;
     let leaves_needlessly =

@@ -67,8 +67,8 @@ fn env_value<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
     let mut variables = container.env.iter().flatten();
     let variable = variables.rfind(|variable| variable.name == name)?;
     // Represent `valueFrom` as a shell variable, so that callers treat the value as unknown.
-    let unknown = variable.value_from.as_ref().map(|_| "$VALUE");
-    variable.value.as_deref().or(unknown)
+    let placeholder = variable.value_from.as_ref().map(|_| "$VALUE");
+    variable.value.as_deref().or(placeholder)
 }
 
 /// Returns the values of a flag, such as `retry-join`.
@@ -174,6 +174,8 @@ pub fn has_stable_addresses(view: &ClusterState) -> bool {
         .all(|server| per_pod_service(view, server).is_some())
 }
 
+/// Finds environment variables that have no effect, because the container bypasses the image's
+/// entrypoint.
 pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
     let ignored = ignored_container_variables(
         &view.objects.container,
@@ -187,6 +189,8 @@ pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
     (!ignored.is_empty()).then(|| view.finding(ignored.join(", "), fix))
 }
 
+/// Finds an agent flag that makes each server bootstrap alone, which `convene init` cannot
+/// override.
 pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
     let replicas = view.servers.len();
     if LaunchMode::of(&view.objects) != LaunchMode::Init || replicas < 2 {
@@ -214,7 +218,10 @@ pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     let actual_secs = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
     let assumed_secs = assumed_grace_period(objects)?;
     let is_short = actual_secs < assumed_secs.min(DEFAULT_GRACE_PERIOD_S);
-    if !is_short || reads_pods(view) || !convene_handles_shutdown(objects) || view.servers.len() < 2
+    if !is_short
+        || convene_can_read_pods(view)
+        || !convene_handles_shutdown(objects)
+        || view.servers.len() < 2
     {
         return None;
     }
@@ -226,9 +233,9 @@ pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(format!("{actual_secs} s instead of {assumed_secs} s"), fix))
 }
 
-/// Whether convene evidently has RBAC permissions for Pods: it labels them or uses them for
+/// Whether convene evidently has RBAC permissions for Pods, because it labels Pods or uses them for
 /// discovery.
-fn reads_pods(view: &ClusterState) -> bool {
+fn convene_can_read_pods(view: &ClusterState) -> bool {
     let mut pods = view.servers.iter().filter_map(|server| server.pod.as_ref());
     pods.any(|pod| pod.labels().contains_key(REACHABLE))
         || sources(&view.objects)
@@ -313,7 +320,7 @@ pub fn token_missing(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the commands that mount a token Secret into every container that runs convene.
 fn mount_token_commands(view: &ClusterState) -> String {
-    let with_token = |container: &Container| {
+    let token_patch_for = |container: &Container| {
         json!([{
             "name": container.name,
             "env": [{"name": "CONSUL_HTTP_TOKEN_FILE", "value": format!("/{TOKEN_SECRET}/token")}],
@@ -323,9 +330,12 @@ fn mount_token_commands(view: &ClusterState) -> String {
         }])
     };
     let mut spec = Map::new();
-    spec.insert("containers".into(), with_token(&view.objects.container));
+    spec.insert(
+        "containers".into(),
+        token_patch_for(&view.objects.container),
+    );
     if let Some(init) = init_container(&view.objects) {
-        spec.insert("initContainers".into(), with_token(init));
+        spec.insert("initContainers".into(), token_patch_for(init));
     }
     let volume = json!({"name": TOKEN_SECRET, "secret": {"secretName": TOKEN_SECRET}});
     spec.insert("volumes".into(), json!([volume]));

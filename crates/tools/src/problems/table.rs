@@ -224,7 +224,7 @@ checks! {
         "Consul's autopilot can remove a server from the cluster while that server is restarting.";
     GossipKeyDiffers Warning NotUrgent [Logs] logs::clients_gossip_key,
         "Clients cannot join, because their gossip key differs from the servers' key.";
-    GossipKeyDiffers Warning NotUrgent [ContainerFiles] secrets::key_not_used,
+    GossipKeyDiffers Warning NotUrgent [ContainerFiles] secrets::configured_key_ignored,
         "The servers use a stale gossip key from their volumes and ignore the configured key, so \
          clients and servers with a new volume cannot join.";
     ClientsCrash Warning NotUrgent [AllPods] clients::clients_crash,
@@ -253,7 +253,7 @@ checks! {
 }
 
 /// Generic problems that result from any mistake in a new StatefulSet. Until a cluster has formed,
-/// they are listed last.
+/// the report lists these problems last.
 const SYMPTOMS: [Problem; 3] = [
     Problem::NoLeader,
     Problem::NotBootstrapped,
@@ -300,8 +300,8 @@ pub fn examine(view: &ClusterState) -> DoctorReport {
     if wiring::has_not_formed(view) {
         findings.sort_by_key(|(check, _)| SYMPTOMS.contains(&check.problem));
     }
-    // With two clusters, any restart can destroy data, so keep only that finding, which is the
-    // first in `CHECKS`.
+    // With two clusters, any restart can destroy data, and other fixes may restart servers. So keep
+    // only the `TwoClusters` finding, which comes first because it is first in `CHECKS`.
     if findings
         .iter()
         .any(|(check, _)| check.problem == Problem::TwoClusters)

@@ -83,10 +83,11 @@ fn every_fix_is_valid_shell_syntax() {
                 script += &format!("{command}\n");
                 assert!(!command.contains(" # "), "{command}");
             } else if !line.starts_with('#') {
-                // Users may paste the prose too.
+                // Users may paste the prose too, so it must also parse.
                 script += &format!("{line}\n");
             } else {
-                // Interactive zsh does not recognize comments, and would wait for a closing quote.
+                // Interactive zsh does not recognize comments, so it would interpret these
+                // characters, and for example wait for a closing quote.
                 assert!(!line.contains(shell_metacharacters), "{line}");
             }
         }
@@ -131,12 +132,13 @@ fn secondary_symptoms_are_not_reported() {
     );
     assert_eq!(reasons(&view), ["WrongDatacenter"]);
 
-    // On three nodes, two of four servers always share a node.
+    // On three nodes, two of four servers always share a node, so `SameNode` is not reported.
     let mut view = example_cluster(4);
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
     assert_eq!(reasons(&view), ["EvenServers"]);
     let fix = |view: &ClusterState| findings(view).pop().unwrap().1.fix;
     assert!(fix(&view).ends_with("--replicas=5"));
+    // If the fourth server is unscheduled, the fix removes it instead of adding a fifth.
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
     assert!(fix(&view).ends_with("--replicas=3"));
     // The fix must make Kubernetes retain the PVC of the server that it removes.
@@ -155,7 +157,7 @@ fn secondary_symptoms_are_not_reported() {
 }
 
 #[test]
-fn new_failure_is_reported_immediately() {
+fn new_outage_is_reported_immediately_with_a_hint_to_check_again() {
     let mut view = example_cluster(3);
     assert_eq!(examine(&view).not_checked, [""; 0]);
     set_all_waiting(&mut view, Reason::PeerUnknown);
@@ -181,7 +183,7 @@ fn two_clusters_suppresses_other_findings() {
 
 #[test]
 fn fixes_for_hashicorps_chart_use_helm_values() {
-    let mut view = hashicorp_chart();
+    let mut view = hashicorp_chart_cluster();
     assert_eq!(
         reasons(&view),
         ["ReadinessProbe", "ServerAddress", "CpuLimit"]
@@ -211,7 +213,7 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
     ] {
         assert!(fix(reason).contains(expected), "{}", fix(reason));
     }
-    let mut old_chart = hashicorp_chart();
+    let mut old_chart = hashicorp_chart_cluster();
     old_chart.objects.container.command = Some(vec!["exec /bin/consul agent -server".to_owned()]);
     assert!(advises(&old_chart, "0.33.0"));
 }
@@ -322,8 +324,8 @@ fn wiping_a_server_deletes_only_its_data_pvc() {
     assert_eq!(deleted_pvc("consul agent", "/other"), config_pvc);
 }
 
-/// A StatefulSet as HashiCorp's chart creates it.
-fn hashicorp_chart() -> ClusterState {
+/// Returns a healthy cluster as HashiCorp's chart creates it.
+fn hashicorp_chart_cluster() -> ClusterState {
     let labels =
         json!({"app": "consul", "chart": "consul-helm", "component": "server", "release": "hashi"});
     let probe = [

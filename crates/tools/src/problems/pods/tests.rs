@@ -18,7 +18,7 @@ pub const CASES: &[CheckCase] = &[
     (
         "Unprotected",
         record_unclear_config,
-        // The configuration was repaired since.
+        // The configuration has been repaired since the Event was recorded.
         |view| {
             record_unclear_config(view);
             view.servers[1].is_unprotected = Some(false);
@@ -114,7 +114,8 @@ pub const FIXES: &[FixCase] = &[
             view.objects.pod_spec.affinity = None;
             patch_pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
         },
-        // The manifest has a rule for zones, but none for nodes.
+        // The manifest spreads the servers over zones but not over nodes, so the fix adds that
+        // rule.
         "preferredDuringSchedulingIgnoredDuringExecution",
     ),
     (
@@ -166,7 +167,7 @@ pub const FIXES: &[FixCase] = &[
     ),
 ];
 
-/// Makes server 1 wait for a volume mount, with the kubelet's Event.
+/// Makes server 1 wait for a volume mount, and adds the kubelet's Event about the failure.
 fn fail_volume_mount(view: &mut ClusterState, message: &str) {
     set_container_waiting(view, "ContainerCreating");
     let message = format!("MountVolume.SetUp failed for volume \"tls\" : {message}");
@@ -197,10 +198,12 @@ fn allow_shared_nodes_by_spread_constraint(view: &mut ClusterState) {
     view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
 }
 
+/// Puts the container of server 1 into the `waiting` state.
 fn set_container_waiting(view: &mut ClusterState, reason: &str) {
     set_container_state(view, json!({"waiting": {"reason": reason}}), Value::Null);
 }
 
+/// Marks the Pod of server 1 as terminating.
 fn set_deletion_timestamp(view: &mut ClusterState, time: &str) {
     patch_pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
 }
@@ -304,6 +307,7 @@ fn crash_finding_quotes_the_line_with_the_cause() {
     assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
 }
 
+/// Fast failover marks an unresponsive server's Pod as not ready, with the reason `ServerSilent`.
 #[test]
 fn pod_marked_by_fast_failover_is_still_running() {
     for (reason, expect_running) in [("ServerSilent", true), ("", false)] {
@@ -382,7 +386,7 @@ fn privileged_port_error_is_not_mistaken_for_file_permissions() {
 }
 
 #[test]
-fn pod_is_slow_rather_than_stuck_only_if_new_and_nothing_has_failed() {
+fn pod_is_slow_rather_than_stuck_only_if_new_and_without_a_permanent_error() {
     let user_secret_missing = "failed for volume \"a\" : secret \"own\" not found";
     // `consul-secure` will create this Secret.
     let generated_secret_missing = "failed for volume \"a\" : secret \"consul-gossip\" not found";

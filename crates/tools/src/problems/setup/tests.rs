@@ -303,16 +303,18 @@ fn ignored_variables_are_named_without_their_values() {
         assert!(text.contains("CONSUL_LOCAL_CONFIG, CONSUL_BIND_INTERFACE"));
         assert!(!text.contains("s3cret"));
     }
+    // A command that starts with `agent` goes through the image's entrypoint, which reads the
+    // variable.
     let mut view = example(RUN, &[("args: [consul, agent", "args: [agent")]);
     add_env_var(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"ui": true}"#);
     assert_eq!(reasons(&view), [""; 0]);
 }
 
 #[test]
-fn missing_token_is_reported_with_and_without_a_user_token() {
+fn missing_token_is_reported_only_if_convene_needs_one_and_has_none() {
     let cases: [(ViewMutation, bool); 6] = [
         (|_| (), true),
-        // ACLs also hide the agent's config from the user.
+        // The user has no token either, so only a denied write reveals that ACLs are enabled.
         (
             |view| {
                 agents(view)
@@ -372,6 +374,7 @@ fn token_fix_patches_each_container_and_suggests_run_in_init_and_exec_modes() {
         let mut view = example(manifest, changes);
         enable_acls(&mut view);
         let fix = findings(&view).remove(0).1.fix;
+        // The JSON patch is the first single-quoted argument in the fix.
         let patch = fix.split('\'').nth(1).unwrap();
         assert_eq!(
             patch.matches("CONSUL_HTTP_TOKEN_FILE").count(),
