@@ -17,8 +17,9 @@ use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
 use tracing::warn;
 
-/// Records a start in the marker and on the volume. Returns a different decision if the start
-/// requires a marker update and a concurrent change to the marker has invalidated the start.
+/// Records a start in the marker and on the volume. Returns `Decision::Start(start)`, unless the
+/// start requires a marker update, and either that update is forbidden or a concurrent change to
+/// the marker has invalidated the start.
 pub(super) async fn record_start(
     context: &Context,
     start: StartPlan,
@@ -47,6 +48,8 @@ pub(super) async fn record_start(
         Err(record::Error::Volume(error)) if !start.archive => {
             handle_unwritable_volume(context, error)?
         }
+        // Start anyway if the marker update is optional, or if the decision was already made
+        // without a readable marker.
         Err(record::Error::Kubernetes(failure))
             if !(requires_marker_write(start, facts) && was_marker_read) =>
         {

@@ -88,7 +88,7 @@ pub struct StartFacts<'a> {
     pub volume: VolumeRecord,
     /// The node ID stored with the data, if the user has configured a different one.
     pub overridden_node_id: Option<String>,
-    /// The parse error, if the state file is damaged.
+    /// The parse error, if convene's state file on the volume ([`STATE`]) is damaged.
     pub state_file_error: Option<String>,
     /// A peer that is still on its original PVC while this volume is on a new one, which means that
     /// this volume may be a stale copy. See
@@ -322,9 +322,10 @@ fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
     facts.volume.has_data && facts.waited >= timeout
 }
 
-/// Returns the start to use if the operator overrides this wait, or `None` if it cannot be
-/// overridden. An empty server never bootstraps this way, but may take over its predecessor's vote.
-/// Stale data and another server's volume are never started.
+/// Returns the plan to use if the operator overrides the wait for `blocker`, or `None` if that wait
+/// cannot be overridden. An empty server never bootstraps this way, but may take over its
+/// predecessor's vote. Data that is known to be stale and another server's volume are never
+/// started.
 pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan> {
     let may_start = if facts.volume.has_data {
         blocker.reason == Reason::ClusterMarkerUnreadable
@@ -352,9 +353,10 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
 }
 
 /// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
-/// ID, and with it the predecessor's vote. With a new ID, the next leader removes the predecessor
-/// from Raft, and may lose quorum as a result. But if the predecessor's data can still come back, a
-/// new ID is required, because nothing else marks that data as stale.
+/// ID, and with it the predecessor's vote. Keeping the ID is preferable: with a new ID, the next
+/// leader removes the predecessor from Raft, and may lose quorum as a result. But if the
+/// predecessor's data can still come back, a new ID is required, because nothing else marks that
+/// data as stale.
 pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
     let discovery = &facts.discovery;
     let can_reuse_node_id = match &facts.marker {
@@ -477,7 +479,7 @@ fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
             archive: true,
             ..start
         }),
-        wait => wait,
+        blocked => blocked,
     }
 }
 
@@ -492,8 +494,8 @@ fn is_stale(facts: &StartFacts<'_>) -> bool {
     !facts.volume.has_peers_json && (is_superseded || facts.peer_on_old_claim.is_some())
 }
 
-/// `OldData`: archives stale data and joins as an empty server. This requires a leader, because the
-/// volume could otherwise hold the only copy.
+/// `OldData`: archives stale data and joins as an empty server. Waits for a leader first, because
+/// without one this volume may hold the only remaining copy of the cluster's data.
 fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
     if let (None, Some(peer_pod)) = (facts.discovery.leader(), &facts.peer_on_old_claim) {
         let own_pod = facts.pod_name;
@@ -523,7 +525,7 @@ fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
             archive: true,
             ..start
         }),
-        wait => wait,
+        blocked => blocked,
     }
 }
 
@@ -593,6 +595,8 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
         UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD
     };
     if must_defer_to_first_pod(facts) {
+        // If a peer exists, start without `bootstrap_expect` and only join. If none appears in
+        // time, this may be the first Pod after all, since ordinals need not start at 0.
         if !peers.is_empty() {
             return Decision::Start(Rule::Bootstrap.start());
         }
@@ -610,7 +614,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
         Expect::ToJoin => false,
         Expect::Unknown => true,
     };
-    let unresponsive_peer = peers
+    let inconclusive_peer = peers
         .iter()
         .find(|peer| matches!(peer.status, PeerStatus::Unknown(_) | PeerStatus::Foreign(_)))
         .map(|peer| {
@@ -619,7 +623,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
         });
     let discovery_failure = failures.first().cloned();
     let uncertainty =
-        unresponsive_peer.or(discovery_failure.map(|failure| (Reason::DiscoveryFailed, failure)));
+        inconclusive_peer.or(discovery_failure.map(|failure| (Reason::DiscoveryFailed, failure)));
     match uncertainty.filter(|_| must_wait) {
         Some((reason, problem)) => wait(
             reason,

@@ -26,8 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 const DNS_DELAY: Duration = Duration::from_secs(1);
 /// The discovery timeout for a server with data whose decision does not depend on its peers.
 const QUICK_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the first server waits for the other Pod IPs to appear in the Kubernetes API. The
-/// kubelet reports a Pod IP a second or two after the Pod's first container starts.
+/// How long a server that finds no running peer waits for the other Pod IPs to appear in the
+/// Kubernetes API. The kubelet reports a Pod IP a second or two after the Pod's first container
+/// starts.
 const POD_IP_TIMEOUT: Duration = Duration::from_secs(5);
 const POD_IP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -114,7 +115,7 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
         } else {
             discover(config, &context.kube, &facts.own_addresses).await
         };
-        if !awaits_pod_ips(config, &discovery) || start_time.elapsed() >= POD_IP_TIMEOUT {
+        if !should_wait_for_pod_ips(config, &discovery) || start_time.elapsed() >= POD_IP_TIMEOUT {
             return discovery;
         }
         sleep(POD_IP_POLL_INTERVAL).await;
@@ -152,7 +153,7 @@ async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
 /// Whether to repeat discovery, because no peer is running yet and the Kubernetes API still lacks a
 /// peer's Pod IP. Servers that start concurrently could otherwise all miss each other. A peer that
 /// starts much later is no problem, since it finds this server.
-fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
+fn should_wait_for_pod_ips(config: &Config, discovery: &Discovery) -> bool {
     let Discovery {
         peers, replicas, ..
     } = discovery;
@@ -171,9 +172,9 @@ fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
 /// Finds the other empty servers whose data is permanently lost, and returns the UIDs of their
 /// deleted PVCs.
 ///
-/// Each server records its own loss in the marker, but if this server waited for that, it could
-/// miss the election and join 20 s later. Scaled-down voters have no Pod to record the loss, so
-/// they are treated as empty.
+/// Each server records its own loss in the marker, but if this server waited for those records, it
+/// could miss the election and join 20 s later. So it checks the other servers' PVCs directly.
+/// Scaled-down voters have no Pod to record the loss, so they are marked as empty in `discovery`.
 async fn find_other_losses(
     context: &Context,
     marker: &Marker,

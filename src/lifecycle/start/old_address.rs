@@ -94,8 +94,9 @@ struct Announcement<'a> {
     timeout_blocker: GossipBlocker,
 }
 
-/// Makes the peers accept the address `advertise` immediately. `node_id` belongs to the data that
-/// the server starts with. `own_ips` has the addresses of its Pod and of its per-Pod Service.
+/// Makes the peers accept the address `advertise` immediately. `node_id` is the ID stored with the
+/// server's data, or `None` if it starts empty. `own_ips` has the addresses of its Pod and of its
+/// per-Pod Service.
 pub(super) async fn announce(
     context: &Context,
     facts: &StartFacts<'_>,
@@ -119,8 +120,8 @@ pub(super) async fn announce(
     }
 }
 
-/// Makes the announcement ahead of time if this server is about to join empty and gossip lists its
-/// predecessor as dead. Returns whether it tried.
+/// Runs the announcement before the start decision is acted on, if this server is about to join
+/// empty and gossip lists its predecessor as dead. Returns whether an announcement was attempted.
 ///
 /// Announcing a dead member revives it for a moment, so the leader adds it to Raft again if it was
 /// already removed. The caller must therefore observe the cluster again before it removes the
@@ -180,6 +181,7 @@ fn decide(moved_server: &MovedServer, members: &[&GossipMember]) -> GossipStep {
     {
         return GossipStep::GiveUp(GossipBlocker::OtherNodeId);
     }
+    // `occupants` are other members that are still listed at this server's new address.
     let (old_entries, occupants): (Vec<&GossipMember>, Vec<&GossipMember>) = members
         .iter()
         .filter(|member| moved_server.must_leave(member))

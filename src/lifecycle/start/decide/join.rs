@@ -12,8 +12,8 @@ use std::net::SocketAddr;
 /// Otherwise it could help elect a leader that lacks acknowledged writes.
 ///
 /// That is guaranteed once every Raft peer has removed this server, or once a majority of the
-/// voters has removed it and reports the same leader, because any two majorities overlap. No
-/// timeout can guarantee it.
+/// voters has removed it and reports the same leader, because any two majorities overlap. Merely
+/// waiting for a timeout gives no such guarantee.
 pub fn join(facts: &StartFacts<'_>) -> Decision {
     if have_all_peers_removed_this_server(facts) {
         return Decision::Start(Rule::Join.start());
@@ -60,9 +60,9 @@ fn have_all_peers_removed_this_server(facts: &StartFacts<'_>) -> bool {
 
 /// Whether a majority of the voters has removed this server and follows the leader.
 fn has_majority_removed_this_server(facts: &StartFacts<'_>, leader_view: &PeerView) -> bool {
-    // Without permission to read the voter list, only unanimity is safe. A majority is still
-    // accepted without a marker, where convene may be unable to remove a dead peer and would wait
-    // forever.
+    // Without permission to read the voter list, only removal by all Raft peers is safe, which the
+    // caller has already checked. Without a marker, accept a majority anyway, because convene may
+    // then be unable to remove a dead peer and would wait forever.
     if leader_view.servers.is_none() && facts.marker != MarkerStatus::Unused {
         return false;
     }

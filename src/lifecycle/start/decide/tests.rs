@@ -65,7 +65,7 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     )
 }
 
-fn gone(number: u8) -> Peer {
+fn podless_peer(number: u8) -> Peer {
     peer(number, PeerStatus::NotRunning("has no Pod".to_owned()))
 }
 
@@ -86,7 +86,7 @@ fn unformed_marker() -> MarkerStatus {
 }
 
 /// The state file of this server after it has been in a cluster.
-fn state() -> PersistedState {
+fn in_cluster_state() -> PersistedState {
     PersistedState {
         node_name: Some(THIS_SERVER.to_owned()),
         in_cluster: true,
@@ -131,7 +131,7 @@ impl Default for StartScenario {
             marker: unformed_marker(),
             expect: Expect::Servers(3),
             user_expect: None,
-            peers: vec![gone(0), gone(1)],
+            peers: vec![podless_peer(0), podless_peer(1)],
             failures: Vec::new(),
             namespace: Some("default"),
             waited: 0,
@@ -156,6 +156,7 @@ impl StartScenario {
         self.with_facts(decide)
     }
 
+    /// Builds the scenario's `StartFacts`, and passes them to `function`.
     fn with_facts<T>(self, function: impl Fn(&StartFacts<'_>) -> T) -> T {
         let discovery = Discovery {
             peers: self.peers,
@@ -286,7 +287,7 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
     let of_another_server = StartScenario {
         state: Some(PersistedState {
             node_name: Some("consul-server-1".to_owned()),
-            ..state()
+            ..in_cluster_state()
         }),
         has_data: true,
         ..StartScenario::default()
@@ -298,7 +299,7 @@ fn start_now_overrides_waits_but_never_starts_stale_data() {
 fn another_servers_volume_is_refused_or_archived() {
     let other_servers_state = || PersistedState {
         node_name: Some("consul-server-1".to_owned()),
-        ..state()
+        ..in_cluster_state()
     };
     let on_other_servers_volume = || StartScenario {
         state: Some(other_servers_state()),
@@ -310,7 +311,7 @@ fn another_servers_volume_is_refused_or_archived() {
     for name in ["10.0.0.7", "consul-a", "consul-7f4c9d5b8-x2x7k"] {
         let renamed = PersistedState {
             node_name: Some(name.to_owned()),
-            ..state()
+            ..in_cluster_state()
         };
         StartScenario {
             state: Some(renamed),
@@ -321,7 +322,7 @@ fn another_servers_volume_is_refused_or_archived() {
     }
     let other_namespace_state = PersistedState {
         namespace: Some("staging".to_owned()),
-        ..state()
+        ..in_cluster_state()
     };
     StartScenario {
         state: Some(other_namespace_state),
@@ -345,7 +346,7 @@ fn an_adopted_copy_starts_only_with_peers_json() {
     let adopted_with_peers_json = |has_peers_json| StartScenario {
         state: Some(PersistedState {
             adopted: true,
-            ..state()
+            ..in_cluster_state()
         }),
         has_data: true,
         has_peers_json,
@@ -370,7 +371,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
     let scenario_with = |change: fn(&mut PersistedState), marker| {
         let mut state = PersistedState {
             marker_id: Some("this".to_owned()),
-            ..state()
+            ..in_cluster_state()
         };
         change(&mut state);
         StartScenario {
@@ -440,7 +441,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
     .waits(Reason::VolumeOutdated);
     let current_cases: [RecordChanges; 5] = [
         (|_| (), unchanged),
-        // `convene recover` was cancelled after it had changed the marker, or before.
+        // `convene recover` was cancelled, either after or before it changed the marker.
         (with_pending_recovery, |marker| {
             marker.record_recovery("next", None)
         }),
@@ -463,7 +464,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
 #[test]
 fn a_server_with_data_starts_whatever_else_fails() {
     let with_data = || StartScenario {
-        state: Some(state()),
+        state: Some(in_cluster_state()),
         has_data: true,
         ..StartScenario::default()
     };
@@ -479,7 +480,7 @@ fn a_server_with_data_starts_whatever_else_fails() {
     for (leader, limit) in [(Some(0), 30), (None, 5)] {
         let with_unreadable_marker = |waited| StartScenario {
             marker: MarkerStatus::Unreadable(String::new()),
-            peers: vec![in_cluster(0, leader, &[0, 1, 2]), gone(1)],
+            peers: vec![in_cluster(0, leader, &[0, 1, 2]), podless_peer(1)],
             waited,
             ..with_data()
         };
@@ -499,7 +500,7 @@ fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
     let never_formed = || PersistedState {
         in_cluster: false,
         bootstrap_expect: Some(3),
-        ..state()
+        ..in_cluster_state()
     };
     let restarting_with = |state| StartScenario {
         state,
@@ -530,26 +531,26 @@ fn empty_server_joins_once_no_majority_can_request_its_vote() {
         ..StartScenario::default()
     };
     join(two_peers_listing(&[0, 1])).starts(Rule::Join, None);
-    let removed_via = join(two_peers_listing(&[0, 1, 2])).waits(Reason::PredecessorListed);
-    assert_eq!(removed_via, Some(ip(0)));
+    let removing_leader = join(two_peers_listing(&[0, 1, 2])).waits(Reason::PredecessorListed);
+    assert_eq!(removing_leader, Some(ip(0)));
     // The leader's list no longer has this server, but that removal may not be committed yet.
-    let removed_via = join(vec![
+    let removing_leader = join(vec![
         in_cluster(0, Some(0), &[0, 1]),
         in_cluster(1, Some(0), &[0, 1, 2]),
     ])
     .waits(Reason::PredecessorListed);
-    assert_eq!(removed_via, Some(ip(0)));
+    assert_eq!(removing_leader, Some(ip(0)));
     // No majority follows the leader, so the predecessor is not removed.
-    let removed_via =
-        join(vec![in_cluster(0, Some(0), &[0, 1, 2]), gone(1)]).waits(Reason::PredecessorListed);
-    assert_eq!(removed_via, None);
+    let removing_leader = join(vec![in_cluster(0, Some(0), &[0, 1, 2]), podless_peer(1)])
+        .waits(Reason::PredecessorListed);
+    assert_eq!(removing_leader, None);
     // No peer lists this server, so none requests its vote in the next election.
     join(vec![
         in_cluster(0, None, &[0, 1]),
         in_cluster(1, None, &[0, 1]),
     ])
     .starts(Rule::Join, None);
-    join(vec![in_cluster(0, None, &[0, 1]), gone(1)]).waits(Reason::NoLeader);
+    join(vec![in_cluster(0, None, &[0, 1]), podless_peer(1)]).waits(Reason::NoLeader);
     join(vec![
         in_cluster(0, None, &[0, 1, 2]),
         in_cluster(1, None, &[0, 1, 2]),
@@ -564,7 +565,7 @@ fn empty_server_joins_once_no_majority_can_request_its_vote() {
     join(vec![
         in_cluster(0, Some(0), &[0, 1, 3]),
         in_cluster(1, Some(1), &[0, 1, 3]),
-        gone(3),
+        podless_peer(3),
     ])
     .waits(Reason::LeadersDiffer);
 }
@@ -586,10 +587,10 @@ fn removal_by_a_majority_of_the_voters_allows_the_join() {
         }
     };
     // One voter is gone, and two servers are not voters yet.
-    join(Some(&[0, 1, 3]), vec![gone(3)]).starts(Rule::Join, None);
-    join(Some(&[0, 1, 3, 4]), vec![gone(3)]).waits(Reason::PeerUnknown);
+    join(Some(&[0, 1, 3]), vec![podless_peer(3)]).starts(Rule::Join, None);
+    join(Some(&[0, 1, 3, 4]), vec![podless_peer(3)]).waits(Reason::PeerUnknown);
     // Without permission to read the voter list, every Raft peer must respond.
-    join(None, vec![gone(3)]).waits(Reason::PeerUnknown);
+    join(None, vec![podless_peer(3)]).waits(Reason::PeerUnknown);
     let others = [3, 4, 5].map(|number| in_cluster(number, Some(0), &[0, 1, 3, 4, 5]));
     join(None, others.to_vec()).starts(Rule::Join, None);
 }
@@ -660,7 +661,7 @@ fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
     for (user_expect, peers) in [
         (None, empty_peers()),
         (Some(5), empty_peers()),
-        (Some(3), vec![peer(0, PeerStatus::Empty), gone(1)]),
+        (Some(3), vec![peer(0, PeerStatus::Empty), podless_peer(1)]),
     ] {
         api_down(60, user_expect, peers).waits(Reason::ClusterMarkerUnreadable);
     }
@@ -671,12 +672,12 @@ fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
     StartScenario::default().starts(Rule::Bootstrap, Some(3));
     StartScenario {
         marker: MarkerStatus::Unused,
-        peers: vec![peer(0, PeerStatus::Empty), gone(1)],
+        peers: vec![peer(0, PeerStatus::Empty), podless_peer(1)],
         ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, Some(3));
     StartScenario {
-        peers: vec![peer(0, PeerStatus::Uninitialized), gone(1)],
+        peers: vec![peer(0, PeerStatus::Uninitialized), podless_peer(1)],
         ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, Some(3));
@@ -702,7 +703,7 @@ fn unresponsive_peers_delay_bootstrap_until_a_timeout() {
     let unresponsive = |namespace, waited, expect| StartScenario {
         expect,
         peers: vec![
-            gone(0),
+            podless_peer(0),
             peer(1, PeerStatus::Unknown("timed out".to_owned())),
         ],
         failures: vec!["dns".to_owned()],
@@ -743,7 +744,7 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     let peers_with_status = |status| vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)];
     let running_status = || in_cluster(1, None, &[0, 1, 2]).status;
     scenario_with(|_| (), peers_with_status(PeerStatus::Empty)).starts(Rule::Vote, None);
-    // The agent was started manually, so its data may still come back.
+    // Server 1's agent was started manually, so that server's data may still come back.
     scenario_with(|_| (), peers_with_status(PeerStatus::Uninitialized)).waits(Reason::NoLeader);
     // Server 1 has already started under the `Vote` rule, and may have replicated the data since.
     let marker = MarkerStatus::Present({
@@ -786,6 +787,7 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     with_deleted_claim(&claim.uid).starts(Rule::Vote, None);
     with_deleted_claim("an earlier claim").waits(Reason::NoLeader);
 
+    // Server 1 has data, or may have data.
     scenario_with(|_| (), peers_with_status(running_status())).waits(Reason::NoLeader);
     scenario_with(
         |_| (),
@@ -858,8 +860,8 @@ fn expected_server_count_makes_two_clusters_impossible() {
     // `retry_join` points to a server outside the StatefulSet, and there is no `bootstrap_expect`.
     assert_eq!(expect(None, Some(3), true, &[]), Expect::ToJoin);
     assert_eq!(expect(None, None, false, &["api"]), Expect::Unknown);
-    // Without `bootstrap_expect`, this server only joins. It is enough if another server has the
-    // setting, as in Consul itself.
+    // Without `bootstrap_expect`, this server only joins, so it need not wait for unresponsive
+    // peers. As in Consul itself, a cluster still forms if another server has the setting.
     let unresponsive = vec![peer(0, PeerStatus::Unknown("timed out".to_owned()))];
     StartScenario {
         expect: Expect::ToJoin,
@@ -891,7 +893,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
         has_data: true,
         state: Some(PersistedState {
             adopted: true,
-            ..state()
+            ..in_cluster_state()
         }),
         adopt_volume: Some(AdoptVolume::Fresh),
         peers: existing_cluster(),
@@ -917,7 +919,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
     // With data, Consul ignores the flag.
     StartScenario {
         has_data: true,
-        state: Some(state()),
+        state: Some(in_cluster_state()),
         peers: existing_cluster(),
         ..with_bootstrap_flag()
     }
@@ -932,22 +934,23 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
 
 #[test]
 fn only_the_first_pod_forms_a_cluster_of_one() {
-    let third_pod = |peers, waited| StartScenario {
+    let pod_with_ordinal_2 = |peers, waited| StartScenario {
         expect: Expect::Servers(1),
         user_expect: Some(1),
         peers,
         waited,
         ..StartScenario::default()
     };
-    third_pod(vec![peer(0, PeerStatus::Empty)], 0).starts(Rule::Bootstrap, None);
+    pod_with_ordinal_2(vec![peer(0, PeerStatus::Empty)], 0).starts(Rule::Bootstrap, None);
     StartScenario {
         marker: MarkerStatus::Unreadable("timed out".to_owned()),
-        ..third_pod(Vec::new(), 60)
+        ..pod_with_ordinal_2(Vec::new(), 60)
     }
     .starts(Rule::Bootstrap, None);
-    // The peers may not be in DNS yet, but StatefulSet ordinals can also start at 2.
-    third_pod(Vec::new(), 0).waits(Reason::PeerUnknown);
-    third_pod(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
+    // The peers may not be in DNS yet, so wait. After the timeout, assume that this StatefulSet's
+    // ordinals start at 2, which makes this Pod the first.
+    pod_with_ordinal_2(Vec::new(), 0).waits(Reason::PeerUnknown);
+    pod_with_ordinal_2(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
 }
 
 #[test]
@@ -974,18 +977,26 @@ fn damaged_state_file_only_allows_a_fresh_start() {
 
 #[test]
 fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
-    for (is_lost, peers, expected) in [
-        (true, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], true),
-        (false, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], false),
+    for (is_own_data_lost, peers, expected) in [
+        (
+            true,
+            vec![in_cluster(0, None, &[0, 1, 2]), podless_peer(1)],
+            true,
+        ),
+        (
+            false,
+            vec![in_cluster(0, None, &[0, 1, 2]), podless_peer(1)],
+            false,
+        ),
         (true, vec![in_cluster(0, None, &[0, 1, 2, 3, 4])], false),
-        (true, vec![gone(0), gone(1)], false),
+        (true, vec![podless_peer(0), podless_peer(1)], false),
         (false, two_peers_listing(&[0, 1, 2]), true),
     ] {
         let mut marker = Marker {
             formed: true,
             ..Marker::default()
         };
-        if is_lost {
+        if is_own_data_lost {
             marker.record_loss(THIS_SERVER);
         }
         let scenario = StartScenario {

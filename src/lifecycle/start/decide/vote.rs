@@ -55,8 +55,8 @@ pub fn servers_with_data<'a>(
     }
 }
 
-/// Checks, using the marker, that it is safe to vote for the only server with data. The error
-/// describes the condition that failed:
+/// Checks, using the marker, that it is safe to vote for the only server with data (the
+/// *survivor*). The error describes the condition that failed:
 ///
 /// 1. Every voter responds, since an unreachable one may have data on another volume. `observation`
 ///    treats a scaled-down voter without a Pod as empty.
@@ -92,6 +92,7 @@ fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String
             check_other_voter(facts, marker, voter)?;
         }
     }
+    // Extend condition 3 to non-voters: check every other server whose PVC owns the marker.
     for server in marker.node_ids.keys() {
         let is_self_or_survivor = server == facts.pod_name || *server == survivor.name;
         let has_claim = marker.owners.iter().any(|owner| is_claim_of(owner, server));

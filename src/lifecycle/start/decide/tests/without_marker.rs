@@ -6,7 +6,7 @@ use super::*;
 const ADDRESS_OFFSET: u8 = 100;
 
 /// An empty server that has no marker, has these peers, and has waited past every timeout.
-fn with_peers(peers: Vec<Peer>) -> StartScenario {
+fn scenario_with_peers(peers: Vec<Peer>) -> StartScenario {
     StartScenario {
         marker: MarkerStatus::Unused,
         peers,
@@ -15,6 +15,7 @@ fn with_peers(peers: Vec<Peer>) -> StartScenario {
     }
 }
 
+/// Returns `peer` after applying `change` to its view of the cluster.
 fn with_view(mut peer: Peer, change: impl FnOnce(&mut PeerView)) -> Peer {
     if let PeerStatus::InCluster(view) = &mut peer.status {
         change(view);
@@ -49,9 +50,10 @@ fn empty_peer(number: u8, address: u8) -> Peer {
 #[test]
 fn waiting_long_enough_never_lets_an_empty_server_vote() {
     for listed in [&[0, 1, 2], &[0, 1, 2 + ADDRESS_OFFSET]] {
-        with_peers(vec![peer_with_names(0, None, listed), gone(1)]).waits(Reason::NoLeader);
-        let with_leader = [0, 1].map(|number| peer_with_names(number, Some(0), listed));
-        with_peers(with_leader.to_vec()).waits(Reason::PredecessorListed);
+        scenario_with_peers(vec![peer_with_names(0, None, listed), podless_peer(1)])
+            .waits(Reason::NoLeader);
+        let peers_with_leader = [0, 1].map(|number| peer_with_names(number, Some(0), listed));
+        scenario_with_peers(peers_with_leader.to_vec()).waits(Reason::PredecessorListed);
     }
 }
 
@@ -59,7 +61,7 @@ fn waiting_long_enough_never_lets_an_empty_server_vote() {
 fn join_waits_while_the_stored_node_id_is_still_a_raft_peer() {
     let with_stored_id = |node_id| StartScenario {
         node_id: Some(node_id),
-        ..with_peers(two_peers_listing(&[0, 1, 2 + ADDRESS_OFFSET]))
+        ..scenario_with_peers(two_peers_listing(&[0, 1, 2 + ADDRESS_OFFSET]))
     };
     with_stored_id("id-102").waits(Reason::PredecessorListed);
     with_stored_id("another").starts(Rule::Join, None);
@@ -67,15 +69,16 @@ fn join_waits_while_the_stored_node_id_is_still_a_raft_peer() {
 
 #[test]
 fn with_acls_a_server_at_a_new_address_joins_despite_a_dead_peer() {
-    let with_leader = |listed| [0, 1].map(|number| peer_with_acls(number, Some(0), listed));
-    with_peers(with_leader(&[0, 1, 2 + ADDRESS_OFFSET]).to_vec()).starts(Rule::Join, None);
-    with_peers(with_leader(&[0, 1, 2]).to_vec()).waits(Reason::PredecessorListed);
+    let peers_with_leader = |listed| [0, 1].map(|number| peer_with_acls(number, Some(0), listed));
+    scenario_with_peers(peers_with_leader(&[0, 1, 2 + ADDRESS_OFFSET]).to_vec())
+        .starts(Rule::Join, None);
+    scenario_with_peers(peers_with_leader(&[0, 1, 2]).to_vec()).waits(Reason::PredecessorListed);
 }
 
 #[test]
 fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
     let with_server_1 =
-        |status| with_peers(vec![peer_with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
+        |status| scenario_with_peers(vec![peer_with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
     with_server_1(PeerStatus::Empty).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Uninitialized).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Starting).waits(Reason::NoLeader);
@@ -93,17 +96,19 @@ fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
 fn at_new_addresses_the_voters_are_found_by_their_names() {
     let listed = [0, 1 + ADDRESS_OFFSET, 2 + ADDRESS_OFFSET];
     let survivor = || peer_with_names(0, None, &listed);
-    with_peers(vec![survivor(), empty_peer(1, 1)]).starts(Rule::Vote, None);
-    with_peers(vec![peer_with_acls(0, None, &listed), empty_peer(1, 1)]).waits(Reason::NoLeader);
-    // Older versions of convene send no name in the greeting.
-    with_peers(vec![survivor(), peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
+    scenario_with_peers(vec![survivor(), empty_peer(1, 1)]).starts(Rule::Vote, None);
+    scenario_with_peers(vec![peer_with_acls(0, None, &listed), empty_peer(1, 1)])
+        .waits(Reason::NoLeader);
+    // Older versions of convene do not report their node name while they wait to start.
+    scenario_with_peers(vec![survivor(), peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
     // A new server has reused the address of an absent voter.
-    with_peers(vec![survivor(), empty_peer(3, 1 + ADDRESS_OFFSET)]).waits(Reason::NoLeader);
+    scenario_with_peers(vec![survivor(), empty_peer(3, 1 + ADDRESS_OFFSET)])
+        .waits(Reason::NoLeader);
 }
 
 #[test]
 fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
-    let with_old_names = |listed| {
+    let peer_with_old_names = |listed| {
         with_view(peer_with_names(0, None, listed), |view| {
             for server in view.servers.iter_mut().flatten() {
                 server.node += "-old";
@@ -112,13 +117,13 @@ fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
     };
     let outside_stateful_set = |peers| StartScenario {
         namespace: None,
-        ..with_peers(peers)
+        ..scenario_with_peers(peers)
     };
-    let at_same_addresses = || vec![with_old_names(&[0, 1, 2]), empty_peer(1, 1)];
+    let at_same_addresses = || vec![peer_with_old_names(&[0, 1, 2]), empty_peer(1, 1)];
     outside_stateful_set(at_same_addresses()).starts(Rule::Vote, None);
-    with_peers(at_same_addresses()).waits(Reason::NoLeader);
+    scenario_with_peers(at_same_addresses()).waits(Reason::NoLeader);
     outside_stateful_set(vec![
-        with_old_names(&[0, 1 + ADDRESS_OFFSET, 2]),
+        peer_with_old_names(&[0, 1 + ADDRESS_OFFSET, 2]),
         empty_peer(1, 1),
     ])
     .waits(Reason::NoLeader);
@@ -126,7 +131,7 @@ fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
     let peers = vec![
         peer_with_names(0, None, &[0, 1, 2]),
         empty_peer(3, 1),
-        gone(4),
+        podless_peer(4),
     ];
     let mut scenario = outside_stateful_set(peers);
     scenario.peers[2].node_name = Some("consul-server-1".to_owned());
@@ -149,7 +154,7 @@ fn only_a_server_that_votes_inherits_a_node_id() {
 fn three_empty_servers_vote_only_if_both_survivors_have_the_same_log() {
     let listed = [0, 1, 2, 3, 4];
     let with_server_1_view = |change: fn(&mut PeerView)| {
-        with_peers(vec![
+        scenario_with_peers(vec![
             peer_with_names(0, None, &listed),
             with_view(peer_with_names(1, None, &listed), change),
             empty_peer(3, 3),
@@ -168,12 +173,12 @@ fn removed_server_is_ignored_if_aware_of_its_removal() {
         let former_voter = with_view(peer_with_names(1, None, listed), |view| {
             view.last_log = Some((1, 5))
         });
-        with_peers(vec![peer_with_names(0, None, &[0, 2]), former_voter])
+        scenario_with_peers(vec![peer_with_names(0, None, &[0, 2]), former_voter])
     };
     with_former_voter_listing(&[0, 2]).starts(Rule::Vote, None);
     with_former_voter_listing(&[0, 1, 2]).waits(Reason::NoLeader);
     // This server was the only voter.
-    with_peers(vec![
+    scenario_with_peers(vec![
         peer_with_names(0, None, &[2]),
         peer_with_names(1, None, &[2]),
     ])
@@ -184,9 +189,9 @@ fn removed_server_is_ignored_if_aware_of_its_removal() {
 fn bootstrap_waits_for_peers_that_may_be_starting_with_data() {
     let after_waiting = |waited, status| StartScenario {
         waited,
-        ..with_peers(vec![peer(0, status), gone(1)])
+        ..scenario_with_peers(vec![peer(0, status), podless_peer(1)])
     };
-    for (status, limit) in [(gone(0).status, 15), (PeerStatus::Starting, 60)] {
+    for (status, limit) in [(podless_peer(0).status, 15), (PeerStatus::Starting, 60)] {
         after_waiting(limit - 1, status.clone()).waits(Reason::PeerUnknown);
         after_waiting(limit, status).starts(Rule::Bootstrap, Some(3));
     }
