@@ -332,7 +332,7 @@ impl Supervisor<'_> {
     ) -> Result<(), Failure> {
         let (started, trigger) = (Instant::now(), Trigger::Signal(signal));
         while let Some(outcome) = self.shut_down(started, trigger).await
-            && let Some(deadline) = outcome.complete_before
+            && let Some(deadline) = outcome.resume_leave_before
             && Instant::now() < deadline
             && !self.must_exit
         {

@@ -12,8 +12,9 @@
 //! lock**, a Lease that lets one server go down at a time. Without RBAC permissions there is no
 //! lock.
 //!
-//! Dependencies point one way: [`observation`], then [`progress`], then [`rules`], then the actions
-//! in `steps`, `leave` and [`leadership`]. Clients bypass all of this: see `self_leave`.
+//! Dependencies point one way. Each of these builds on the previous one: [`observation`],
+//! [`progress`], [`rules`], and the actions in `steps`, `leave` and [`leadership`]. Clients bypass
+//! all of this: see `self_leave`.
 
 pub mod cause;
 pub mod leadership;
@@ -90,7 +91,7 @@ pub struct ShutdownOutcome {
     pub result: Result<(), Failure>,
     /// Set if the agent exited in the middle of its leave. A restarted agent can complete the leave
     /// if its API is up before this time.
-    pub complete_before: Option<Instant>,
+    pub resume_leave_before: Option<Instant>,
 }
 
 impl Default for ShutdownOutcome {
@@ -100,7 +101,7 @@ impl Default for ShutdownOutcome {
             signal: Signal::SIGTERM,
             kill_after: KILL_AFTER,
             result: Ok(()),
-            complete_before: None,
+            resume_leave_before: None,
         }
     }
 }
@@ -163,8 +164,8 @@ pub async fn shut_down(
     let mut local = LocalAgent::new(&context.config, state.advertise);
     local.agent = context.agent_client().await;
     // Lost API access can mean an uninstall, because `kubectl delete -k` deletes the ServiceAccount
-    // and the Role first. A cluster marker ID on the volume proves that this server once had
-    // permissions.
+    // and the Role first. A 403 counts as lost access only if the volume records a cluster marker's
+    // ID, which proves that this server once had permissions.
     let lost_access = is_unauthorized || cause == Cause::NoAccess && state.marker_id.is_some();
     let external_voters = if cause == Cause::TornDown || lost_access {
         healthy_external_voters(context, &local).await
@@ -178,7 +179,7 @@ pub async fn shut_down(
         .as_ref()
         .and_then(|pod| pod.metadata.deletion_grace_period_seconds?.try_into().ok())
         .map_or(args.grace_period, Duration::from_secs);
-    // Needs a timeout only because it publishes an Event if the annotation is invalid.
+    // Reading the annotation needs a timeout only because an invalid value publishes an Event.
     let leave_annotation = timeout_at(
         started + timing::deadline(grace_period),
         leave_override(context, pod.as_ref()),
@@ -235,7 +236,7 @@ pub async fn shut_down(
     let is_interrupted = shutdown.leave_status == LeaveStatus::Interrupted;
     ShutdownOutcome {
         result: result.map(drop),
-        complete_before: is_interrupted
+        resume_leave_before: is_interrupted
             .then(|| started + grace_period.saturating_sub(LEAVE_RESERVE)),
         ..ShutdownOutcome::default()
     }
@@ -282,8 +283,8 @@ impl Shutdown<'_> {
                 self.transfer_leadership_quickly().await;
                 return Ok(Reason::Stopping);
             }
-            // Autopilot must not remove this server while it is down. In a new cluster, convene may
-            // not have had the token to disable dead server cleanup until now.
+            // Disable dead server cleanup, so that autopilot does not remove this server while it
+            // is down. In a new cluster, convene may not have had the ACL token for that until now.
             ShutdownMode::Restart => {
                 let _ = timeout(
                     POLL_INTERVAL * 2,
@@ -291,7 +292,7 @@ impl Shutdown<'_> {
                 )
                 .await;
             }
-            ShutdownMode::Leave => self.check_agent().await?,
+            ShutdownMode::Leave => self.require_own_agent().await?,
         }
         let verdict = timeout_at(self.deadline(), self.run_rules()).await;
         if self.progress.is_waiting_futile() {
@@ -341,7 +342,7 @@ impl Shutdown<'_> {
     /// Finishes a shutdown in which the server keeps its vote and stops without waiting.
     async fn stay(&mut self, why: StayReason) -> Reason {
         // Only this server and the first ordinal are known to be stopping. In a cluster of five,
-        // the other three may keep running and need a leader.
+        // the other three may keep running and need a leader, so transfer leadership.
         if why == StayReason::FirstOrdinalDown {
             self.transfer_leadership_quickly().await;
         }

@@ -11,8 +11,9 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tracing::warn;
 
-/// Picks up `-bootstrap` or `-bootstrap-expect=1` from the Pod spec, in case the agent's container
-/// has the flag but `convene init` does not. The flag matters only for a server without data.
+/// Adds `bootstrap_expect=1` to the known agent flags if the agent's container has `-bootstrap` or
+/// `-bootstrap-expect=1`, but `convene init` was not given that flag. The flag matters only for a
+/// server without data.
 pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
     let Context { config, data, .. } = context;
     let is_empty_server =

@@ -59,7 +59,8 @@ impl<'a> WaitReporter<'a> {
         self.report_and_sleep(blocker, "").await;
     }
 
-    /// Like [`Self::wait`], but also suggests [`START_NOW`].
+    /// Like [`Self::wait`], but also explains how to force the start by creating the [`START_NOW`]
+    /// file.
     pub(super) async fn wait_and_suggest_start_now(&mut self, blocker: Failure) {
         self.report_and_sleep(blocker, &self.start_now_help()).await;
     }

@@ -53,8 +53,8 @@ async fn is_current_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
             let recorded_pvc_uid = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
             is_listed && recorded_pvc_uid == context.pvc().await.map(|claim| &claim.uid)
         }
-        // Without a cluster marker, convene does not check for stale data, so a matching node ID or
-        // node name is enough.
+        // Without a cluster marker, convene does not check for stale data. So it is enough that a
+        // peer lists the volume's node ID, or that the volume was last used with this node name.
         MarkerStatus::Unused => {
             is_listed || last_node_name(context).as_deref() == Some(facts.node_name)
         }

@@ -93,8 +93,8 @@ pub fn choose_mode(cause: Cause, leave: Leave, has_stable_address: bool) -> Shut
         (Leave::Never, _) | (Leave::Auto, Cause::Unknown) => ShutdownMode::Restart,
         (Leave::Auto, Cause::ScaledDown | Cause::Replaced) => ShutdownMode::Leave,
         // A server that will return at another address should leave, or its previous address
-        // remains as a dead voter. If all servers shut down, the rules keep their votes anyway, and
-        // Raft learns the new addresses from gossip.
+        // remains as a dead voter. If all servers shut down together, the shutdown rules cancel
+        // their leaves, and Raft later learns the new addresses from gossip.
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if has_stable_address => {
             ShutdownMode::Restart
         }
@@ -192,7 +192,8 @@ pub async fn is_service_gone(config: &Config, state: &PersistedState) -> bool {
     }
 }
 
-/// Parses the Pod's `convene.dev/leave` annotation, ignoring case. `None` defers to the flag.
+/// Parses the Pod's `convene.dev/leave` annotation, ignoring case. Returns `None` if the annotation
+/// is missing, invalid or `auto`, in which case `--leave` applies.
 pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leave> {
     let value = pod::annotation(pod?, pod::LEAVE)?;
     let Ok(leave) = Leave::from_str(value.trim(), true) else {

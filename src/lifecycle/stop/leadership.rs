@@ -40,8 +40,8 @@ pub struct FollowerHealth {
     pub just_restarted: ServerAddrs,
 }
 
-/// Returns the candidates for leadership, best first. Servers that have just restarted rank lower,
-/// and lagging ones last.
+/// Returns the candidates for leadership, best first. Servers that have just restarted come after
+/// the others, and lagging ones come last.
 pub fn next_leaders<'a>(
     servers: &'a [RaftServer],
     followers: &FollowerHealth,
@@ -53,10 +53,11 @@ pub fn next_leaders<'a>(
         .filter(|server| server.voter && !server.leader && is_in(&followers.healthy, server))
         .collect();
     next_leaders.sort_by_key(|server| rank(server));
-    let lower_count = next_leaders.partition_point(|server| Some(rank(server)) < leader_rank);
+    let lower_ranked_count =
+        next_leaders.partition_point(|server| Some(rank(server)) < leader_rank);
     match choice {
         NextLeader::FurthestFromRestart => {
-            let higher_ranked = next_leaders.split_off(lower_count);
+            let higher_ranked = next_leaders.split_off(lower_ranked_count);
             next_leaders = higher_ranked
                 .into_iter()
                 .rev()
@@ -64,7 +65,7 @@ pub fn next_leaders<'a>(
                 .collect();
         }
         NextLeader::FirstOrdinal => {}
-        NextLeader::LowerOrdinal => next_leaders.truncate(lower_count),
+        NextLeader::LowerOrdinal => next_leaders.truncate(lower_ranked_count),
     }
     next_leaders.sort_by_key(|server| {
         (
@@ -98,11 +99,11 @@ async fn still_applying(
     let Some(leader_indexes) = port::data_indexes(agent, leader).await else {
         return ServerAddrs::new();
     };
-    let lacks_data = |follower: DataIndexes| {
-        follower
+    let lacks_data = |follower_indexes: DataIndexes| {
+        follower_indexes
             .into_iter()
             .zip(leader_indexes)
-            .any(|(follower, leader)| follower < leader)
+            .any(|(follower_index, leader_index)| follower_index < leader_index)
     };
     // Followers apply the latest writes slightly later than the leader.
     sleep(APPLY_DELAY).await;
@@ -199,6 +200,8 @@ pub async fn transfer(
 mod tests {
     use super::*;
 
+    /// The Raft peer with ordinal `number`, in a cluster that the ordinal `leader` leads. Server 1
+    /// is not a voter.
     fn server(number: u8, leader: u8) -> RaftServer {
         RaftServer {
             id: number.to_string(),
@@ -253,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn just_restarted_server_ranks_above_only_lagging_ones() {
+    fn just_restarted_server_is_tried_after_healthy_ones_but_before_lagging_ones() {
         assert_eq!(
             order(3, &[], &[10], NextLeader::FurthestFromRestart),
             [0, 2, 10]

@@ -40,7 +40,7 @@ pub(super) enum LeaveStatus {
 
 impl Shutdown<'_> {
     /// Fails if no agent is running, or if the responding agent belongs to another server.
-    pub(super) async fn check_agent(&self) -> Result<(), Failure> {
+    pub(super) async fn require_own_agent(&self) -> Result<(), Failure> {
         match self.local.agent.agent_self().await {
             Ok(agent_self) => check_agent_is_local(&agent_self, Some(&self.state)),
             Err(error) if error.is_refused() => Err(unavailable_failure(&error)),
@@ -68,8 +68,8 @@ impl Shutdown<'_> {
         if let Some(agent_self) = agent_self {
             check_agent_is_local(agent_self, Some(&self.state))?;
         }
-        // Marks this server's data as possibly stale. A failure is harmless, because the result of
-        // the leave is recorded too.
+        // Mark this server's data as possibly stale. A failure to record that is harmless, because
+        // the result of the leave is recorded afterwards.
         let raft_peers = agent_self
             .filter(|agent_self| has_committed_peers(agent_self))
             .map(AgentSelf::raft_peers)
@@ -95,7 +95,7 @@ impl Shutdown<'_> {
                 self.record_step("leave", "left the cluster", started);
                 Ok(Reason::Left)
             }
-            LeaveStatus::StillVoter => Ok(self.stay(StayReason::Last).await),
+            LeaveStatus::StillVoter => Ok(self.stay(StayReason::LastServer).await),
             LeaveStatus::Unknown => Err(leave_failure("its removal was not confirmed in time")),
             LeaveStatus::Interrupted => {
                 Err(leave_failure("its agent exited in the middle of the leave"))
@@ -144,7 +144,7 @@ impl Shutdown<'_> {
     }
 
     /// Waits until neither Raft nor gossip lists this server, it is the last server, or its agent
-    /// has exited. Keeps `status` up to date, so that the caller can cancel this at any time.
+    /// has exited. Keeps `status` up to date, so that the caller can cancel the wait at any time.
     ///
     /// The removal must also reach this server's own log, or its data would be unusable later.
     /// Waiting for the response to the leave request instead would take several seconds longer.
@@ -165,12 +165,12 @@ impl Shutdown<'_> {
                 .values()
                 .flat_map(|report| &report.peers)
                 .any(excludes_self);
-            let is_listed = !is_removed && !reports.is_empty();
+            let is_still_peer = !is_removed && !reports.is_empty();
             // Gossip can lose the leave message. With two voters, the other one would then lose
             // quorum when this agent exits. So request the removal explicitly, and retry because
             // the request fails during an election.
             if let Some(node_id) =
-                node_id.filter(|_| is_listed && Instant::now() >= next_removal_request)
+                node_id.filter(|_| is_still_peer && Instant::now() >= next_removal_request)
             {
                 self.request_removal(&others, node_id).await;
                 next_removal_request += REMOVAL_RETRY_INTERVAL;
@@ -180,8 +180,9 @@ impl Shutdown<'_> {
                 Ok(peers) if is_removed && excludes_self(peers) => {
                     *status = LeaveStatus::Left;
                     // Wait for gossip to spread the leave too, or the catalog would keep a failed
-                    // node. If no peer responds, rely on the Raft removal, which proves that the
-                    // leave has reached the leader unless convene requested the removal itself.
+                    // node. If no peer responds, rely on the Raft removal: it proves that the leave
+                    // reached the leader. It proves nothing if convene requested the removal
+                    // itself, so keep waiting in that case.
                     if self
                         .has_left_gossip(&others)
                         .await
@@ -200,7 +201,7 @@ impl Shutdown<'_> {
                 }
                 Ok(_) => *status = LeaveStatus::Unknown,
                 Err(error) if error.is_refused() => {
-                    if is_listed && *status == LeaveStatus::Unknown {
+                    if is_still_peer && *status == LeaveStatus::Unknown {
                         *status = LeaveStatus::Interrupted;
                     }
                     return;

@@ -9,7 +9,7 @@ pub struct Observation {
     pub cluster: ClusterView,
     pub siblings: Siblings,
     pub pending_leave: PendingLeave,
-    /// Whether the servers are being uninstalled, so that waiting for the others cannot succeed.
+    /// Whether the servers are being uninstalled. Waiting for the other servers is then futile.
     pub is_uninstalled: bool,
     /// The voters that accept no connections. Probed only when the result could confirm a
     /// [stall](super::stall), in which the cluster cannot commit writes.

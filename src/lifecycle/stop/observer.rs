@@ -25,7 +25,8 @@ use tokio::time::timeout;
 const SERF_WAN_PORT: u16 = 8302;
 /// How long a follower may take to catch up with the leader's log before it counts as lagging.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Older snapshots are ignored, because Raft never deletes a partial one that a crash left behind.
+/// The maximum age of a snapshot that a shutdown considers. The limit is needed because Raft never
+/// deletes a partial snapshot that a crash left behind.
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(15 * 60);
 
 impl Shutdown<'_> {
@@ -106,8 +107,9 @@ impl Shutdown<'_> {
     }
 
     /// Whether the servers are being uninstalled: this server has lost both its API access and its
-    /// per-Pod Service. A 403 counts as well as a 401, because the API server keeps accepting the
-    /// token of a deleted ServiceAccount for 10 s.
+    /// per-Pod Service. Besides a 401, a 403 counts as lost access, because the API server keeps
+    /// accepting the token of a deleted ServiceAccount for 10 s. That requires a cluster marker ID
+    /// on the volume, which proves that this server once had permissions.
     async fn is_uninstalled(&self) -> bool {
         let pod = self.context.kube.get::<Pod>(&self.context.config.pod_name);
         let lost_access = match timeout(POLL_INTERVAL, pod).await {
@@ -319,8 +321,8 @@ fn pending_leave(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
     }
 }
 
-/// Queries each server for its own entry in the WAN pool. That entry shows a leave half a second
-/// before its peers' gossip does.
+/// Queries each server for its own entry in the WAN pool. A server's own entry shows its leave half
+/// a second earlier than its peers' member lists do.
 async fn wan_members_from_gossip(context: &Context, servers: &ServerAddrs) -> Vec<Member> {
     let port = context.config.agent.number("ports.serf_wan");
     let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
@@ -351,7 +353,7 @@ mod tests {
     use convene_consul::gossip::{GossipMember, MemberState};
     use serde_json::json;
 
-    fn at(host: u8) -> SocketAddr {
+    fn server_address(host: u8) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, host], 8300))
     }
 
@@ -376,7 +378,7 @@ mod tests {
             (&[], Unknown),
         ] {
             let listed: Vec<Member> = members.iter().map(member).collect();
-            let actual = pending_leave(&[at(1), at(2)].into(), &listed);
+            let actual = pending_leave(&[server_address(1), server_address(2)].into(), &listed);
             assert_eq!(actual, expected, "{members:?}");
         }
     }
@@ -408,7 +410,7 @@ mod tests {
                 .iter()
                 .filter_map(|entry| member(entry).to_api_member())
                 .collect();
-            let actual = pending_leave_from_gossip(&[at(1)].into(), &listed);
+            let actual = pending_leave_from_gossip(&[server_address(1)].into(), &listed);
             assert_eq!(actual, expected, "{members:?}");
         }
     }
@@ -416,26 +418,29 @@ mod tests {
     #[test]
     fn first_ordinal_requires_all_peers_in_this_stateful_set() {
         for (names, expected) in [
-            (&["consul-10", "consul-2", "consul-3"][..], Some(at(1))),
+            (
+                &["consul-10", "consul-2", "consul-3"][..],
+                Some(server_address(1)),
+            ),
             (&["consul-1", "consul-2", "other-0"], None),
             (&["consul-1", "consul-2", "machine"], None),
             (&["consul-1", "consul-2"], None),
             (
                 &["a-consul-2.b", "a-consul-10.b", "a-consul-1.b"],
-                Some(at(2)),
+                Some(server_address(2)),
             ),
             (&["consul-2.a", "consul-1.a", "consul-0.b"], None),
             // Kubernetes node names, not Pod names.
             (&["node-2", "node-1", "node-0"], None),
         ] {
-            let names_by_ip = (0..).map(at).zip(names);
+            let names_by_ip = (0..).map(server_address).zip(names);
             let names_by_ip = names_by_ip.map(|(peer, name)| (peer.ip(), name.to_string()));
             let own_ordinal = Ordinal::of_pod("consul-2").unwrap();
             let own_name = names.iter().find(|name| name.contains('2')).unwrap();
             let actual = first_ordinal(
                 &own_ordinal,
                 own_name,
-                &[0, 1, 2].map(at).into(),
+                &[0, 1, 2].map(server_address).into(),
                 &names_by_ip.collect(),
             );
             assert_eq!(actual, expected, "{names:?}");

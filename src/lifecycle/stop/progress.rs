@@ -66,10 +66,10 @@ pub struct ShutdownProgress {
     /// When it was last known whether another server is leaving.
     pub pending_leave_known_at: Duration,
     /// When the cluster last had no voter to spare, or had a server that was not a voter yet.
-    pub last_degraded: Option<Duration>,
-    /// When the other voters were last short of a majority. Tracking starts only once a voter lags
-    /// during such a shortfall. Until then, this is `None`.
-    pub last_lag: Option<Duration>,
+    pub last_degraded_at: Option<Duration>,
+    /// When the other voters were last short of a majority. `None` until a voter has lagged during
+    /// such a shortfall. From then on, every shortfall updates this time.
+    pub last_lag_at: Option<Duration>,
     stall: StallDetector,
     /// Whether any observation found the first ordinal down. It may have come back since.
     pub first_ordinal_was_down: bool,
@@ -155,12 +155,12 @@ impl ShutdownProgress {
             self.pending_leave_known_at = now;
         }
         if cluster.has_non_voters() || !cluster.allows_restart() {
-            self.last_degraded = Some(now);
+            self.last_degraded_at = Some(now);
         }
         if !cluster.allows_restart()
-            && (self.last_lag.is_some() || !cluster.lagging_voters().is_empty())
+            && (self.last_lag_at.is_some() || !cluster.lagging_voters().is_empty())
         {
-            self.last_lag = Some(now);
+            self.last_lag_at = Some(now);
         }
         self.stall.update(&observed, now);
         self.observed = observed;
@@ -223,7 +223,8 @@ impl ShutdownProgress {
         self.params.grace_period.saturating_sub(reserve)
     }
 
-    /// The lock's holder, once this server has waited for it for half of the grace period.
+    /// The lock's holder, once this server has waited half of the grace period for that holder to
+    /// release the lock.
     pub fn overdue_holder(&self) -> Option<&str> {
         let is_overdue = self.since(self.lock_result_changed_at) >= self.params.grace_period / 2;
         self.lock.holder().filter(|_| is_overdue)

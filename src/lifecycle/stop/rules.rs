@@ -77,7 +77,8 @@ const MIN_LEAVE_TIME: Duration = Duration::from_secs(7);
 const ENDPOINT_REMOVAL_DELAY: Duration = Duration::from_secs(2);
 /// How far apart two shutdowns may start when Kubernetes deletes both Pods together.
 const TERMINATION_SKEW: Duration = Duration::from_secs(3);
-/// How long a majority must stay caught up after lagging. A failing disk works intermittently.
+/// How long a majority must stay caught up after lagging. One good observation is not enough,
+/// because a failing disk works intermittently.
 const STABLE_AFTER_LAG: Duration = Duration::from_secs(3);
 /// How long a server watches the external voters before it leaves the cluster to them.
 const EXTERNAL_WATCH_TIME: Duration = Duration::from_secs(1);
@@ -136,7 +137,7 @@ pub enum Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StayReason {
     #[error("this is the last server in the cluster, so it keeps its data")]
-    Last,
+    LastServer,
     #[error(
         "the previous leader is shutting down too, so all servers may be, and this one keeps its \
          vote"
@@ -175,13 +176,14 @@ impl ShutdownProgress {
         !self.is_quorum_gone() && self.since(self.peers_known_at) < LEADERLESS_TIMEOUT
     }
 
-    /// Whether waiting for the other servers can succeed and still leaves time for a leave.
+    /// Whether waiting for the other servers can succeed, and there is still time for a leave
+    /// afterwards.
     fn may_wait(&self) -> bool {
         !self.must_leave_now() && self.can_others_recover()
     }
 
     fn has_lagged_recently(&self) -> bool {
-        self.last_lag
+        self.last_lag_at
             .is_some_and(|time| self.since(time) < STABLE_AFTER_LAG)
     }
 
@@ -310,7 +312,7 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
             if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
                 return ShutdownStep::WaitForOthersToLeave;
             }
-            return ShutdownStep::Finish(Verdict::Stay(StayReason::Last));
+            return ShutdownStep::Finish(Verdict::Stay(StayReason::LastServer));
         }
         _ => {}
     }
@@ -383,7 +385,7 @@ fn check_first_ordinal(progress: &ShutdownProgress) -> Option<ShutdownStep> {
 /// start later than this one, and then waits for its Services to drain and for a healthy cluster.
 fn may_first_ordinal_be_terminating(progress: &ShutdownProgress) -> bool {
     let was_just_degraded = progress
-        .last_degraded
+        .last_degraded_at
         .is_some_and(|time| progress.since(time) < TERMINATION_SKEW);
     progress.is_within_termination_skew() || was_just_degraded && progress.may_wait()
 }
@@ -417,8 +419,8 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
 /// Watches the external voters briefly before leaving the cluster to them. If all StatefulSets of a
 /// cluster shut down together, every server must keep its vote.
 ///
-/// Two StatefulSets may watch each other. To break the tie, the one with the lowest address watches
-/// for a shorter time and leaves first. The other one observes that leave, and stays.
+/// Two StatefulSets may watch each other. To break the tie, the one with the lowest voter address
+/// watches for a shorter time and leaves first. The other one observes that leave, and stays.
 fn check_external_voters(
     progress: &ShutdownProgress,
     watch_started: Duration,

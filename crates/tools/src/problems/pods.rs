@@ -174,7 +174,7 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
                 server that Consul needs"
             .to_owned();
     }
-    if !zones::prefers_spread(&view.objects.pod_spec, zones::HOST) {
+    if !zones::prefers_spread(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
         return "add a node, or reduce the number of replicas. To let servers share a node: first \
             reduce the replicas until no Pod is pending, then remove the required podAntiAffinity \
             or apply deploy/components/one-node, and then increase the replicas again"
@@ -486,7 +486,7 @@ pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
 
 pub fn same_node(view: &ClusterState) -> Option<Finding> {
     let (node, servers) = zones::single_point_of_failure(view, |server| server.node.as_ref())?;
-    let fix = if zones::spreads(&view.objects.pod_spec, zones::HOST) {
+    let fix = if zones::spreads(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
         move_server_command(view, &servers)
     } else {
         view.patch_pods(&json!({"spec": {"affinity": preferred_anti_affinity(view)}}))
@@ -507,8 +507,9 @@ pub fn same_node(view: &ClusterState) -> Option<Finding> {
 fn preferred_anti_affinity(view: &ClusterState) -> Value {
     let affinity = view.objects.pod_spec.affinity.clone().unwrap_or_default();
     let rules = affinity.pod_anti_affinity.unwrap_or_default();
-    let term =
-        json!({"topologyKey": zones::HOST, "labelSelector": view.objects.stateful_set.selector});
+    let term = json!({
+        "topologyKey": zones::HOSTNAME_LABEL, "labelSelector": view.objects.stateful_set.selector,
+    });
     // A patch replaces the whole list, so include the existing rules.
     let mut preferred = rules
         .preferred_during_scheduling_ignored_during_execution

@@ -18,7 +18,7 @@ const MAX_LOG_AGE: SignedDuration = SignedDuration::from_secs(30);
 /// How long Kubernetes may take to create a StatefulSet's Pods and to publish their addresses.
 const STARTUP_GRACE: SignedDuration = SignedDuration::from_secs(15);
 
-/// The checks that explain why the servers have no leader.
+/// The checks whose findings can explain why the servers have no leader.
 const WIRING_CHECKS: [fn(&ClusterState) -> Option<Finding>; 11] = [
     not_a_server,
     config_not_loaded,
@@ -85,6 +85,7 @@ pub fn gossip_unreachable(view: &ClusterState) -> Option<Finding> {
     reported_by_servers(view, Reason::GossipUnreachable)
 }
 
+/// Reports unreachable peers, unless [`server_port_closed`] already reports a closed port.
 pub fn peer_unreachable(view: &ClusterState) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::PeerUnreachable)
         .filter(|_| server_port_closed(view).is_none())
@@ -108,7 +109,7 @@ pub fn has_not_formed(view: &ClusterState) -> bool {
     // previous revision may have worked.
     let is_rolling_out = view.rollout.current != view.rollout.newest;
     view.all_servers().all(never_had_data)
-        || !is_rolling_out && WIRING_CHECKS.iter().any(|cause| cause(view).is_some())
+        || !is_rolling_out && WIRING_CHECKS.iter().any(|check| check(view).is_some())
 }
 
 /// Whether a server's volume is empty, or was created blank for a Pod that has never been ready.
@@ -181,8 +182,8 @@ fn reported_by_servers(view: &ClusterState, reason: Reason) -> Option<Finding> {
     Some(Finding::new(pods.join(" "), details, fix(view, &servers)))
 }
 
-/// Like [`reported_by_servers`], but only if all Pods are up. Servers also report these reasons
-/// while other Pods are starting or down, which is not a wiring mistake.
+/// Like [`reported_by_servers`], but only if all Pods are up. Use it for a `reason` that servers
+/// also report while other Pods are starting or down, which is not a wiring mistake.
 fn reported_with_all_pods_up(view: &ClusterState, reason: Reason) -> Option<Finding> {
     let is_up = |server: &Server| {
         let has_address = server.pod.iter().any(|pod| !addresses(pod).is_empty());

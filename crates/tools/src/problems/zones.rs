@@ -10,7 +10,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The topology key for spreading Pods across nodes.
-pub const HOST: &str = "kubernetes.io/hostname";
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The number of zones needed to survive a zone failure. With fewer zones, one of them always holds
 /// at least half of the servers.
 const ENOUGH_ZONES: usize = 3;
@@ -23,20 +23,20 @@ pub fn prefers_spread(pod: &PodSpec, topology_key: &str) -> bool {
         .affinity
         .iter()
         .filter_map(|affinity| affinity.pod_anti_affinity.as_ref());
-    let mut preferred = rules.flat_map(|rules| {
+    let mut preferred_rules = rules.flat_map(|rules| {
         rules
             .preferred_during_scheduling_ignored_during_execution
             .iter()
             .flatten()
     });
     constraints.any(|rule| rule.topology_key == topology_key)
-        || preferred.any(|rule| rule.pod_affinity_term.topology_key == topology_key)
+        || preferred_rules.any(|rule| rule.pod_affinity_term.topology_key == topology_key)
 }
 
 /// Whether any rule, required or preferred, spreads the Pods by this topology key.
 pub fn spreads(pod: &PodSpec, topology_key: &str) -> bool {
     let affinity = pod.affinity.as_ref();
-    let required = affinity
+    let required_rules = affinity
         .and_then(|affinity| affinity.pod_anti_affinity.as_ref())
         .and_then(|rules| {
             rules
@@ -44,7 +44,8 @@ pub fn spreads(pod: &PodSpec, topology_key: &str) -> bool {
                 .as_ref()
         });
     prefers_spread(pod, topology_key)
-        || required.is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == topology_key))
+        || required_rules
+            .is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == topology_key))
 }
 
 /// Returns a node or zone whose failure would lose quorum, and the servers in it. `place_of`

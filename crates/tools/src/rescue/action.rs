@@ -125,10 +125,11 @@ pub enum Loss {
     Nothing,
     /// Writes stored only on these servers' disks.
     Writes(Vec<String>),
-    /// Like [`Self::Writes`], plus the entries that Consul drops when it replays its log for
-    /// `peers.json`.
+    /// Like [`Self::Writes`], plus the log entries, such as intentions, that Consul drops when it
+    /// replays its log to recover from `peers.json`.
     WritesAndIntentions(Vec<String>),
-    /// Entries that the server dropped at its last start, but still has in its log.
+    /// Log entries that Consul dropped at the server's last start. They are missing from the
+    /// server's state, but are still in its log.
     DroppedAtStart,
     /// Raft entries that only a minority of the logs contain. Holds a description for the operator.
     MinorityEntries(String),

@@ -46,8 +46,9 @@ async fn try_write(
     if record.by != current_operator() && view.is_within(ABANDONED_AFTER, record.at) {
         return Ok(Some(record.by));
     }
-    // Record the StatefulSet's update strategy again, because it may have changed since an earlier
-    // run. While a rescue has paused rollouts, keep the recorded original instead.
+    // Refresh the recorded update strategy, which the rescue restores when it resumes rollouts. The
+    // strategy may have changed since an earlier run. While a rescue has paused rollouts, keep the
+    // recorded original instead.
     if view.paused_strategy().is_none() {
         record.strategy = json!(view.objects.stateful_set.update_strategy);
     }
@@ -78,8 +79,8 @@ pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> 
     {
         return Ok(());
     }
-    let earlier = earlier.map(|record| json!(record).to_string());
-    patch(kube, &view, &json!(earlier), None).await
+    let earlier_json = earlier.map(|record| json!(record).to_string());
+    patch(kube, &view, &json!(earlier_json), None).await
 }
 
 pub async fn remove(kube: &Kube, view: &ClusterState) -> Result<(), Error> {

@@ -49,17 +49,18 @@ pub fn content(file: &Path) -> io::Result<ArchiveContent> {
     })
 }
 
-/// Inspects the Raft log in a server's saved data without extracting the archive.
+/// Reads the Raft log in a server's saved data, without extracting the archive, and summarizes what
+/// Consul would replay from that log.
 pub fn replay(file: &Path) -> io::Result<Replay> {
     let mut files = Files::default();
     for entry in tar::Archive::new(File::open(file)?).entries_with_seek()? {
         let entry = entry?;
-        let extent = ByteRange {
+        let byte_range = ByteRange {
             file: file.to_owned(),
             start: entry.raw_file_position(),
             length: entry.size(),
         };
-        files.0.insert(entry.path()?.into_owned(), extent);
+        files.0.insert(entry.path()?.into_owned(), byte_range);
     }
     Replay::from_files(&files)
 }

@@ -88,8 +88,8 @@ pub enum StepCommand {
     Restore { server: String, file: PathBuf },
     /// Installs one server's gossip keys on another, without printing them.
     CopyKeys { from: String, to: String },
-    /// Bootstraps a management token. If ACLs were already bootstrapped, first runs `reset` with
-    /// Consul's reset index as the last argument.
+    /// Bootstraps a management token, and writes it to `file`. If ACLs were already bootstrapped,
+    /// first runs `kubectl` with the `reset` arguments, followed by Consul's reset index.
     NewToken {
         server: String,
         reset: Vec<String>,
@@ -144,7 +144,10 @@ impl CommandBuilder<'_> {
         let leader = view.leader().map(|leader| leader.name.as_str());
         Some(match action {
             Action::Save(servers) => vec![StepCommand::Save(
-                servers.iter().map(|server| self.save(server)).collect(),
+                servers
+                    .iter()
+                    .map(|server| self.archive_of(server))
+                    .collect(),
             )],
             Action::SaveStopped(server) => self.save_stopped(server)?,
             Action::Restart(servers) => servers
@@ -200,8 +203,8 @@ impl CommandBuilder<'_> {
             Action::RollBack {
                 revision, servers, ..
             } => {
-                let mut delete = vec!["pod"];
-                delete.extend(servers.iter().map(String::as_str));
+                let mut pods = vec!["pod"];
+                pods.extend(servers.iter().map(String::as_str));
                 self.with_gitops_pause(vec![
                     self.kubectl(&[
                         "rollout",
@@ -209,7 +212,7 @@ impl CommandBuilder<'_> {
                         stateful_set,
                         &format!("--to-revision={revision}"),
                     ]),
-                    run_kubectl(self.delete(&delete)),
+                    run_kubectl(self.delete(&pods)),
                 ])
             }
             Action::MoveDataAside(server) => self.change_disk_and_restart(
@@ -342,7 +345,7 @@ impl CommandBuilder<'_> {
             commands.insert(
                 0,
                 controller
-                    .pause(self.view)
+                    .pause_arguments(self.view)
                     .map_or_else(StepCommand::Hint, StepCommand::PauseGitOps),
             );
         }
@@ -364,7 +367,8 @@ impl CommandBuilder<'_> {
         })
     }
 
-    fn save(&self, server: &String) -> Archive {
+    /// Describes the download of a server's Raft data. Each save gets its own file.
+    fn archive_of(&self, server: &String) -> Archive {
         let container = &self.view.objects.container.name;
         let script = self.in_data_dir(server, &[TAR]);
         Archive {
@@ -448,8 +452,8 @@ impl CommandBuilder<'_> {
             Some(voter.address.to_string())
                 .filter(|address| !is_matched_by_name && !lost.contains(address))
         });
-        let names: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
-        let stopped_flag = format!("--stopped={}", names.join(","));
+        let stopped_servers: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
+        let stopped_flag = format!("--stopped={}", stopped_servers.join(","));
         let exec = ["exec", &server.name, "-c", &container.name, "--"];
         self.kubectl(
             &[
@@ -594,8 +598,8 @@ impl CommandBuilder<'_> {
     ) -> Option<Value> {
         let container = &self.view.objects.container;
         let (mount, volume) = self.view.objects.data_volume(spec)?;
-        // Minimal resources fit on a full node, but a LimitRange may reject them. The server's own
-        // resources are known to be accepted.
+        // Minimal resources fit on a full node, but a LimitRange may reject them. If the namespace
+        // may have a LimitRange, use the server's own resources, which are known to be accepted.
         let resources = match self.view.objects.has_limit_range {
             Some(false) => {
                 json!({"requests": {"cpu": "1m"}, "limits": {"cpu": "100m", "memory": "64Mi"}})
@@ -699,8 +703,8 @@ fn single_peer_json(server: &Server) -> Option<String> {
     Some(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string())
 }
 
-/// Returns a shell command that terminates Consul without a leave, even as PID 1. Kubernetes then
-/// restarts the container in the same Pod.
+/// Returns a shell command that terminates Consul without a leave, even if Consul runs as PID 1.
+/// Kubernetes then restarts the container in the same Pod.
 fn quit_agent() -> String {
     format!("kill -QUIT {AGENT_PID}")
 }
@@ -784,9 +788,10 @@ mod tests {
     #[test]
     fn snapshot_log_script_leaves_a_symlinked_raft_directory_unchanged() {
         let root = tempfile::tempdir().unwrap();
+        // Replace Consul with a stub that records the `peers.json` in the script's copy of `raft`.
         let stub = "consul() { cat raft.copy/raft/peers.json >>../seen 2>/dev/null || true; }";
         run_on_linked_raft(root.path(), &format!("{stub}\n{SNAPSHOT_LOG}"));
-        let seen = std::fs::read_to_string(root.path().join("seen")).unwrap();
-        assert!(seen.contains("PEERS") && !root.path().join("disk/peers.json").exists());
+        let peers_in_copy = std::fs::read_to_string(root.path().join("seen")).unwrap();
+        assert!(peers_in_copy.contains("PEERS") && !root.path().join("disk/peers.json").exists());
     }
 }

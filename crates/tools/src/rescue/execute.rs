@@ -187,13 +187,13 @@ async fn wait_for_download(file: &Path) {
 
 /// Downloads all archives concurrently, after checking for free space on the local disk.
 async fn save_all(archives: &[Archive]) -> io::Result<()> {
-    let needed: u64 = archives.iter().filter_map(|archive| archive.size).sum();
-    if let Some(free) = free_space().filter(|free| *free < needed) {
+    let needed_bytes: u64 = archives.iter().filter_map(|archive| archive.size).sum();
+    if let Some(free_bytes) = free_space().filter(|free_bytes| *free_bytes < needed_bytes) {
         return Err(io::Error::other(format!(
             "saving the data needs {} MB, but the current directory has only {} MB free. Run the \
              rescue in another directory",
-            needed / 1_000_000,
-            free / 1_000_000
+            needed_bytes / 1_000_000,
+            free_bytes / 1_000_000
         )));
     }
     join_all(archives.iter().map(save))
@@ -234,7 +234,7 @@ impl Drop for PartialFile {
 /// `kubectl exec` does not always report a dropped connection.
 async fn save(archive: &Archive) -> io::Result<()> {
     let partial_file = PartialFile(archive.incomplete_path());
-    let mut cause = String::new();
+    let mut error_suffix = String::new();
     for _ in 0..MAX_ATTEMPTS {
         match download(&archive.arguments, &partial_file.0).await {
             Ok(()) if content_of(&partial_file.0).await.is_ok() => {
@@ -243,14 +243,14 @@ async fn save(archive: &Archive) -> io::Result<()> {
             Ok(()) => {}
             Err(error) if error.kind() != io::ErrorKind::TimedOut && partial_file.has_data() => {
                 // The transfer broke off after it had started, so retry.
-                cause = format!(" ({error})");
+                error_suffix = format!(" ({error})");
             }
             Err(error) => return Err(error),
         }
     }
     Err(io::Error::other(format!(
-        "{}{cause}. If the connection keeps dropping, run the rescue from a machine closer to the \
-         cluster",
+        "{}{error_suffix}. If the connection keeps dropping, run the rescue from a machine closer \
+         to the cluster",
         incomplete_download(&archive.file)
     )))
 }

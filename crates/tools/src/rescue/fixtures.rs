@@ -15,6 +15,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 pub use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 
+/// One day in seconds.
 pub const DAY: i64 = 86_400;
 pub const MB: u64 = 1_000_000;
 
@@ -193,6 +194,7 @@ pub fn stop(view: &mut ClusterState, number: usize, state: PodState) {
     server.state = state;
 }
 
+/// Puts a server in CrashLoopBackOff, with `message` as its only log line.
 pub fn crash(view: &mut ClusterState, number: usize, message: &str) {
     let state = PodState::Down("is in CrashLoopBackOff".into());
     stop(view, number, state);
@@ -310,7 +312,8 @@ pub fn kubectl_calls(view: &ClusterState, action: &Action) -> Vec<String> {
         .collect()
 }
 
-/// Makes every responsive agent report Consul 1.22.6 for all gossip members.
+/// Makes every responsive agent report Consul 1.22.6 for all gossip members. With that version, a
+/// rescue takes a snapshot before it forces a leader on a server without convene.
 pub fn with_consul_1_22(mut view: ClusterState) -> ClusterState {
     for server in &mut view.servers {
         if let Known::Is(agent) = &mut server.agent {
@@ -426,7 +429,8 @@ pub fn actions(steps: Vec<RescueStep>) -> Vec<Action> {
     steps.into_iter().map(|step| step.action).collect()
 }
 
-/// Returns the outcome of planning, a minute after the last action and the last reported leader.
+/// Returns the outcome of a plan that is made a minute after the last action finished, and a minute
+/// after a server last reported a leader.
 pub fn outcome_of(view: &ClusterState, request: &RescueRequest) -> PlanOutcome {
     let mut rescue = TestRescue::with(view, request);
     (rescue.history.leader_seen_at, rescue.history.last_action_at) = (ago(60), ago(60));

@@ -35,9 +35,9 @@ impl<'a> GitOpsController<'a> {
         }
     }
 
-    /// Returns the `kubectl` arguments that pause the controller, or else instructions for the
-    /// operator.
-    pub fn pause(&self, view: &ClusterState) -> Result<Vec<String>, String> {
+    /// Returns the `kubectl` arguments that pause the controller. If the operator has to pause it
+    /// manually, returns the instructions as an `Err`.
+    pub fn pause_arguments(&self, view: &ClusterState) -> Result<Vec<String>, String> {
         match *self {
             Self::ArgoCd { application } => Err(format!(
                 "Argo CD may revert this. Note its sync policy, and pause it: argocd app set \
@@ -63,7 +63,7 @@ impl<'a> GitOpsController<'a> {
     }
 
     /// Returns the command that resumes the controller.
-    pub fn resume(&self, view: &ClusterState) -> String {
+    pub fn resume_command(&self, view: &ClusterState) -> String {
         match self {
             Self::ArgoCd { application } => format!(
                 "# with --auto-prune and --self-heal, if it had them\n   argocd app set {application} \

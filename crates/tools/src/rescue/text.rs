@@ -323,7 +323,7 @@ pub fn left_behind(commands: &CommandBuilder) -> Vec<String> {
     }) {
         lines.push(format!(
             "Once your manifest is corrected, resume reconciliation:\n {}",
-            controller.resume(view)
+            controller.resume_command(view)
         ));
     }
     lines

@@ -4,7 +4,7 @@ use super::MemberState::{Alive, Dead, Left, Suspect};
 use super::*;
 use serde_json::json;
 
-/// The last octets of this server's addresses, and of two earlier ones.
+/// The last octets of this server's Pod IP and per-Pod Service IP, and of two earlier addresses.
 const POD: u8 = 1;
 const SERVICE: u8 = 2;
 const OLD: u8 = 3;
@@ -54,6 +54,7 @@ fn other_server(host: u8, state: MemberState) -> GossipMember {
     }
 }
 
+/// Returns the step that [`decide`] picks for a server with `node_id` whose peers list `members`.
 fn step(node_id: Option<&str>, members: &[GossipMember]) -> Expected {
     let moved_server = MovedServer {
         name: "consul-0",
@@ -154,14 +155,18 @@ fn occupant_of_the_new_address_is_evicted_first() {
 #[test]
 fn dead_member_is_not_revived_at_a_reused_address() {
     for state in [Alive, Suspect, Dead, Left] {
-        let with_other = |own_state, host| {
+        let step_with_other = |own_state, host| {
             step(
                 Some("id"),
                 &[own_entry(OLD, own_state), other_server(host, state)],
             )
         };
-        assert_eq!(with_other(Dead, OLD), GiveUp, "{state:?}");
-        assert_eq!(with_other(Dead, OLDER), announces(&[OLD]), "{state:?}");
-        assert_eq!(with_other(Suspect, OLD), announces(&[OLD]), "{state:?}");
+        assert_eq!(step_with_other(Dead, OLD), GiveUp, "{state:?}");
+        assert_eq!(step_with_other(Dead, OLDER), announces(&[OLD]), "{state:?}");
+        assert_eq!(
+            step_with_other(Suspect, OLD),
+            announces(&[OLD]),
+            "{state:?}"
+        );
     }
 }

@@ -297,7 +297,7 @@ fn forced_leave_ignores_terminating_siblings() {
 
 #[test]
 fn leader_without_the_lock_leaves_last() {
-    let (leads, stays) = ((0, IS_LEADER), Stay(StayReason::Last));
+    let (leads, stays) = ((0, IS_LEADER), Stay(StayReason::LastServer));
     let only_peer: ObservationChange = |it| it.cluster.peers = Some(servers(&[2]));
     let others_exit: ObservationChange = |it| it.cluster.others.clear();
     let follows: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Leader(at(0));

@@ -44,6 +44,7 @@ fn set_diagnosis(view: &mut ClusterState, reason: &str) {
     }
 }
 
+/// A log with one warning from a waiting server, which names the reason `cause` as its diagnosis.
 fn warning_at(time: &str, cause: &str) -> Vec<LogLine> {
     vec![LogLine {
         time: time.parse().unwrap(),
@@ -61,7 +62,7 @@ fn assert_cause(view: &ClusterState, reason: &str, message: &str) {
 }
 
 #[test]
-fn diagnosis_of_a_running_server_comes_first() {
+fn diagnosis_of_a_running_server_is_the_first_finding() {
     for reason in DIAGNOSED_IN_POD {
         for created in [HALF_A_MINUTE_AGO, LONG_AGO] {
             let mut view = never_bootstrapped(example(RUN, &[]), created);
