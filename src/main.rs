@@ -79,6 +79,7 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(failure) => {
             match log_format {
+                // Only interactive commands still have the format `Auto` at this point.
                 LogFormat::Auto => print_error(&failure),
                 LogFormat::Json | LogFormat::Plain => error!(reason = %failure.reason, "{failure}"),
             }

@@ -166,8 +166,8 @@ async fn is_already_prepared(context: &Context, facts: &RecoveryFacts) -> Result
 }
 
 /// Records that this volume was moved to a new PVC with its latest data, and is therefore not a
-/// stale copy. This unblocks the server that is waiting on the volume. Returns false if the PVC or
-/// the state file is unavailable.
+/// stale copy. A server that is waiting because its PVC has changed can then start. Returns false
+/// if the PVC or convene's state file on the volume is unavailable.
 pub async fn accept_move(
     context: &Context,
     yes: bool,

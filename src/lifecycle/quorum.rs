@@ -94,7 +94,7 @@ impl ClusterView {
 
     /// Determines whether the cluster commits entries. `down` lists the voters that are known not
     /// to run.
-    pub fn commits(&self, down: &ServerAddrs) -> Commits {
+    pub fn commit_status(&self, down: &ServerAddrs) -> Commits {
         // Some logs may be unknown, so compute bounds for the last entry that a majority has.
         let lower_bound = self.majority_last_log(down, None);
         let upper_bound = self

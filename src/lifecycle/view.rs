@@ -48,6 +48,7 @@ pub struct ClusterView {
     /// The addresses under which this server may appear in the Raft configuration.
     pub own_addresses: ServerAddrs,
     pub leader_status: LeaderStatus,
+    /// The position of the last entry in this server's log.
     pub last_log: Option<LogPosition>,
     /// The Raft peers, including this server. Empty if it never joined a cluster.
     pub peers: Option<ServerAddrs>,

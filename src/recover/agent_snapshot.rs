@@ -1,7 +1,8 @@
 //! Takes a snapshot through the running agent's API and saves it on the volume.
 //!
-//! Consul also keeps the snapshot internally, and never replays the log up to that index again. The
-//! snapshot contains only committed entries, so nothing needs undoing if the recovery is cancelled.
+//! Consul also keeps the snapshot internally, and never again replays the entries that it covers.
+//! The snapshot contains only committed entries, so nothing needs undoing if the recovery is
+//! cancelled.
 
 use super::this_server::ThisServer;
 use crate::lifecycle::context::Context;

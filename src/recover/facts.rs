@@ -84,10 +84,10 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
     let mut config = context.config.clone();
     // Set the number of servers to look for if the StatefulSet is unreadable or scaled to 0.
     // Outside a Pod the servers' DNS names do not resolve, so don't count `raft_peers` there.
-    let saved_count = state.raft_peers.map(|peers| peers.len());
-    let raft_count = is_in_pod().then_some(raft_peers.len() + 1);
-    config.expect = saved_count
-        .max(raft_count)
+    let saved_server_count = state.raft_peers.map(|peers| peers.len());
+    let raft_server_count = is_in_pod().then_some(raft_peers.len() + 1);
+    config.expect = saved_server_count
+        .max(raft_server_count)
         .unwrap_or_default()
         .try_into()
         .ok();

@@ -46,9 +46,11 @@ pub struct LogSnapshot<'a> {
 }
 
 impl ReplayProtection {
-    /// Determines the protection needed. `state` is the state file from the volume's last start.
+    /// Determines the protection needed. `state` is what convene persisted on the volume at the
+    /// server's last start.
     pub fn of(context: &Context, state: Option<&PersistedState>) -> Self {
-        // Only `convene init` and `convene run` record a node name, so this detects `convene run`.
+        // Only `convene init` and `convene run` record a node name. If there is one and `convene
+        // init` did not prepare the start, the server uses `convene run`.
         if state.is_some_and(|state| state.node_name.is_some() && !state.is_prepared_by_init) {
             return Self::NotNeeded;
         }

@@ -18,7 +18,8 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug)]
 pub struct OtherServer {
     pub name: String,
-    /// The node ID, or the PVC's UID for a server that joined while this server was down.
+    /// The node ID. For a server that joined while this server was down, the ID is empty if that
+    /// server responds, and otherwise its PVC's UID.
     pub id: String,
     pub voter: bool,
     pub data: DataStatus,
@@ -282,7 +283,8 @@ fn has_name(peer: &Peer) -> bool {
 
 /// Whether an agent may be running at this address. While convene delays the agent's start, it
 /// listens on the server port itself and sends a greeting. Such a server is harmless, because the
-/// cluster marker will keep it from starting with abandoned data. That guarantee requires a PVC.
+/// cluster marker will keep it from starting with abandoned data. That guarantee requires a PVC, so
+/// if this server has none, the waiting server counts as running too.
 async fn agent_may_be_running(context: &Context, address: SocketAddr) -> bool {
     let Ok(response) = greeting(address).await else {
         return false;
@@ -338,7 +340,7 @@ async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::E
     };
     match kube.get::<Pod>(server).await {
         Err(error) if error.is_forbidden() => {
-            // Permission to read the StatefulSet shows that convene has a Role that only lacks
+            // If convene may read the StatefulSet, it has a Role that lacks the permission to read
             // Pods. Report the error then, rather than assume that the server is not ready.
             let readable_stateful_set =
                 if_allowed(kube.get::<StatefulSet>(stateful_set_name).await)?;

@@ -72,7 +72,7 @@ impl Shutdown<'_> {
         let mut unresponsive = &cluster.voters() - &cluster.own_addresses;
         unresponsive.retain(|voter| !cluster.others.contains_key(voter));
         if !self.should_probe_for_stall()
-            || !matches!(cluster.commits(&unresponsive), Commits::StalledAt(_))
+            || !matches!(cluster.commit_status(&unresponsive), Commits::StalledAt(_))
         {
             return ServerAddrs::new();
         }

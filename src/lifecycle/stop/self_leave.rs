@@ -19,9 +19,10 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the agent would leave on `signal`, makes it leave through Consul's API first. Gives up at
 /// `until` at the latest.
 ///
-/// Consul aborts a leave that a signal started as soon as any other signal arrives, and the next
-/// agent with that name then cannot join. A client gets SIGPIPE, for example, if its TLS connection
-/// leads to a server that has restarted (hashicorp/consul#4708).
+/// A signal alone is unreliable: Consul aborts a leave that a signal started as soon as any other
+/// signal arrives, and the next agent with the same node name then cannot join. A client gets
+/// SIGPIPE, for example, if its TLS connection leads to a server that has restarted
+/// (hashicorp/consul#4708).
 ///
 /// The caller sends the signal regardless, so an agent whose API is unreachable leaves as it would
 /// without convene.

@@ -56,7 +56,7 @@ impl StallDetector {
             return;
         };
         let own_stalled_for = UnchangedLog::track(&mut self.own_log, own_position, now);
-        match cluster.commits(&observed.down) {
+        match cluster.commit_status(&observed.down) {
             Commits::StalledAt(position)
                 if !is_snapshot_in_progress(observed, position.min(own_position)) =>
             {

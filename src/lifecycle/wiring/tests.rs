@@ -126,10 +126,10 @@ fn each_mistake_has_its_reason_and_names_the_setting() {
             "8301",
         ),
     ];
-    for (source, discovery, reason, setting) in cases {
+    for (source, discovery, reason, expected_text) in cases {
         let failure = diagnose_discovery(&config(source), &discovery, false).unwrap();
         assert_eq!(failure.reason, reason, "{source} {discovery:?}");
-        assert!(failure.message.contains(setting), "{failure}");
+        assert!(failure.message.contains(expected_text), "{failure}");
     }
 }
 

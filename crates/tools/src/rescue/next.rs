@@ -66,8 +66,8 @@ pub fn next(
         .is_within(blocker.timeout, history.waiting_since(&blocker, view.now))
         && view.is_within(MAX_IDLE, history.last_action_at);
     // The cluster can look broken briefly after an action, so keep waiting until the action has had
-    // time to take effect. Waiting is pointless if the cluster is healthy and the rescue only needs
-    // the operator's consent.
+    // time to take effect. Skip that wait if the cluster is healthy, because the rescue then only
+    // needs the operator's consent.
     let is_settling = history
         .attempts
         .last()

@@ -40,11 +40,11 @@ const RULES: [fn(&Situation) -> RuleResult; 22] = [
     force::fence_declared_lost,
     force::force_leader,
     force::allow_new_cluster,
-    rollout::correct_expect,
+    rollout::correct_bootstrap_expect,
     join::block_on_missing_key,
     finish::clean_up,
     finish::restart_non_forwarding_follower,
-    finish::reset_token,
+    finish::create_management_token,
     finish::resume_and_restore,
 ];
 
@@ -109,9 +109,9 @@ fn prepend_saves(situation: &Situation, steps: Vec<RescueStep>) -> Vec<RescueSte
 /// Returns a step that saves every server not yet saved in this run.
 fn save(situation: &Situation, steps: &[RescueStep]) -> Option<RescueStep> {
     let mut unsaved = situation.unsaved();
-    // For non-destructive steps, skip unreadable disks, because a join must also work in images
-    // without a shell. Also skip followers that were empty earlier in this run, because they hold
-    // only a copy of the leader's data.
+    // For non-destructive steps, skip unreadable disks: reading a disk needs a shell, and a join
+    // must also work in images without one. Also skip followers that were empty earlier in this
+    // run, because they hold only a copy of the leader's data.
     if !steps.iter().any(|step| step.action.is_destructive()) {
         unsaved.retain(|server| {
             let is_rejoined_follower =

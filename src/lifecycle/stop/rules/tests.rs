@@ -31,7 +31,7 @@ fn held_by_other() -> LockResult {
 }
 
 /// A leave in a Pod with the default grace period, by a server that is expected to return.
-fn in_pod() -> ShutdownParams {
+fn leave_in_pod() -> ShutdownParams {
     ShutdownParams {
         grace_period: Duration::from_secs(30),
         is_in_pod: true,
@@ -103,7 +103,9 @@ const IS_LEADER: ObservationChange = |it| it.cluster.leader_status = LeaderStatu
 const ONE_IS_DOWN: ObservationChange = |it| it.cluster.others.retain(|server, _| *server != at(1));
 const NO_LEADER: ObservationChange =
     |it| (it.cluster.leader_status, it.cluster.others) = (LeaderStatus::NoLeader, [].into());
+/// convene cannot send requests to the local agent.
 const UNOBSERVABLE: ObservationChange = |it| it.cluster = ClusterView::default();
+/// Requests to the local agent time out.
 const FROZEN: ObservationChange = |it| {
     it.cluster = ClusterView {
         leader_status: LeaderStatus::TimedOut,
@@ -116,9 +118,11 @@ const ONE_LAGS: ObservationChange =
 const RECOVERS: ObservationChange = |it| it.cluster = healthy().cluster;
 const NON_VOTER_JOINS: ObservationChange = |it| it.cluster.non_voters = servers(&[9]);
 const NON_VOTER_PROMOTED: ObservationChange = |it| it.cluster.non_voters.clear();
+// Without permission to read the StatefulSet, convene watches the server with the first ordinal.
 const IS_FIRST_ORDINAL: ObservationChange = |it| it.siblings = ThisIsFirst;
 const FIRST_RUNNING: ObservationChange = |it| it.siblings = FirstRunning;
 const FIRST_DOWN: ObservationChange = |it| it.siblings = FirstDown;
+/// Another server is leaving the cluster.
 const PENDING_LEAVE: ObservationChange = |it| it.pending_leave = PendingLeave::InProgress;
 const NO_PENDING_LEAVE: ObservationChange = |it| it.pending_leave = PendingLeave::Absent;
 const FIVE_VOTERS: ObservationChange = |it| it.cluster = views::healthy(5, 2, 0);
@@ -173,8 +177,8 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
             2,
         ),
     ];
-    assert_verdicts(&in_pod(), LockResult::Taken, cases);
-    let outcome = simulate(in_pod(), held_by_other(), &[]);
+    assert_verdicts(&leave_in_pod(), LockResult::Taken, cases);
+    let outcome = simulate(leave_in_pod(), held_by_other(), &[]);
     assert_eq!(outcome, (Restart, 15));
 }
 
@@ -246,22 +250,22 @@ fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
             9,
         ),
     ];
-    assert_verdicts(&in_pod(), LockResult::Skipped, cases);
+    assert_verdicts(&leave_in_pod(), LockResult::Skipped, cases);
 }
 
 #[test]
 fn short_grace_period_still_fits_a_leave() {
-    let short = ShutdownParams {
+    let short_grace = ShutdownParams {
         grace_period: Duration::from_secs(15),
-        ..in_pod()
+        ..leave_in_pod()
     };
     assert_eq!(
-        simulate(short, LockResult::Skipped, &[(0, FIRST_RUNNING)]),
+        simulate(short_grace, LockResult::Skipped, &[(0, FIRST_RUNNING)]),
         (Leave, 5)
     );
-    let shorter = ShutdownParams {
+    let shorter_grace = ShutdownParams {
         grace_period: Duration::from_secs(10),
-        ..in_pod()
+        ..leave_in_pod()
     };
     let cases: &[(_, &[_], _, _)] = &[
         ("a scale-down", &[(0, FIRST_RUNNING)], Leave, 3),
@@ -279,14 +283,14 @@ fn short_grace_period_still_fits_a_leave() {
             1,
         ),
     ];
-    assert_verdicts(&shorter, LockResult::Skipped, cases);
+    assert_verdicts(&shorter_grace, LockResult::Skipped, cases);
 }
 
 #[test]
 fn forced_leave_ignores_terminating_siblings() {
     let must_leave = ShutdownParams {
         is_expected_back: false,
-        ..in_pod()
+        ..leave_in_pod()
     };
     let all_stop: ObservationChange = |it| it.siblings = AllTerminating;
     for change in [IS_FIRST_ORDINAL, FIRST_DOWN, all_stop] {
@@ -323,12 +327,12 @@ fn leader_without_the_lock_leaves_last() {
             11,
         ),
     ];
-    assert_verdicts(&in_pod(), LockResult::Skipped, cases);
+    assert_verdicts(&leave_in_pod(), LockResult::Skipped, cases);
 }
 
 #[test]
 fn transfer_is_tried_once_per_leadership() {
-    let mut progress = ShutdownProgress::new(in_pod(), Duration::ZERO);
+    let mut progress = ShutdownProgress::new(leave_in_pod(), Duration::ZERO);
     for (leader, expected) in [
         (2, TransferLeadership(NextLeader::LowerOrdinal)),
         (2, Wait),
@@ -351,10 +355,10 @@ fn transfer_is_tried_once_per_leadership() {
 
 #[test]
 fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
-    let replaced = ShutdownParams {
+    let replaced_server = ShutdownParams {
         is_expected_back: false,
         external_voters: servers(&[0, 1]),
-        ..in_pod()
+        ..leave_in_pod()
     };
     let stays = Stay(StayReason::ExternalVotersTerminating);
     let cases: &[(_, &[_], _, _)] = &[
@@ -362,10 +366,10 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
         ("one has left", &[(3, TWO_VOTERS)], stays, 3),
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
-    assert_verdicts(&replaced, LockResult::Taken, cases);
+    assert_verdicts(&replaced_server, LockResult::Taken, cases);
     let short_grace = ShutdownParams {
         grace_period: Duration::from_secs(10),
-        ..replaced
+        ..replaced_server
     };
     let cases: &[VerdictCase] = &[
         ("the external voters stay healthy", &[], Leave, 2),
@@ -378,7 +382,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
 fn restart_waits_for_the_lock_and_a_majority() {
     let restart = ShutdownParams {
         mode: ShutdownMode::Restart,
-        ..in_pod()
+        ..leave_in_pod()
     };
     let no_leave = (0, NO_PENDING_LEAVE);
     let exited: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Refused;
@@ -509,7 +513,7 @@ const STALLED_LEADER: ObservationChange = |it| {
     it.cluster.last_log = Some((1, 12));
 };
 /// Server 0 is the leader, and neither follower has its last entry.
-const STALLED_OTHER_LEADER: ObservationChange = |it| status_of(it, 0).last_log = Some((1, 12));
+const STALLED_OTHER_LEADER: ObservationChange = |it| status_mut(it, 0).last_log = Some((1, 12));
 /// Server 0 has resigned, but this server still reports it as the leader.
 const RESIGNED: ObservationChange = |it| {
     it.cluster = healthy().cluster;
@@ -529,7 +533,7 @@ const RESTORED: ObservationChange = |it| {
     it.cluster.last_log = Some((1, 14));
 };
 
-fn status_of(observation: &mut Observation, server: u8) -> &mut ServerStatus {
+fn status_mut(observation: &mut Observation, server: u8) -> &mut ServerStatus {
     observation.cluster.others.get_mut(&at(server)).unwrap()
 }
 
@@ -547,7 +551,7 @@ fn rollout() -> ShutdownParams {
     ShutdownParams {
         mode: ShutdownMode::Restart,
         grace_period: Duration::from_secs(120),
-        ..in_pod()
+        ..leave_in_pod()
     }
 }
 
@@ -555,10 +559,10 @@ fn rollout() -> ShutdownParams {
 fn restart_stops_waiting_when_the_cluster_cannot_commit() {
     let (no_leave, stalled) = ((0, NO_PENDING_LEAVE), (0, STALLED_LEADER));
     let one_refuses_connections: ObservationChange = |it| it.down = servers(&[1]);
-    let appends: ObservationChange = |it| it.cluster.last_log = Some((1, 20));
-    let replicates: ObservationChange = |it| status_of(it, 0).last_log = Some((1, 10));
+    let leader_appends: ObservationChange = |it| it.cluster.last_log = Some((1, 20));
+    let follower_replicates: ObservationChange = |it| status_mut(it, 0).last_log = Some((1, 10));
     let old_snapshot: ObservationChange = |it| it.snapshots = vec![snapshot(9, false)];
-    let resigning: Vec<_> = (0..120)
+    let repeated_resignations: Vec<_> = (0..120)
         .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
         .chain([no_leave])
         .collect();
@@ -567,13 +571,13 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
         ("leader", &[no_leave, stalled], no_quorum, 10),
         (
             "only the leader's log grows",
-            &[no_leave, stalled, (5, appends)],
+            &[no_leave, stalled, (5, leader_appends)],
             no_quorum,
             10,
         ),
         (
             "last commit at 5 s",
-            &[no_leave, stalled, (5, replicates)],
+            &[no_leave, stalled, (5, follower_replicates)],
             no_quorum,
             15,
         ),
@@ -612,21 +616,26 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
             no_quorum,
             30,
         ),
-        ("leaders keep resigning", &resigning, no_quorum, 30),
+        (
+            "leaders keep resigning",
+            &repeated_resignations,
+            no_quorum,
+            30,
+        ),
     ];
     assert_verdicts(&rollout(), LockResult::Taken, cases);
     assert_verdicts(&rollout(), held_by_other(), cases);
-    let blocked = [no_leave, (0, IS_LEADER), (0, LEADER_BLOCKED)];
+    let blocked_leader = [no_leave, (0, IS_LEADER), (0, LEADER_BLOCKED)];
     assert_eq!(
-        simulate(rollout(), held_by_other(), &blocked),
+        simulate(rollout(), held_by_other(), &blocked_leader),
         (Restart, 10)
     );
-    let at_pod_ip = ShutdownParams {
+    let rollout_with_leave = ShutdownParams {
         mode: ShutdownMode::Leave,
         ..rollout()
     };
     assert_eq!(
-        simulate(at_pod_ip, held_by_other(), &[stalled]),
+        simulate(rollout_with_leave, held_by_other(), &[stalled]),
         (GiveUp, 10)
     );
 }
@@ -638,17 +647,17 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
     let unknown_log: ObservationChange = |it| {
         it.cluster = views::healthy(3, 2, 2);
         it.cluster.others.remove(&at(0));
-        status_of(it, 1).last_log = None;
+        status_mut(it, 1).last_log = None;
     };
     let unknown_own_log: ObservationChange =
-        |it| (it.cluster.last_log, status_of(it, 1).leader) = (None, None);
-    let trickles: ObservationChange = |it| {
+        |it| (it.cluster.last_log, status_mut(it, 1).leader) = (None, None);
+    let replicates_one_entry: ObservationChange = |it| {
         it.cluster.last_log = Some((1, 999));
-        status_of(it, 0).last_log.as_mut().unwrap().1 += 1;
+        status_mut(it, 0).last_log.as_mut().unwrap().1 += 1;
     };
     let slow_replication: Vec<_> = [no_leave, stalled]
         .into_iter()
-        .chain((0..15).map(|round| (round * 8, trickles)))
+        .chain((0..15).map(|round| (round * 8, replicates_one_entry)))
         .collect();
     let uploading: ObservationChange = |it| it.has_temp_snapshot = true;
     let cases: [(_, &[_]); 10] = [
@@ -819,7 +828,7 @@ fn shutdown_finishes_within_any_grace_period() {
 
 #[test]
 fn api_failures_do_not_delay_the_lock_takeover() {
-    let mut progress = ShutdownProgress::new(in_pod(), Duration::ZERO);
+    let mut progress = ShutdownProgress::new(leave_in_pod(), Duration::ZERO);
     for (second, lock) in [
         (0, held_by_other()),
         (7, LockResult::Unknown),

@@ -238,7 +238,7 @@ pub fn restart_non_forwarding_follower(situation: &Situation) -> RuleResult {
 /// The token is needed to find stale catalog entries of replaced servers, which Consul's DNS would
 /// keep returning. If the leader runs convene, convene removes those entries, so no token is
 /// created.
-pub fn reset_token(situation: &Situation) -> RuleResult {
+pub fn create_management_token(situation: &Situation) -> RuleResult {
     let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene()
             && leader

@@ -209,8 +209,8 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
             "servers declared lost still respond with data, and may yet elect a leader",
         ));
     }
-    // An empty server votes for any candidate. Fence the oldest data first, so that it cannot win
-    // those votes.
+    // A fenced server restarts empty, and then votes for any candidate. Fence the oldest data
+    // first, so that a server with an older log cannot win those votes.
     others.sort_by_key(|server| (server.last_log().is_none(), server.last_log()));
     let mut steps = Vec::new();
     for server in others {
@@ -313,7 +313,8 @@ fn require_no_solo_bootstrap(situation: &Situation, server: &Server) -> Result<(
         view.all_servers()
             .any(|other| other.settings.bootstraps_alone)
     };
-    // convene overrides `bootstrap_expect` while a cluster exists.
+    // The setting is harmless with convene, which overrides `bootstrap_expect` while a cluster
+    // exists.
     if view.all_servers().any(Server::uses_convene)
         || !bootstraps_alone && template_with_corrected_expect(view).is_none()
     {

@@ -140,7 +140,7 @@ fn safe_to_join<'a>(
     let mut joining = Vec::new();
     for server in newest_first {
         joining.push(server);
-        if can_outvote(view, hub, &merged_pool(view, hub, &joining)) {
+        if can_older_log_win(view, hub, &merged_pool(view, hub, &joining)) {
             joining.pop();
         }
     }
@@ -170,7 +170,7 @@ fn has_majority(view: &ClusterState, servers: &[&Server]) -> bool {
 }
 
 /// Whether any of the servers could win an election despite having an older log than `hub`.
-fn can_outvote(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
+fn can_older_log_win(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
     let mut older_servers = servers
         .iter()
         .filter(|server| server.last_log().is_some() && server.last_log() < hub.last_log());

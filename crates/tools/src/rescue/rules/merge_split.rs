@@ -55,19 +55,19 @@ pub fn merge_split(situation: &Situation) -> RuleResult {
         let advice = "Cannot determine which cluster this server belongs to. Restart it.";
         return Err(Blocker::needs_operator(problem, advice).with_timeout(60, Needs::Operator));
     }
-    let Some(kept_index) = choose_survivor(situation, &clusters) else {
+    let Some(kept_index) = choose_kept_cluster(situation, &clusters) else {
         return Err(operator_choice_blocker(situation, &problem, &clusters));
     };
-    let survivor = clusters.remove(kept_index);
+    let kept_cluster = clusters.remove(kept_index);
     let to_suspend = servers_to_suspend(situation, &problem, &clusters)?;
     let discarded_servers = clusters.concat();
     discarded_servers
         .iter()
         .try_for_each(|server| require_restartable(server))?;
-    let leader = survivor
+    let leader = kept_cluster
         .iter()
         .find(|server| view.role(server) == RaftRole::Leader);
-    let source = leader.map_or_else(|| situation.newest(&survivor), |leader| Ok(*leader))?;
+    let source = leader.map_or_else(|| situation.newest(&kept_cluster), |leader| Ok(*leader))?;
     if let Some(size) = source.disk.get().and_then(|disk| disk.raft_size) {
         let why = format!("it receives a copy of the data of {}", source.name);
         for server in &discarded_servers {
@@ -93,7 +93,7 @@ pub fn merge_split(situation: &Situation) -> RuleResult {
 
 /// Returns the index of the cluster to keep, if all others may be discarded. If all are empty,
 /// keeps the one with the most servers.
-fn choose_survivor(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
+fn choose_kept_cluster(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
     let is_declared_lost = |cluster: &[&Server]| {
         cluster
             .iter()
@@ -102,25 +102,25 @@ fn choose_survivor(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<u
     let (kept_index, _) = clusters
         .iter()
         .enumerate()
-        .filter(|(kept_index, survivor)| {
+        .filter(|(kept_index, kept_cluster)| {
             let mut others = clusters
                 .iter()
                 .enumerate()
                 .filter(|(index, _)| index != kept_index);
-            !is_declared_lost(survivor)
+            !is_declared_lost(kept_cluster)
                 && others.all(|(_, other)| {
-                    is_declared_lost(other) || may_discard(situation, other, survivor)
+                    is_declared_lost(other) || may_discard(situation, other, kept_cluster)
                 })
         })
-        .min_by_key(|(_, survivor)| Reverse(survivor.len()))?;
+        .min_by_key(|(_, kept_cluster)| Reverse(kept_cluster.len()))?;
     Some(kept_index)
 }
 
 /// Whether a cluster may be discarded even though `--lost` does not list its servers.
-fn may_discard(situation: &Situation, cluster: &[&Server], survivor: &[&Server]) -> bool {
+fn may_discard(situation: &Situation, cluster: &[&Server], kept_cluster: &[&Server]) -> bool {
     // Two clusters share an ID if old disks came back after a recovery. The one with less data may
     // then be the current one, so never discard it automatically.
-    if cluster_id(cluster).is_some() && cluster_id(cluster) == cluster_id(survivor) {
+    if cluster_id(cluster).is_some() && cluster_id(cluster) == cluster_id(kept_cluster) {
         return false;
     }
     let Some(counts) = data_counts(cluster) else {
@@ -131,7 +131,8 @@ fn may_discard(situation: &Situation, cluster: &[&Server], survivor: &[&Server])
             .request
             .allowed
             .contains(&Consent::LoseSmallerCluster)
-            && data_counts(survivor).is_some_and(|survivor| counts.is_smaller_than(&survivor))
+            && data_counts(kept_cluster)
+                .is_some_and(|kept_counts| counts.is_smaller_than(&kept_counts))
 }
 
 fn cluster_id<'a>(cluster: &[&'a Server]) -> Option<&'a String> {
@@ -226,7 +227,8 @@ pub fn require_restartable(server: &Server) -> Result<(), Blocker> {
     })
 }
 
-/// Fails if the server's disk is known to have fewer than `needed` bytes free.
+/// Fails if the server's disk is known to have fewer than `needed` bytes free. `why` tells the
+/// operator what the space is needed for.
 pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Blocker> {
     let free = server.disk.get().and_then(|disk| disk.free);
     let Some(free) = free.filter(|free| *free < needed) else {
@@ -283,7 +285,7 @@ mod tests {
     #[test]
     fn operator_chooses_between_two_clusters_with_data() {
         let allow_smaller = allowing(Some(Consent::LoseSmallerCluster));
-        for (stray, main, is_stray_smaller) in [
+        for (stray_counts, main_counts, is_stray_smaller) in [
             (data_counts_of(1, 0), data_counts_of(50, 0), true),
             (data_counts_of(0, 1), data_counts_of(50, 1), true),
             (data_counts_of(3, 0), data_counts_of(2, 50), false),
@@ -293,8 +295,13 @@ mod tests {
             (data_counts_of(1, 0), None, false),
         ] {
             let mut view = two_clusters();
-            (view.servers[0].data_counts, view.servers[1].data_counts) = (stray, main);
-            assert_eq!(outcome(&view), Err(Needs::Operator), "{stray:?} {main:?}");
+            (view.servers[0].data_counts, view.servers[1].data_counts) =
+                (stray_counts, main_counts);
+            assert_eq!(
+                outcome(&view),
+                Err(Needs::Operator),
+                "{stray_counts:?} {main_counts:?}"
+            );
             let both_choices = ["--lost=consul-0\n", "--lost=consul-1,consul-2\n"];
             assert!(
                 both_choices
@@ -310,7 +317,7 @@ mod tests {
             assert_eq!(
                 outcome_of(&view, &allow_smaller),
                 expected,
-                "{stray:?} {main:?}"
+                "{stray_counts:?} {main_counts:?}"
             );
         }
     }
@@ -320,9 +327,9 @@ mod tests {
         let (mut view, request) = (two_clusters(), lost(&[1, 2]));
         assert_eq!(outcome_of(&view, &request), merge_plan(&[1, 2], &[1, 2], 0));
         let calls = kubectl_calls(&view, &outcome_of(&view, &request).unwrap()[1]);
-        let last_stop = calls.iter().rposition(|call| call.contains("kill -STOP"));
+        let last_suspend = calls.iter().rposition(|call| call.contains("kill -STOP"));
         let first_move = calls.iter().position(|call| call.contains("mv raft "));
-        assert_eq!((last_stop, first_move), (Some(3), Some(4)));
+        assert_eq!((last_suspend, first_move), (Some(3), Some(4)));
         view.servers[2].is_pid_1 = true;
         assert_eq!(outcome_of(&view, &request), Err(Needs::Operator));
         // A single-server cluster has no peers that must be suspended first.

@@ -58,7 +58,7 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
     if log.would_crash() {
         return agent_snapshot_step(situation, name, CHUNKED_ENTRY_PROBLEM);
     }
-    if !needs_copy(situation, new_leader) {
+    if !needs_log_copy(situation, new_leader) {
         return Ok((None, ReplayOutcome::Kept));
     }
     let snapshot_log_action = Action::SnapshotLog(name.clone());
@@ -70,11 +70,14 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
     }
     require_copy_recoverable(situation, name)?;
     let extra_agents_obstacle = why_no_extra_agents(situation, new_leader, &log);
+    // If the log has no entries that Consul would drop, the copy would only test the recovery. Skip
+    // that test if it cannot run, or if the agent has taken a snapshot since the log was saved.
     if log.has_droppable() == Some(false)
         && (extra_agents_obstacle.is_some() || newer_snapshot_index.is_some())
     {
         return Ok((None, ReplayOutcome::Kept));
     }
+    // Fall back to the running agent's snapshot, unless the agent has already taken one.
     if let Some(why) = extra_agents_obstacle.filter(|_| newer_snapshot_index.is_none()) {
         return agent_snapshot_step(situation, name, why);
     }
@@ -96,9 +99,10 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
 
 /// Whether preserving the entries requires a snapshot from a copy of the log. False if the Consul
 /// version drops no entries, or if the server uses `convene run`, which preserves them itself.
-fn needs_copy(situation: &Situation, server: &Server) -> bool {
+fn needs_log_copy(situation: &Situation, server: &Server) -> bool {
     let objects = &situation.view.objects;
     let mut containers = objects.pod_spec.init_containers.iter().flatten();
+    // A Pod with a `convene init` container starts its agent without `convene run`.
     recovery_drops_entries(server.version())
         && (!server.uses_convene() || containers.any(|it| is_convenes_init(objects, &it.name)))
 }

@@ -11,9 +11,9 @@ pub fn block_on_reverted_change(situation: &Situation) -> RuleResult {
         return Ok(Vec::new());
     };
     let controller = GitOpsController::of(situation.view);
-    let name = controller.map_or("a user or controller", |controller| controller.name());
+    let changed_by = controller.map_or("a user or controller", |controller| controller.name());
     Err(Blocker::needs_operator(
-        format!("{name} changed the StatefulSet again after this rescue had {change}"),
+        format!("{changed_by} changed the StatefulSet again after this rescue had {change}"),
         "Make the same change in your manifest, or pause the tool that applies it. Then run the \
          rescue again.",
     ))

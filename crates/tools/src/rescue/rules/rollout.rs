@@ -18,7 +18,9 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
         .iter()
         .filter(|server| server.revision.is_some())
         .partition(|server| server.revision == rollout.newest);
-    // Never roll back the rescue's own correction of `bootstrap_expect`.
+    // Keep the new revision if all of its servers were declared lost, or if one of them votes,
+    // which shows that it works. Never roll back the rescue's own correction of `bootstrap_expect`
+    // either.
     if updated_servers
         .iter()
         .all(|server| situation.is_declared_lost(server))
@@ -88,7 +90,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
 
 /// Corrects `bootstrap_expect=1`, recreating one Pod at a time. That setting puts a server in
 /// bootstrap mode, and a leader never adds another server that is in bootstrap mode.
-pub fn correct_expect(situation: &Situation) -> RuleResult {
+pub fn correct_bootstrap_expect(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let in_bootstrap_mode: Vec<_> = view
         .servers_with_data()
@@ -162,7 +164,7 @@ pub fn template_with_corrected_expect(view: &ClusterState) -> Option<Value> {
 /// the setting in flags, scripts and inline config alike. `None` if nothing changes.
 fn replace_expect_of_one(template: &Value, replicas: usize) -> Option<Value> {
     // Only punctuation such as `=` or `": ` separates the name from its value.
-    let is_punctuation = |next: char| !next.is_alphanumeric();
+    let is_punctuation = |character: char| !character.is_alphanumeric();
     let text = template.to_string();
     let mut parts = text.split("expect");
     let mut edited_text = parts.next()?.to_owned();
@@ -175,6 +177,7 @@ fn replace_expect_of_one(template: &Value, replicas: usize) -> Option<Value> {
             .strip_prefix('1')
             .is_some_and(|rest| rest.starts_with(is_punctuation));
         edited_text += "expect";
+        // A replacement count of 0 appends the part unchanged.
         edited_text += &part.replacen(
             '1',
             &replicas.to_string(),
@@ -223,6 +226,7 @@ mod tests {
         assert_eq!(outcome(&all_crash), Err(Needs::Operator));
         all_crash.rollout.current = Some("old".into());
         assert_eq!(outcome(&all_crash), Ok(vec![roll_back(&[0, 1, 2])]));
+        // With `OnDelete`, the rollout counts as complete once no Pod has the old revision.
         all_crash.rollout.is_on_delete = true;
         assert_eq!(outcome(&all_crash), Err(Needs::Operator));
     }

@@ -105,9 +105,9 @@ impl<'a> Situation<'a> {
     }
 
     /// Marks a step that starts servers as possibly losing writes, because those servers will take
-    /// part in an election before their logs have been compared. The step is left unchanged if the
-    /// cluster accepts writes. `unread_servers` holds the names of those servers, formatted for the
-    /// message, and is empty if there are none.
+    /// part in an election before their logs have been compared. `unread_servers` holds their
+    /// names, formatted for the message. The step is left unchanged if that string is empty, or if
+    /// the cluster accepts writes.
     pub fn with_start_risk(&self, step: RescueStep, unread_servers: &str) -> RescueStep {
         if unread_servers.is_empty() || self.view.accepts_writes() {
             return step;

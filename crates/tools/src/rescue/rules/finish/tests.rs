@@ -110,6 +110,7 @@ fn healthy_only_if_applications_can_use_every_server() {
         problem_count_after(|view| view.servers[1].is_ready = false),
         1
     );
+    // The leader's log ends at index 100. A longer log has diverged, but a shorter one only lags.
     assert_eq!(
         problem_count_after(|view| agent(view, 1).last_log = Some((2, 145))),
         1

@@ -24,11 +24,11 @@ fn never_forces_leader_while_a_majority_may_exist() {
         outcome(&changed(leaderless(3), |view| lose_disk(view, 2))),
         Ok(vec![save(&[0, 1]), join(&[2], 1)])
     );
-    let may_have_majority = changed(leaderless(3), |view| {
+    let with_unknown_data = changed(leaderless(3), |view| {
         crash(view, 1, "");
         lose_disk(view, 2);
     });
-    assert_eq!(gives_up(may_have_majority), (2, Needs::Operator));
+    assert_eq!(gives_up(with_unknown_data), (2, Needs::Operator));
 }
 
 #[test]
@@ -110,7 +110,8 @@ fn never_empties_a_server_while_other_data_is_unknown() {
     assert_eq!(outcome_of(&view, &lost(&[1])), Ok(move_aside_plan));
     crash(&mut view, 2, "");
     assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
-    // With OrderedReady, Kubernetes would wait for the damaged server.
+    // With OrderedReady, Kubernetes would not recreate server 2's Pod until the crashing server 1
+    // is ready, so the rescue creates that Pod itself.
     stop(&mut view, 2, PodState::Missing);
     let create_pod_plan = vec![save(&[0, 3, 4]), Action::CreatePod(name(2))];
     assert_eq!(outcome_of(&view, &lost(&[1])), Ok(create_pod_plan));
@@ -154,19 +155,23 @@ fn never_empties_a_server_that_would_bootstrap_alone() {
 fn possibly_unmounted_disk_is_fenced_or_warned_about() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
     (1..3).for_each(|number| wipe_data(&mut view, number));
-    let reason = |view: &ClusterState| {
+    let force_reason = |view: &ClusterState| {
         let steps = plan(view, &request, &RescueHistory::default());
         steps.unwrap().pop().unwrap().reason
     };
-    let (unfenced_plan, unfenced_reason) =
-        (vec![save(&[0]), force_leader(0, &[1, 2])], reason(&view));
+    let (unfenced_plan, unfenced_reason) = (
+        vec![save(&[0]), force_leader(0, &[1, 2])],
+        force_reason(&view),
+    );
     assert_eq!(outcome_of(&view, &request), Ok(unfenced_plan));
     for server in &mut view.servers[1..] {
         claim(server).is_replaceable = true;
     }
     let replace_disks = [1, 2].map(|number| Action::ReplaceDisk(name(number)));
     assert_eq!(outcome_of(&view, &request).unwrap()[1..3], replace_disks);
-    assert!(unfenced_reason.contains("consul-1, consul-2") && !reason(&view).contains("consul-1"));
+    assert!(
+        unfenced_reason.contains("consul-1, consul-2") && !force_reason(&view).contains("consul-1")
+    );
     // PVCs beyond the replica count are replaced too.
     let scaled = changed(leaderless(3), |view| scale(view, 1));
     assert_eq!(outcome_of(&scaled, &request).unwrap()[1..3], replace_disks);
@@ -223,6 +228,7 @@ fn insufficient_disk_space_blocks_the_plan() {
     let survivor_disk = disk(&mut view, 0);
     (survivor_disk.raft_size, survivor_disk.snapshot_sizes) =
         (Some(300 * MB), vec![90 * MB, 100 * MB]);
+    // The recovery needs room for the log (110 MB), the largest snapshot and a 64 MiB WAL segment.
     survivor_disk.free = Some(270 * MB);
     let force_plan = vec![save(&[0]), force_leader(0, &[1, 2])];
     let blocker = plan(&view, &RescueRequest::default(), &RescueHistory::default()).unwrap_err();
@@ -234,6 +240,7 @@ fn insufficient_disk_space_blocks_the_plan() {
     disk(&mut view, 0).free = Some(280 * MB);
     assert_eq!(outcome(&view), Ok(force_plan));
 
+    // Merging two clusters needs room for a copy of the kept cluster's data.
     let mut view = two_clusters();
     disk(&mut view, 1).raft_size = Some(100 * MB);
     disk(&mut view, 0).free = Some(99 * MB);
@@ -312,6 +319,7 @@ fn retakes_snapshot_that_predates_the_last_leader() {
 fn without_room_for_a_log_copy_the_first_plan_shows_the_loss_of_entries() {
     let mut view = with_consul_1_22(two_disks_lost());
     disk(&mut view, 0).raft_size = Some(100 << 20);
+    // The copy needs 100 MiB, and recovering it needs another 100 MiB plus a 64 MiB WAL segment.
     disk(&mut view, 0).free = Some((264 << 20) - 1);
     let force_step = (
         force_leader(0, &[1, 2]),

@@ -60,6 +60,7 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
     assert!(matches!(loss_of(Some((1, 101))), Loss::MinorityEntries(_)));
     assert!(matches!(loss_of(Some((1, 90))), Loss::Unverified(_)));
     assert!(matches!(loss_of(None), Loss::Unverified(_)));
+    // Scaling back up starts servers whose logs could not be compared.
     for replicas in 0..2 {
         let scaled = changed(leaderless(3), |view| scale(view, replicas));
         assert!(matches!(last_step_loss(&scaled), Loss::Unverified(_)));
