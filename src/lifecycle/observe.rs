@@ -34,6 +34,7 @@ pub struct LocalAgent {
     pub agent: AgentClient,
     /// All addresses at which the local agent's server port may be reachable.
     pub own_addresses: ServerAddrs,
+    /// The server port at the address that the agent advertises, if that is known.
     pub advertised: Option<SocketAddr>,
 }
 
@@ -135,10 +136,10 @@ impl LocalAgent {
         let mut addresses = Vec::from_iter(&self.own_addresses);
         addresses.sort_by_key(|address| Some(**address) != self.advertised);
         for address in addresses {
-            if let Some(report) =
+            if let Some(own_status) =
                 port::query_status(&self.agent, *address, port::RESPONSE_TIMEOUT).await
             {
-                return Some(report);
+                return Some(own_status);
             }
         }
         None
@@ -179,6 +180,7 @@ impl LocalAgent {
             } else {
                 1
             };
+        // Query the leader first and only once, so that the followers have a fixed index to reach.
         view.others = port::query_statuses(&self.agent, &leader_only, response_timeout).await;
         let started = Instant::now();
         loop {
@@ -199,22 +201,22 @@ impl LocalAgent {
 
     /// Queries only the local agent, through the HTTP API and the server port concurrently.
     pub async fn own_view(&self) -> ClusterView {
-        let (leader, peers, configuration, report) = tokio::join!(
+        let (leader_result, peers, configuration, own_status) = tokio::join!(
             self.agent.leader(),
             self.agent.raft_peers(),
             self.agent.stale_raft_configuration(),
             self.server_status(),
         );
-        let leader_status = match &report {
-            Some(report) if leader.is_err() => report.leader.into(),
-            _ => classify_leader_result(&leader),
+        let leader_status = match &own_status {
+            Some(own_status) if leader_result.is_err() => own_status.leader.into(),
+            _ => classify_leader_result(&leader_result),
         };
-        let report = report.unwrap_or_default();
+        let own_status = own_status.unwrap_or_default();
         ClusterView {
             own_addresses: self.own_addresses.clone(),
             leader_status,
-            last_log: report.last_log,
-            peers: peers.ok().map(ServerAddrs::from_iter).or(report.peers),
+            last_log: own_status.last_log,
+            peers: peers.ok().map(ServerAddrs::from_iter).or(own_status.peers),
             non_voters: configuration
                 .iter()
                 .flatten()

@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_ERROR_LEN: usize = 400;
 /// Runs `kubectl` until stdin is closed, so that no port stays open if convene is killed.
 const RUN_UNTIL_EOF: &str = r#"kubectl "$@" & exec >&- 2>&-; read -r _; kill $!"#;
-/// Connects stdin and stdout to a TCP port, with `nc` or else with bash.
+/// Connects stdin and stdout to the host `$0` and the TCP port `$1`, with `nc` or else with bash.
 const TCP_RELAY: &str = r#"command -v nc >/dev/null && exec nc "$0" "$1"
 exec bash -c 'exec 3<>"/dev/tcp/$0/$1"; cat <&3 & cat >&3; kill $!' "$0" "$1""#;
 

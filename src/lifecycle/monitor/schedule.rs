@@ -29,7 +29,7 @@ pub enum Task {
     QueryCatalog,
     /// Fetch `/disk` from the other servers.
     QueryPeerDisks,
-    /// Read the volume's free space, its snapshots and the state file.
+    /// Read the volume's free space, its snapshots and the state file, `convene/state.json`.
     ReadVolume,
     /// Check whether the per-Pod Service has a new address.
     ReadService,
@@ -73,35 +73,35 @@ impl Task {
 /// When each task last started and finished.
 #[derive(Default)]
 pub struct Schedule {
-    started: BTreeMap<Task, Duration>,
-    finished: BTreeMap<Task, Duration>,
+    started_at: BTreeMap<Task, Duration>,
+    finished_at: BTreeMap<Task, Duration>,
     running: BTreeSet<Task>,
 }
 
 impl Schedule {
     pub fn start(&mut self, task: Task, now: Duration) {
-        self.started.insert(task, now);
+        self.started_at.insert(task, now);
         self.running.insert(task);
     }
 
     pub fn finish(&mut self, task: Task, now: Duration) {
-        self.finished.insert(task, now);
+        self.finished_at.insert(task, now);
         self.running.remove(&task);
     }
 
     /// Makes `task` due regardless of its interval.
     pub fn expedite(&mut self, task: Task) {
-        self.started.remove(&task);
+        self.started_at.remove(&task);
     }
 
     /// Whether `interval` has passed since `task` last started. A running task is never due.
     pub fn is_due(&self, task: Task, interval: Duration, now: Duration) -> bool {
-        let started = self.started.get(&task);
-        !self.running.contains(&task) && started.is_none_or(|at| *at + interval <= now)
+        let started_at = self.started_at.get(&task);
+        !self.running.contains(&task) && started_at.is_none_or(|at| *at + interval <= now)
     }
 
     pub fn finished_within(&self, task: Task, max_age: Duration, now: Duration) -> bool {
-        self.finished
+        self.finished_at
             .get(&task)
             .is_some_and(|at| *at + max_age >= now)
     }

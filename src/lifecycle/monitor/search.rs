@@ -27,8 +27,8 @@ impl Monitor {
     /// Runs one search: discovers the servers, and then joins them, waits, or requests a restart.
     pub(super) async fn search(&self) {
         let Context { config, kube, .. } = &*self.context;
-        if let Some(restart) = bootstrap_expect_changed(&self.context).await {
-            return self.state().request_restart(restart);
+        if let Some(restart_cause) = bootstrap_expect_changed(&self.context).await {
+            return self.state().request_restart(restart_cause);
         }
         let joined_probe_failure = self.state().joined().err();
         let Some(failure) = joined_probe_failure.or(self.state().agent.catalog_failure().cloned())
@@ -59,7 +59,8 @@ impl Monitor {
         if next_step == AfterSearch::Restart {
             self.state()
                 .request_restart(RestartCause::ClientDisconnected);
-            // Without auto-repair, the agent keeps running and another join is its only chance.
+            // With auto-repair, the restart makes a join unnecessary. Without it, the agent keeps
+            // running, so continue: another join is its only chance.
             if self.state().auto_repair.is_enabled() {
                 return;
             }

@@ -121,10 +121,10 @@ impl Monitor {
     /// shuts down its gossip. It still reaches the leader, but its services are not discoverable.
     async fn query_catalog(&self) {
         let config = &self.context.config;
-        let is_listed = config.agent_client.lists_as_alive(&config.node_name).await;
+        let listing_result = config.agent_client.lists_as_alive(&config.node_name).await;
         let message = "the servers do not list this client as alive, although its agent is running";
-        let failure =
-            matches!(is_listed, Ok(Some(false))).then(|| Failure::new(Reason::NotAMember, message));
+        let failure = matches!(listing_result, Ok(Some(false)))
+            .then(|| Failure::new(Reason::NotAMember, message));
         self.state().agent.record_catalog(failure);
     }
 
@@ -159,8 +159,8 @@ impl Monitor {
         let server_port = self.context.config.server_port;
         let ips = self.state().failover.addresses();
         let attempts = ips.into_iter().map(async |ip| {
-            let is_reachable = port::is_host_reachable((ip, server_port).into(), CONNECT_INTERVAL);
-            Some((ip, is_reachable.await?))
+            let reachability = port::is_host_reachable((ip, server_port).into(), CONNECT_INTERVAL);
+            Some((ip, reachability.await?))
         });
         let results: Vec<_> = join_all(attempts).await.into_iter().flatten().collect();
         self.state().failover.record_round(&results);
@@ -179,6 +179,7 @@ impl Monitor {
     /// ready.
     async fn read_pods(&self) -> Result<(), Error> {
         let (kube, _) = self.context.kube_and_stateful_set_name()?;
+        // Once fast failover is enabled, the permission is confirmed and need not be checked again.
         let is_enabled = self.state().failover.is_enabled();
         if is_enabled
             || kube
@@ -239,7 +240,7 @@ impl Monitor {
 
     async fn save_cluster_state(&self) {
         // The operator may have created the `START_NOW` file just after the startup wait ended.
-        // Delete it, or it would force the next start.
+        // Delete the file, or it would make the next start skip that wait.
         let _ = self.context.data.delete_file(START_NOW);
         if let Err(failure) = save_cluster(&self.context).await.map_err(Failure::from) {
             info!(reason = %failure.reason, "could not save the cluster state: {failure}");

@@ -27,7 +27,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Serialize, Deserialize)]
 struct CatchUp {
     /// The listening sockets of the server port, which identify the agent process.
-    agent: Vec<String>,
+    #[serde(rename = "agent")]
+    agent_sockets: Vec<String>,
     leader: Option<SocketAddr>,
     /// The leader's last log index when the agent first reported this leader.
     #[serde(rename = "log_end")]
@@ -66,6 +67,7 @@ impl FsmSample {
     /// index is beyond `target_index` by more than the queued entries.
     fn has_applied(self, later: Self, target_index: u64) -> bool {
         let is_idle = self.index >= target_index && self.pending == 0 && later.pending == 0;
+        // Count the queued batches, plus the one that the FSM may be applying.
         let max_unapplied = (later.pending + 1) * MAX_BATCH_SIZE;
         is_idle || later.index.saturating_sub(max_unapplied) >= target_index
     }
@@ -78,7 +80,7 @@ pub fn was_ready_before(local: &LocalAgent, data: &DataDir) -> bool {
     CatchUp::read(data).is_some_and(|saved| {
         saved.is_applied
             && saved
-                .agent
+                .agent_sockets
                 .iter()
                 .any(|socket| current_sockets.contains(socket))
     })
@@ -113,13 +115,14 @@ pub(super) async fn check(
     let agent_sockets = agent_self
         .and_then(AgentSelf::rpc_bind_address)
         .map_or_else(|| listening_sockets(local), socket_ids);
-    let target_index = match CatchUp::read(data).filter(|saved| saved.agent == agent_sockets) {
-        Some(saved) if saved.is_applied => return Ok(()),
-        Some(saved) if saved.leader == Some(leader) => saved.target_index,
-        _ => leader_last_index(local, agent_self, leader)
-            .await
-            .unwrap_or_default(),
-    };
+    let target_index =
+        match CatchUp::read(data).filter(|saved| saved.agent_sockets == agent_sockets) {
+            Some(saved) if saved.is_applied => return Ok(()),
+            Some(saved) if saved.leader == Some(leader) => saved.target_index,
+            _ => leader_last_index(local, agent_self, leader)
+                .await
+                .unwrap_or_default(),
+        };
     let (index, is_applied) = match agent_self.and_then(FsmSample::of) {
         Some(sample) if sample.index < target_index => (sample.index, false),
         Some(sample) => {
@@ -141,7 +144,7 @@ pub(super) async fn check(
         }
     };
     let progress = CatchUp {
-        agent: agent_sockets,
+        agent_sockets,
         leader: Some(leader),
         target_index,
         is_applied,
@@ -179,6 +182,7 @@ mod tests {
 
     #[test]
     fn entry_is_applied_once_it_has_left_the_fsm_queue() {
+        // Each sample is `(index, pending)`, and the target index is 100.
         for (first, later, expected) in [
             ((100, 0), (100, 0), true),
             ((99, 0), (100, 0), false),

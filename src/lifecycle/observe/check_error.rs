@@ -19,6 +19,7 @@ impl From<Error> for VoterCheckError {
     }
 }
 
+/// Returns a conclusive failure of the voter check.
 pub(super) fn failed<T>(reason: Reason, message: &str) -> Result<T, VoterCheckError> {
     Err(VoterCheckError::Failed(Failure::new(reason, message)))
 }

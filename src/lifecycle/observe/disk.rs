@@ -28,6 +28,7 @@ struct FsyncHistory {
     pending_since: Option<Instant>,
     /// The start and end times of the recent fsyncs.
     completed: Vec<Range<Instant>>,
+    /// Why the last write or fsync failed.
     error: Option<String>,
     /// When the block device's write counter last changed. `None` if there is no counter.
     last_device_write: Option<Instant>,
@@ -65,7 +66,7 @@ impl DiskWatcher {
 
     pub fn view(&self) -> DiskView {
         let history = self.history.borrow();
-        let age = |time: Instant| time.elapsed().min(DiskView::WINDOW);
+        let age_within_window = |time: Instant| time.elapsed().min(DiskView::WINDOW);
         DiskView {
             current_fsync_wait: history
                 .pending_since
@@ -73,8 +74,10 @@ impl DiskWatcher {
             recent_fsync_wait: history
                 .completed
                 .iter()
-                .map(|fsync| age(fsync.start).saturating_sub(age(fsync.end)))
-                .chain(history.pending_since.map(age))
+                .map(|fsync| {
+                    age_within_window(fsync.start).saturating_sub(age_within_window(fsync.end))
+                })
+                .chain(history.pending_since.map(age_within_window))
                 .sum(),
             error: history.error.clone(),
             timeout: Some(self.timeout).filter(|timeout| !timeout.is_zero()),
@@ -109,13 +112,13 @@ fn sample_device(directory: &Path, history: &watch::Sender<FsyncHistory>) {
     let Some(device) = BlockDevice::of(directory) else {
         return;
     };
-    let mut previous = None;
+    let mut previous_sectors = None;
     loop {
         let sectors = device.sectors_written();
-        if sectors != previous {
+        if sectors != previous_sectors {
             history
                 .send_modify(|history| history.last_device_write = sectors.map(|_| Instant::now()));
-            previous = sectors;
+            previous_sectors = sectors;
         }
         std::thread::sleep(INTERVAL);
     }

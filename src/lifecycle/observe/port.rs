@@ -78,7 +78,7 @@ pub async fn query_statuses(
     servers
         .iter()
         .zip(join_all(requests).await)
-        .filter_map(|(server, report)| Some((*server, report?)))
+        .filter_map(|(server, status)| Some((*server, status?)))
         .collect()
 }
 
@@ -138,11 +138,11 @@ pub async fn raft_peers_unless_alive(
     leader: SocketAddr,
     name: &str,
 ) -> Result<Option<Vec<RaftServer>>, Error> {
-    let mut leader = Connection::connect(agent, leader).await?;
-    if leader.is_alive(name).await? {
+    let mut connection = Connection::connect(agent, leader).await?;
+    if connection.is_alive(name).await? {
         return Ok(None);
     }
-    leader.raft_configuration().await.map(Some)
+    connection.raft_configuration().await.map(Some)
 }
 
 /// Removes the Raft peer with this node ID. Any server forwards the request to the leader. With

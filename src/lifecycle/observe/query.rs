@@ -121,7 +121,8 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
         None if stats.has_had_no_contact() => None,
         _ => connection.raft_configuration().await.ok(),
     };
-    // Correct the names only if there is no leader. Only then does an empty server rely on them.
+    // A server without data relies on the peers' names only while there is no leader, so correct
+    // the names only in that case.
     if let (None, Some(servers)) = (leader, &mut servers) {
         correct_names_from_catalog(&mut connection, servers).await;
     }
@@ -157,8 +158,8 @@ async fn diagnose_failure(
     serf_port: u16,
     error: &Error,
 ) -> (PeerStatus, Option<String>) {
-    let serf = SocketAddr::new(server.ip(), serf_port);
-    let (greeting_result, serf_result) = tokio::join!(greeting(server), connect(serf));
+    let serf_address = SocketAddr::new(server.ip(), serf_port);
+    let (greeting_result, serf_result) = tokio::join!(greeting(server), connect(serf_address));
     let Ok(text) = greeting_result else {
         let status = match serf_result {
             Ok(_) => PeerStatus::NotRunning("is a Service without the server port".to_owned()),

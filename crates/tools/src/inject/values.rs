@@ -42,18 +42,18 @@ pub fn selects(selector: &Value, labels: &Value) -> bool {
 }
 
 /// Returns the items of a list field. Unlike a mutable index, this does not insert a missing key.
-pub fn items_mut<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {
-    let list = object.get_mut(list).and_then(Value::as_array_mut);
+pub fn items_mut<'a>(object: &'a mut Value, list_key: &str) -> impl Iterator<Item = &'a mut Value> {
+    let list = object.get_mut(list_key).and_then(Value::as_array_mut);
     list.into_iter().flatten()
 }
 
 /// Whether two objects have the same kind, name and namespace.
 pub fn is_same_object(one: &Value, other: &Value) -> bool {
-    one["kind"] == other["kind"] && name(one) == name(other) && is_same_namespace(one, other)
+    one["kind"] == other["kind"] && name(one) == name(other) && may_share_namespace(one, other)
 }
 
 /// Whether two objects may end up in the same namespace. One without a namespace matches any.
-pub fn is_same_namespace(one: &Value, other: &Value) -> bool {
+pub fn may_share_namespace(one: &Value, other: &Value) -> bool {
     let one = &one["metadata"]["namespace"];
     let other = &other["metadata"]["namespace"];
     one.is_null() || other.is_null() || one == other
@@ -128,26 +128,26 @@ pub fn object_at<'a>(mut value: &'a mut Value, path: &[&str]) -> &'a mut Value {
 }
 
 /// Appends an item to a list unless one with the same name exists.
-pub fn add_if_missing(object: &mut Value, list: &str, new: Value) {
-    if !items(&object[list]).any(|item| item["name"] == new["name"]) {
-        push(object, list, new);
+pub fn add_if_missing(object: &mut Value, list_key: &str, new_item: Value) {
+    if !items(&object[list_key]).any(|item| item["name"] == new_item["name"]) {
+        push(object, list_key, new_item);
     }
 }
 
 /// Appends an item to a list, which is created if necessary.
-pub fn push(object: &mut Value, list: &str, new: Value) {
-    match &mut object[list] {
-        Value::Array(items) => items.push(new),
-        other => *other = Value::Array(vec![new]),
+pub fn push(object: &mut Value, list_key: &str, new_item: Value) {
+    match &mut object[list_key] {
+        Value::Array(items) => items.push(new_item),
+        other => *other = Value::Array(vec![new_item]),
     }
 }
 
 /// Replaces the item with the same name, or appends the item if there is none.
-pub fn upsert(object: &mut Value, list: &str, new: Value) {
-    let existing = items_mut(object, list).find(|item| item["name"] == new["name"]);
+pub fn upsert(object: &mut Value, list_key: &str, new_item: Value) {
+    let existing = items_mut(object, list_key).find(|item| item["name"] == new_item["name"]);
     match existing {
-        Some(item) => *item = new,
-        None => add_if_missing(object, list, new),
+        Some(item) => *item = new_item,
+        None => add_if_missing(object, list_key, new_item),
     }
 }
 

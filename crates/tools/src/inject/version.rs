@@ -19,7 +19,8 @@ const UPGRADES: [(Version, &str); 9] = [
 
 /// Returns the next version to upgrade to if the image's Consul is too old for convene.
 pub fn next_upgrade(image: &str) -> Option<&'static str> {
-    let version = version(image)?;
+    let version = parse_version(image)?;
+    // convene supports 1.15.5 and all later versions, except 1.16.0.
     let is_supported = version >= (1, 15, 5) && !((1, 16, 0)..(1, 16, 1)).contains(&version);
     let (_, next_version) = UPGRADES
         .iter()
@@ -34,7 +35,7 @@ pub fn image_name(image: &str) -> &str {
 }
 
 /// Parses the version in an image's tag. A partial tag such as `1.8` means the latest 1.8 release.
-fn version(image: &str) -> Option<Version> {
+fn parse_version(image: &str) -> Option<Version> {
     let image = image.split('@').next()?;
     let (_, tag) = image
         .rsplit_once(':')

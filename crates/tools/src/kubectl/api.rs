@@ -57,18 +57,20 @@ pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result
 
 async fn connect_through_proxy(kubectl: &Kubectl) -> io::Result<Kube> {
     // This prints only the selected context, cluster and user, with secrets redacted.
-    let view_arguments = arguments(kubectl, &["config", "view", "--minify", "--output=json"]);
+    let view_arguments =
+        arguments_without_namespace(kubectl, &["config", "view", "--minify", "--output=json"]);
     let output = run_with_timeout(&mut command(&view_arguments), CONNECT_TIMEOUT).await?;
     if !output.status.success() {
         return Err(failure(&output));
     }
     let config: Value = serde_json::from_slice(&output.stdout)?;
-    let text = |path: &str| Some(config.pointer(path)?.as_str()?.to_owned());
-    let required = |path: &str| text(path).ok_or_else(|| io::Error::other(format!("no {path}")));
+    let optional_field = |path: &str| Some(config.pointer(path)?.as_str()?.to_owned());
+    let required_field =
+        |path: &str| optional_field(path).ok_or_else(|| io::Error::other(format!("no {path}")));
     let destination = Destination {
-        server: required("/clusters/0/cluster/server")?,
-        context: Some(required("/contexts/0/name")?),
-        namespace: text("/contexts/0/context/namespace").unwrap_or("default".to_owned()),
+        server: required_field("/clusters/0/cluster/server")?,
+        context: Some(required_field("/contexts/0/name")?),
+        namespace: optional_field("/contexts/0/context/namespace").unwrap_or("default".to_owned()),
     };
     if config.pointer("/users/0/user/exec").is_some() {
         log_in(kubectl).await?;
@@ -85,7 +87,7 @@ async fn log_in(kubectl: &Kubectl) -> io::Result<()> {
     // The timeout does not apply to the plugin, so the user has time to log in.
     let request = ["get", "--raw=/version", "--request-timeout=10s"];
     Command::new("kubectl")
-        .args(arguments(kubectl, &request))
+        .args(arguments_without_namespace(kubectl, &request))
         .stdout(Stdio::null())
         .status()
         .await
@@ -95,7 +97,7 @@ async fn log_in(kubectl: &Kubectl) -> io::Result<()> {
 async fn start_proxy(kubectl: &Kubectl) -> io::Result<Proxy> {
     let mut shell = Command::new("sh")
         .args(["-c", RUN_UNTIL_EOF, "sh"])
-        .args(arguments(kubectl, &["proxy"]))
+        .args(arguments_without_namespace(kubectl, &["proxy"]))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -117,8 +119,8 @@ async fn start_proxy(kubectl: &Kubectl) -> io::Result<Proxy> {
     Err(failure(&shell.wait_with_output().await?))
 }
 
-/// Like [`Kubectl::arguments`], but without a namespace.
-fn arguments(kubectl: &Kubectl, words: &[&str]) -> Vec<String> {
+/// Returns the flags that select the cluster, followed by `words`.
+fn arguments_without_namespace(kubectl: &Kubectl, words: &[&str]) -> Vec<String> {
     let mut arguments = kubectl.cluster_flags();
     arguments.extend(words.iter().map(ToString::to_string));
     arguments

@@ -15,12 +15,12 @@ struct Preferences {
 /// Whether convene itself may run credential plugins. Only `kubectl` evaluates the allowlist, so
 /// any restriction, or an unreadable kuberc, forbids all of them.
 pub fn credential_plugins() -> CredentialPlugins {
-    let allows_all_plugins = match kuberc_path().map(std::fs::read_to_string) {
+    let is_unrestricted = match kuberc_path().map(std::fs::read_to_string) {
         None => true,
         Some(Ok(text)) => allows_all_plugins(&text),
         Some(Err(error)) => error.kind() == ErrorKind::NotFound,
     };
-    if allows_all_plugins {
+    if is_unrestricted {
         CredentialPlugins::Allowed
     } else {
         CredentialPlugins::Restricted

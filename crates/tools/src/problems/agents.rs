@@ -26,16 +26,17 @@ pub fn two_clusters(view: &ClusterState) -> Option<Finding> {
 pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
     view.most_current_server()
         .filter(|(server, _)| !server.reports_leader())?;
-    let (reachable, voters) = (view.servers_with_data().count(), view.voters().len());
+    let (reachable, voter_count) = (view.servers_with_data().count(), view.voters().len());
     // An unreachable server may still be running, so count it toward the quorum.
     let maybe_running =
         view.server_names_where(|server| server.agent.get().is_none() && !server.is_down());
-    if is_majority(reachable + maybe_running.len(), voters) {
+    if is_majority(reachable + maybe_running.len(), voter_count) {
         return None;
     }
-    let needed = quorum_size(voters);
-    let mut details =
-        format!("{reachable} of {voters} voters are reachable, but an election needs {needed}");
+    let needed = quorum_size(voter_count);
+    let mut details = format!(
+        "{reachable} of {voter_count} voters are reachable, but an election needs {needed}"
+    );
     let empty_servers = view.server_names_where(Server::is_empty);
     if !empty_servers.is_empty() {
         details += &format!(
@@ -54,7 +55,7 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
         WriteAvailability::Unknown => view.agents().next().is_none(),
     };
     // Report nothing if one of these more specific checks explains the missing leader.
-    let more_specific = [
+    let more_specific_checks = [
         two_clusters,
         quorum_lost,
         not_bootstrapped,
@@ -64,7 +65,9 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
     ];
     if may_have_leader
         || view.servers.is_empty()
-        || more_specific.iter().any(|check| check(view).is_some())
+        || more_specific_checks
+            .iter()
+            .any(|check| check(view).is_some())
     {
         return None;
     }
@@ -259,13 +262,14 @@ pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
     (!fix.is_empty()).then(|| view.finding(addresses.join(", "), fix.join("\n")))
 }
 
+/// Finds a cluster that has a leader, but fewer voters than servers.
 pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
     view.most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
-    let voters = view.voters().len();
-    let slow = view.slow_servers();
-    let fix = if voters + slow.len() >= view.servers.len() {
-        view.wait_for_pods_fix(&slow)
+    let voter_count = view.voters().len();
+    let slow_servers = view.slow_servers();
+    let fix = if voter_count + slow_servers.len() >= view.servers.len() {
+        view.wait_for_pods_fix(&slow_servers)
     } else {
         format!(
             "# check again in 25 s: a server that has just joined is not promoted to voter \
@@ -273,7 +277,7 @@ pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
             view.rescue_command()
         )
     };
-    (voters < view.servers.len()).then(|| view.finding(format!("voters: {voters}"), fix))
+    (voter_count < view.servers.len()).then(|| view.finding(format!("voters: {voter_count}"), fix))
 }
 
 /// Finds autopilot's dead server cleanup enabled where it can only do harm: the servers keep their
@@ -287,6 +291,7 @@ pub fn autopilot_cleanup(view: &ClusterState) -> Option<Finding> {
                 .any(|runtime_config| runtime_config.convene_can_remove_peers)
     })?;
     let fix = view.consul_cli("operator autopilot set-config -cleanup-dead-servers=false");
+    // With fewer than three servers, cleanup is harmless: autopilot removes only a minority.
     (has_stable_addresses(view) && view.servers.len() >= 3).then(|| view.finding("", fix))
 }
 
@@ -312,7 +317,7 @@ pub fn writes_fail(view: &ClusterState) -> Option<Finding> {
 /// is meant to preserve the applications' locks while a server restarts. But any member can declare
 /// a server failed for the whole pool, so the clients' shorter timeout applies.
 pub fn locks_with_clients(view: &ClusterState) -> Option<Finding> {
-    let clients = view
+    let client_count = view
         .agents()
         .flat_map(|(_, agent)| &agent.runtime_config)
         .filter(|runtime_config| runtime_config.suspicion_mult > Some(DEFAULT_SUSPICION_MULT))
@@ -321,10 +326,10 @@ pub fn locks_with_clients(view: &ClusterState) -> Option<Finding> {
                 .alive_members?
                 .checked_sub(view.servers.len())
         })
-        .find(|clients| *clients > 0)?;
+        .find(|count| *count > 0)?;
     let fix = "create the sessions of these locks without a node check: \"NodeChecks\": []. Then \
                remove suspicion_mult, or components/locks";
-    Some(view.finding(format!("clients: {clients}"), fix))
+    Some(view.finding(format!("clients: {client_count}"), fix))
 }
 
 #[cfg(test)]

@@ -11,18 +11,18 @@ use std::collections::BTreeSet;
 /// Finds Pods with Consul service annotations on nodes that run neither `sync` nor katalog-sync.
 pub fn not_synced(view: &ClusterState) -> Option<Finding> {
     let node_of = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
-    let pods = || {
+    let active_pods = || {
         view.objects
             .all_pods
             .items_or_empty()
             .iter()
             .filter(|pod| !has_terminated(pod))
     };
-    let nodes_with_sync: BTreeSet<_> = pods()
+    let nodes_with_sync: BTreeSet<_> = active_pods()
         .filter(|pod| runs_sync(pod))
         .filter_map(node_of)
         .collect();
-    let unsynced_pods: Vec<_> = pods()
+    let unsynced_pods: Vec<_> = active_pods()
         .filter(|pod| {
             has_service_annotation(pod)
                 && node_of(pod).is_some_and(|node| !nodes_with_sync.contains(&node))

@@ -7,7 +7,7 @@ use convene_kubernetes::auto_repair::{ANNOTATION, parse};
 use convene_kubernetes::pod::annotation;
 
 pub fn disabled(view: &ClusterState) -> Option<Finding> {
-    // Only `convene run` stays alongside the agent, so the other setups have nothing to turn off.
+    // Only `convene run` stays alongside the agent, so no other launch mode has auto-repair.
     if LaunchMode::of(&view.objects) != LaunchMode::Run {
         return None;
     }

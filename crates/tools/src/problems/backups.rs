@@ -6,7 +6,7 @@ use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;
 
-/// How long a Job may run, as in `deploy/components/backup`.
+/// How long a backup Job may run before it counts as failed, as in `deploy/components/backup`.
 const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(30);
 
 /// Finds a CronJob that is suspended, or whose last run did not succeed.
@@ -51,9 +51,9 @@ pub fn backups_prunable(view: &ClusterState) -> Option<Finding> {
     let volume = view.objects.prunable_volume.as_ref()?;
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
     let name = volume.name_any();
-    let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    let retain_patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     let fix = format!(
-        "# retain the volume even if its PVC is deleted\n{} patch pv {name} -p '{retain}'",
+        "# retain the volume even if its PVC is deleted\n{} patch pv {name} -p '{retain_patch}'",
         view.plain_kubectl()
     );
     (policy.as_deref() == Some("Delete")).then(|| Finding::new(format!("pv/{name}"), "", fix))

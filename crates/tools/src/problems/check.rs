@@ -84,7 +84,7 @@ pub struct Check {
     /// The name of the check, which is stable across versions.
     pub reason: &'static str,
     pub severity: Severity,
-    pub kind: OutageRelevance,
+    pub relevance: OutageRelevance,
     /// The problem and its consequence, as shown in every finding and in the docs.
     pub description: &'static str,
     /// The inputs without which the outcome is unknown rather than `No`.
@@ -139,6 +139,8 @@ impl CheckInput {
                 .or(objects.headless.why_unknown()),
             Self::Ingresses => objects.ingresses.why_unknown(),
             Self::Variables => {
+                // Without `envFrom`, the Pod spec shows all variables. With it, they can be read
+                // only inside the container.
                 objects.container.env_from.as_ref()?;
                 return Self::ContainerFiles.why_unavailable(view);
             }

@@ -15,7 +15,7 @@ pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
     let crashing_clients: Vec<_> = (view.objects.all_pods.items_or_empty().iter())
         .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
-            let container = client_container(view, pod)?;
+            let container = client_container_name(view, pod)?;
             let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
             statuses
                 .any(|status| status.name == container && is_in_crash_loop(status))
@@ -38,7 +38,7 @@ pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the name of the Consul container if the Pod is a client of these servers: it shares
 /// their namespace and release, or joins a DNS name in their namespace.
-fn client_container(view: &ClusterState, pod: &Pod) -> Option<String> {
+fn client_container_name(view: &ClusterState, pod: &Pod) -> Option<String> {
     let pod_spec = pod.spec.clone()?;
     let objects = Objects {
         container: consul_container(&pod_spec, &[]),
@@ -59,7 +59,7 @@ fn client_container(view: &ClusterState, pod: &Pod) -> Option<String> {
         })
     } else {
         let is_in_our_namespace =
-            |source: &String| source.split('.').skip(1).any(|part| part == namespace);
+            |join_target: &String| join_target.split('.').skip(1).any(|part| part == namespace);
         sources(&objects).iter().any(is_in_our_namespace)
     };
     is_our_client.then_some(objects.container.name)

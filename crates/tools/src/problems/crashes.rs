@@ -98,6 +98,7 @@ pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str>
 /// server's disk.
 fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str> {
     match &server.state {
+        // A Pod outside the replica range is missing by design, so its absence is no failure.
         PodState::Missing
             if view
                 .outside_replica_range

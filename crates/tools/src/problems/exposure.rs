@@ -40,9 +40,11 @@ fn restricts_source_ranges(spec: &ServiceSpec) -> bool {
     !ranges.is_empty() && !ranges.iter().any(|range| range.trim().ends_with("/0"))
 }
 
+/// Finds an externally reachable Service that gives full access without a token, among those whose
+/// spec passes `matches_spec`.
 fn find_open_service(
     view: &ClusterState,
-    is_relevant: fn(&ServiceSpec) -> bool,
+    matches_spec: fn(&ServiceSpec) -> bool,
 ) -> Option<Finding> {
     let service = view
         .objects
@@ -54,13 +56,13 @@ fn find_open_service(
                 let is_external =
                     matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
                         || spec.external_ips.iter().flatten().count() > 0;
-                is_external && is_relevant(spec) && open_ports(view, service).next().is_some()
+                is_external && matches_spec(spec) && open_ports(view, service).next().is_some()
             })
         })?;
     let object = format!("service/{}", service.name_any());
     // A Service named after a server is its per-Pod load balancer. The server may advertise that
     // address, so do not suggest making the Service internal.
-    let restrict = if view.server(&service.name_any()).is_some() {
+    let restrict_fix = if view.server(&service.name_any()).is_some() {
         "# the servers may need this load balancer, so restrict it to your own networks".to_owned()
     } else {
         let internal_only =
@@ -70,7 +72,7 @@ fn find_open_service(
     Some(Finding::new(
         object,
         "",
-        format!("{restrict}\n{ENABLE_ACLS_HINT}"),
+        format!("{restrict_fix}\n{ENABLE_ACLS_HINT}"),
     ))
 }
 

@@ -129,27 +129,28 @@ fn used_percent(server: &Server) -> Option<u8> {
 
 pub fn disk_nearly_full(view: &ClusterState) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
-        let used = used_percent(server)
-            .filter(|used| *used >= NEARLY_FULL_PERCENT && why_full(view, server).is_none())?;
+        let percent = used_percent(server).filter(|percent| {
+            *percent >= NEARLY_FULL_PERCENT && why_full(view, server).is_none()
+        })?;
         Some((
-            format!("the disk is {used}% full"),
+            format!("the disk is {percent}% full"),
             disk_space_fix(view, server),
         ))
     })
 }
 
-/// Returns the fix for a full disk. It backs up with a KV export, because a snapshot would need
-/// space on the same disk.
+/// Returns the fix for a full disk. The fix first backs up any reachable server, with a KV export
+/// because a snapshot would need space on the same disk.
 fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
-    let (name, data_dir) = (view.reachable_server(), view.objects.data_path());
+    let (source, data_dir) = (view.reachable_server(), view.objects.data_path());
     let backup_commands = format!(
         "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
          is full. Once there is space, the agent may need a restart: \
          docs/runbook.md#the-disk-is-full\n\
-         {} >{name}-keys.json\n\
-         {} >{name}.tar && tar tf {name}.tar >/dev/null",
-        view.exec_with_token(name, "consul kv export -stale"),
-        view.exec(name, &format!("tar c -h -C {data_dir} raft")),
+         {} >{source}-keys.json\n\
+         {} >{source}.tar && tar tf {source}.tar >/dev/null",
+        view.exec_with_token(source, "consul kv export -stale"),
+        view.exec(source, &format!("tar c -h -C {data_dir} raft")),
     );
     let mut claims = view.objects.claims.items_or_empty().iter();
     let claim = claims.find(|pvc| {
@@ -177,8 +178,10 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
         return format!("{backup_commands}\n# {next_step}");
     };
     let change = json!({"spec": {"resources": {"requests": {"storage": doubled_size}}}});
-    let enlarge = view.kubectl(&format!("patch pvc {} -p '{change}'", claim.name_any()));
-    format!("{backup_commands}\n# then expand the PVCs: docs/operate.md#larger-disks\n{enlarge}")
+    let expand_command = view.kubectl(&format!("patch pvc {} -p '{change}'", claim.name_any()));
+    format!(
+        "{backup_commands}\n# then expand the PVCs: docs/operate.md#larger-disks\n{expand_command}"
+    )
 }
 
 pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
@@ -215,7 +218,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
     let details: Vec<_> = expiry_message.as_deref().into_iter().chain(line).collect();
     details.first()?;
     let fix = if view.objects.secure_pod.is_some() {
-        let delete = view.kubectl(
+        let delete_command = view.kubectl(
             "delete secret -l app.kubernetes.io/managed-by=consul-secure \
              --field-selector metadata.name=consul-server-tls",
         );
@@ -224,7 +227,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
              it\n\
              # otherwise consul-secure issues a new certificate within a minute, and the servers \
              reload it\n\
-             {delete}\n\
+             {delete_command}\n\
              # if this does not help, check what consul-secure is waiting for\n{}",
             view.secure_log_command()
         )
@@ -417,6 +420,7 @@ pub fn data_permission_error<'a>(view: &ClusterState, server: &'a Server) -> Opt
 
 pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
+    // The mount is the same for all servers, so the server name can be empty.
     let (mount, _) = objects.data_volume(&objects.pod_spec_of(""))?;
     let container_context = objects
         .container
@@ -428,12 +432,12 @@ pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
         .security_context
         .clone()
         .unwrap_or_default();
-    // The default is the UID that Consul's image uses.
+    // The default, 100, is the UID of the user `consul` in Consul's image.
     let user = container_context
         .run_as_user
         .or(pod_context.run_as_user)
         .unwrap_or(100);
-    let chown = json!({
+    let chown_container = json!({
         "name": "own-data",
         "image": objects.container.image,
         "command": ["chown", "-R", user.to_string(), objects.data_path()],
@@ -444,7 +448,7 @@ pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
     let fix = format!(
         "# this init container changes the owner of the files. Remove it once all servers are \
          healthy\n{}",
-        view.patch_pods(&json!({"spec": {"initContainers": [chown]}}))
+        view.patch_pods(&json!({"spec": {"initContainers": [chown_container]}}))
     );
     view.per_server_finding("pod", |server| {
         let line = data_permission_error(view, server)?;

@@ -10,13 +10,13 @@ use super::{
 use crate::cluster::ClusterState;
 
 macro_rules! checks {
-    ($($reason:ident $severity:ident $kind:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
+    ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
         /// All checks, most urgent first.
         pub const CHECKS: &[Check] = &[$(Check {
             problem: Problem::$reason,
             reason: stringify!($reason),
             severity: Severity::$severity,
-            kind: OutageRelevance::$kind,
+            relevance: OutageRelevance::$relevance,
             description: $description,
             needs: &[$(CheckInput::$need),*],
             find: $find,
@@ -291,9 +291,9 @@ pub fn examine(view: &ClusterState) -> DoctorReport {
     // During an outage, drop non-urgent findings, which would be a distraction.
     if findings
         .iter()
-        .any(|(check, _)| check.kind == OutageRelevance::Outage)
+        .any(|(check, _)| check.relevance == OutageRelevance::Outage)
     {
-        findings.retain(|(check, _)| check.kind != OutageRelevance::NotUrgent);
+        findings.retain(|(check, _)| check.relevance != OutageRelevance::NotUrgent);
     }
     // If no cluster has formed yet, move the generic symptoms to the end, because any other finding
     // is more likely to be the cause.
@@ -323,7 +323,7 @@ pub fn causes(view: &ClusterState) -> Vec<(&'static Check, Finding)> {
     let mut findings = examine(view).findings;
     // Empty volumes are both an outage and its cause.
     findings.retain(|(check, _)| {
-        check.kind == OutageRelevance::Cause || check.problem == Problem::VolumesEmpty
+        check.relevance == OutageRelevance::Cause || check.problem == Problem::VolumesEmpty
     });
     findings
 }

@@ -24,7 +24,7 @@ impl AdvertisedAddress {
         self.new.filter(|_| self.same_new_address.is_active())
     }
 
-    /// Records the address from the state file. `None` keeps the last known one.
+    /// Records the advertised address from `convene/state.json`. `None` keeps the last known one.
     pub fn record_current(&mut self, address: Option<IpAddr>) {
         self.current = address.or(self.current);
     }

@@ -22,8 +22,8 @@ impl MonitorState {
     }
 
     /// The result of `/ready`. Once a check has confirmed that this server is a voter, that result
-    /// is reused until a later check shows otherwise. A check that gets no result does not change
-    /// it.
+    /// is reused until a later check shows otherwise. An inconclusive check leaves the
+    /// result unchanged.
     pub fn ready(&self) -> Result<String, Failure> {
         if self.agent.is_client() {
             return self.joined();

@@ -105,8 +105,8 @@ impl Replication {
         self.stall_before_restart
     }
 
-    /// Sets the [stall point](Self::stall_point) of an earlier run that was restarted after a full
-    /// volume.
+    /// Sets the [stall point](Self::stall_point) at which convene restarted the previous agent,
+    /// whose volume had been full.
     pub fn set_stall_before_restart(&mut self, stall_point: Option<LogPosition>) {
         self.stall_before_restart = stall_point;
     }

@@ -4,7 +4,7 @@ use super::ServerSet;
 use super::permissions::resource_names;
 use crate::inject::objects::{ObjectBuilder, shared_name};
 use crate::inject::ports::service_ports;
-use crate::inject::values::{is_same_namespace, is_same_object, name, selects};
+use crate::inject::values::{is_same_object, may_share_namespace, name, selects};
 use convene_kubernetes::pod::REACHABLE;
 use convene_report::{Failure, Reason};
 use serde_json::Value;
@@ -72,7 +72,7 @@ impl ServerSet<'_> {
         self.set["spec"]["replicas"] != 1
             && !self.input.iter().any(|object| {
                 object["kind"] == "PodDisruptionBudget"
-                    && is_same_namespace(object, self.set)
+                    && may_share_namespace(object, self.set)
                     && selects(&object["spec"]["selector"], self.pod_labels())
             })
     }
@@ -95,7 +95,7 @@ impl ServerSet<'_> {
         let existing_role = self.input.iter().find(|object| {
             object["kind"] == "Role"
                 && name(object) == shared_name(name(self.set))
-                && is_same_namespace(object, self.set)
+                && may_share_namespace(object, self.set)
         });
         self.replicas()
             .max(MIN_COVERED_REPLICAS)

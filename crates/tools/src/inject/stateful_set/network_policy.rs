@@ -5,7 +5,7 @@
 //! to allow the traffic.
 
 use super::ServerSet;
-use crate::inject::values::{is_same_namespace, items, name, selects, strings};
+use crate::inject::values::{items, may_share_namespace, name, selects, strings};
 use serde_json::Value;
 
 /// The ports on which the API server usually listens. Policies apply to the target port, so
@@ -80,7 +80,7 @@ impl ServerSet<'_> {
             .input
             .iter()
             .filter(|object| object["kind"] == "NetworkPolicy")
-            .filter(|policy| is_same_namespace(policy, self.set))
+            .filter(|policy| may_share_namespace(policy, self.set))
             .filter(|policy| isolates(&policy["spec"], direction, self.pod_labels()))
             .collect();
         let is_allowed = policies

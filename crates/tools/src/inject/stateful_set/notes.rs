@@ -45,6 +45,7 @@ impl ServerSet<'_> {
         })
     }
 
+    /// Explains up to how many replicas the Role and the Services allow, and how to scale further.
     fn coverage_note(&self) -> String {
         let (replicas, custom_role) = self.covered_replicas();
         let objects = if self.needs_services() {
@@ -62,11 +63,11 @@ impl ServerSet<'_> {
     }
 
     fn uncovered_replicas_warning(&self) -> Option<String> {
-        let (covered, role) = self.covered_replicas();
-        let role = role.filter(|_| covered < self.replicas())?;
+        let (covered_count, custom_role) = self.covered_replicas();
+        let role = custom_role.filter(|_| covered_count < self.replicas())?;
         Some(format!(
-            "the Role {} names only {covered} of the {} servers: add the other Pods and their \
-             PVCs to its resourceNames",
+            "the Role {} names only {covered_count} of the {} servers: add the other Pods and \
+             their PVCs to its resourceNames",
             name(role),
             self.replicas()
         ))
@@ -86,6 +87,7 @@ impl ServerSet<'_> {
         })
     }
 
+    /// Warns about a preStop hook that runs a script file, whose contents `inject` cannot check.
     fn unverified_pre_stop_warning(&self) -> Option<String> {
         let script = self.pre_stop_script()?;
         Some(format!(
@@ -95,7 +97,8 @@ impl ServerSet<'_> {
         ))
     }
 
-    /// Warns about a `--grace-period` that overrides the environment variable with another value.
+    /// Warns about a `--grace-period` that differs from `terminationGracePeriodSeconds`. The flag
+    /// overrides `CONVENE_GRACE_PERIOD`, which `inject` sets to the correct value.
     fn stale_grace_period_flag_warning(&self) -> Option<String> {
         let command = match self.form {
             Form::Entrypoint => self.container(),
@@ -124,15 +127,15 @@ impl ServerSet<'_> {
     }
 
     fn missing_token_warning(&self) -> Option<String> {
-        let containers = match self.form {
+        let which_containers = match self.form {
             Form::Init => " in both the init container and the agent's container,",
             Form::Entrypoint | Form::Exec => "",
         };
         self.lacks_token().then(|| {
             format!(
                 "ACLs are enabled, but this manifest has no ACL token for convene. Without one, \
-                 writes pause when the leader restarts: set CONSUL_HTTP_TOKEN_FILE{containers} as \
-                 in docs/security.md#tokens"
+                 writes pause when the leader restarts: set \
+                 CONSUL_HTTP_TOKEN_FILE{which_containers} as in docs/security.md#tokens"
             )
         })
     }
@@ -289,6 +292,7 @@ fn has_custom_registry(image: &str) -> bool {
         .is_some_and(|(host, _)| host.contains(['.', ':']) && host != "docker.io")
 }
 
+/// Whether `object` is a Service that exposes the gossip port outside the Kubernetes cluster.
 fn exposes_gossip(object: &Value) -> bool {
     let spec = &object["spec"];
     let mut ports = spec["ports"].as_array().into_iter().flatten();

@@ -2,7 +2,7 @@
 
 use super::ServerSet;
 use crate::inject::objects::shared_name;
-use crate::inject::values::{is_same_namespace, items, name, nested_strings, strings};
+use crate::inject::values::{items, may_share_namespace, name, nested_strings, strings};
 use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 
@@ -28,22 +28,22 @@ impl<'a> ServerSet<'a> {
         self.custom_account().is_none() && self.pod()["automountServiceAccountToken"] != false
     }
 
-    /// Adds the new ServiceAccount to `object` if that is a binding for the ServiceAccount that the
-    /// Pods used before. Returns whether it did.
+    /// Adds the new ServiceAccount to `object` if `object` is a binding for the ServiceAccount
+    /// `default`, which the Pods used before. Returns whether the binding has changed.
     pub fn extend_binding(&self, object: &mut Value) -> bool {
         let is_binding = object["kind"] == "RoleBinding" || object["kind"] == "ClusterRoleBinding";
         // Pods that had no token could not use the permissions of `default`, so they lose nothing.
         if !is_binding || !self.loses_default_token() {
             return false;
         }
-        let own_namespace = self.set["metadata"]["namespace"].as_str();
+        let servers_namespace = self.set["metadata"]["namespace"].as_str();
         let Some(default_subject) = items(&object["subjects"]).find(|subject| {
             let namespace = subject["namespace"]
                 .as_str()
                 .or(object["metadata"]["namespace"].as_str());
             subject["kind"] == "ServiceAccount"
                 && subject["name"] == "default"
-                && namespace.zip(own_namespace).is_none_or(|(a, b)| a == b)
+                && namespace.zip(servers_namespace).is_none_or(|(a, b)| a == b)
         }) else {
             return false;
         };
@@ -65,7 +65,7 @@ impl<'a> ServerSet<'a> {
         let marker = marker_name(name(self.set));
         self.input.iter().find(|object| {
             name(object) != shared_name(name(self.set))
-                && is_same_namespace(object, self.set)
+                && may_share_namespace(object, self.set)
                 && resource_names(object).any(|name| name == marker)
         })
     }

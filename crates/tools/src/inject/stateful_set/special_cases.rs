@@ -71,6 +71,7 @@ impl ServerSet<'_> {
         self.pod()["containers"].as_array().into_iter().flatten()
     }
 
+    /// Returns the spec of the StatefulSet's Pod template.
     pub(super) fn pod(&self) -> &Value {
         &self.set["spec"]["template"]["spec"]
     }
@@ -92,7 +93,8 @@ fn ignores_sigterm(container: &Value) -> bool {
     let program = last_command
         .and_then(|command| command.split_whitespace().find(|word| *word != "exec"))
         .and_then(|path| path.rsplit('/').next());
-    // `done` closes a shell loop.
+    // `done` closes a shell loop. A container with a preStop hook is exempt, because the hook may
+    // stop the process by other means.
     matches!(program, Some("done" | "sleep" | "tail"))
         && container["lifecycle"]["preStop"].is_null()
 }

@@ -10,7 +10,7 @@ impl ServerSet<'_> {
     /// Returns the names of the `volumeClaimTemplates` that the agent's container mounts.
     pub fn claim_templates(&self) -> Vec<&str> {
         let templates = items(&self.set["spec"]["volumeClaimTemplates"]);
-        let names = templates.filter_map(|claim| claim["metadata"]["name"].as_str());
+        let names = templates.filter_map(|template| template["metadata"]["name"].as_str());
         names
             .filter(|name| self.mount_paths(name).next().is_some())
             .collect()
@@ -20,7 +20,7 @@ impl ServerSet<'_> {
     pub fn claims(&self, pods: &[String]) -> Vec<String> {
         let templates = self.claim_templates().into_iter();
         let per_pod_claims =
-            templates.flat_map(|claim| pods.iter().map(move |pod| format!("{claim}-{pod}")));
+            templates.flat_map(|template| pods.iter().map(move |pod| format!("{template}-{pod}")));
         let shared_claims = self
             .mounted_volumes()
             .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());

@@ -7,29 +7,32 @@ use serde_json::{Value, json};
 /// Adds a zone constraint if the Pods have other `topologySpreadConstraints`, since any explicit
 /// constraint disables the scheduler's default zone spreading. Does nothing if the user already has
 /// a constraint or an affinity for zones.
-pub fn spread_across_zones(pod: &mut Value, selector: &Value) {
-    let affinity = pod["affinity"].to_string();
-    let rules = pod.get_mut("topologySpreadConstraints");
-    let Some(rules) = rules.and_then(Value::as_array_mut) else {
+pub fn spread_across_zones(pod_spec: &mut Value, selector: &Value) {
+    let affinity_json = pod_spec["affinity"].to_string();
+    let constraints = pod_spec.get_mut("topologySpreadConstraints");
+    let Some(constraints) = constraints.and_then(Value::as_array_mut) else {
         return;
     };
     let mentions_zone = |json: &str| json.contains("/zone\"");
-    if rules.is_empty() || mentions_zone(&affinity) || mentions_zone(&json!(rules).to_string()) {
+    if constraints.is_empty()
+        || mentions_zone(&affinity_json)
+        || mentions_zone(&json!(constraints).to_string())
+    {
         return;
     }
     // On nodes without a zone label, the zone constraint makes the scheduler ignore all
     // `ScheduleAnyway` constraints, so duplicate those as anti-affinity.
-    let fallback_terms: Vec<Value> = rules
+    let fallback_terms: Vec<Value> = constraints
         .iter()
-        .filter(|rule| {
-            rule["whenUnsatisfiable"] == "ScheduleAnyway"
-                && !affinity.contains(&rule["topologyKey"].to_string())
+        .filter(|spread| {
+            spread["whenUnsatisfiable"] == "ScheduleAnyway"
+                && !affinity_json.contains(&spread["topologyKey"].to_string())
         })
         .map(as_anti_affinity)
         .collect();
-    rules.push(constraint(selector));
+    constraints.push(constraint(selector));
     if !fallback_terms.is_empty() {
-        let anti_affinity = object_at(pod, &["affinity", "podAntiAffinity"]);
+        let anti_affinity = object_at(pod_spec, &["affinity", "podAntiAffinity"]);
         let preferred = &mut anti_affinity["preferredDuringSchedulingIgnoredDuringExecution"];
         match preferred {
             Value::Array(terms) => terms.extend(fallback_terms),
@@ -39,9 +42,9 @@ pub fn spread_across_zones(pod: &mut Value, selector: &Value) {
 }
 
 /// Converts a topology spread constraint into a preferred anti-affinity term.
-fn as_anti_affinity(rule: &Value) -> Value {
-    let mut term = json!({"topologyKey": rule["topologyKey"]});
-    if let Some(selector) = rule.get("labelSelector") {
+fn as_anti_affinity(spread: &Value) -> Value {
+    let mut term = json!({"topologyKey": spread["topologyKey"]});
+    if let Some(selector) = spread.get("labelSelector") {
         term["labelSelector"] = selector.clone();
     }
     json!({"weight": 100, "podAffinityTerm": term})

@@ -169,7 +169,8 @@ fn add_dead_non_voter(view: &mut ClusterState) {
     agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[3].voter = false);
 }
 
-/// Adds a voter whose node ID no gossip member has.
+/// Adds a voter whose node ID no gossip member has. Consul reports the name `(unknown)` for a peer
+/// that it cannot find in gossip.
 fn add_dead_voter(view: &mut ClusterState, node_name: &str) {
     agents(view).for_each(|agent| {
         let mut voter = agent.raft.as_ref().unwrap()[0].clone();

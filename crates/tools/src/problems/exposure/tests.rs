@@ -37,7 +37,7 @@ fn cluster_with_service(mut spec: Value) -> ClusterState {
 #[test]
 fn service_exposure_depends_on_target_port() {
     let api_ports = json!([{"port": 9501}]);
-    let (balancer, ranges) = ("LoadBalancer", "loadBalancerSourceRanges");
+    let (balancer, ranges_key) = ("LoadBalancer", "loadBalancerSourceRanges");
     let web_selector = json!({"app": "web"});
     let cases: [(Value, &[Severity]); 11] = [
         (json!({"type": balancer, "ports": api_ports}), &[Error]),
@@ -55,11 +55,11 @@ fn service_exposure_depends_on_target_port() {
             &[Error],
         ),
         (
-            json!({"type": balancer, "ports": api_ports, ranges: ["0.0.0.0/0"]}),
+            json!({"type": balancer, "ports": api_ports, ranges_key: ["0.0.0.0/0"]}),
             &[Error],
         ),
         (
-            json!({"type": balancer, "ports": api_ports, ranges: ["10.0.0.0/8"]}),
+            json!({"type": balancer, "ports": api_ports, ranges_key: ["10.0.0.0/8"]}),
             &[Warning],
         ),
         // A Service that does not select the servers may select clients, on the default port.

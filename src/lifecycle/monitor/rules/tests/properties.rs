@@ -12,12 +12,10 @@ const FAULT_START: u64 = 15;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum GeneratedFault {
-    /// The disk hangs.
-    Hangs,
-    /// The disk is slow.
-    Slow,
+    HungDisk,
+    SlowDisk,
     /// The disk is slow only under a leader's load.
-    SlowAsLeader,
+    SlowDiskAsLeader,
     /// The volume is full for ten seconds, and the log stays sealed.
     WasFull,
     /// The agent does not respond, but its Pod is reachable.
@@ -43,10 +41,10 @@ enum Mutation {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Effect {
     Restarted,
-    Transferred,
+    TransferredLeadership,
     /// The leader marked the server's Pod as not ready.
-    Marked,
-    Unready,
+    MarkedNotReady,
+    StoppedServing,
 }
 
 struct SimulatedCluster {
@@ -54,7 +52,8 @@ struct SimulatedCluster {
     faults: Vec<Option<GeneratedFault>>,
     leader: u8,
     second: u64,
-    /// A bit set of the facts that are currently unobservable. The constants below are its indexes.
+    /// A bit set of the facts that are currently unobservable. The constants below are the bit
+    /// positions.
     unobservable: u32,
     effects: Vec<(u8, Effect)>,
 }
@@ -63,7 +62,7 @@ const HTTP_API: u8 = 0;
 const OWN_RPC_PORT: u8 = 1;
 const VOTER_CHECK: u8 = 2;
 const VOLUME: u8 = 3;
-/// Each of these is the first in a range with one bit per server.
+// The next three facts have one bit per server: add the server's number to get its position.
 const PEER_RPC_PORTS: u8 = 4;
 const PEER_DISKS: u8 = 9;
 const PODS: u8 = 14;
@@ -80,8 +79,8 @@ impl SimulatedCluster {
     fn fault(&self, server: u8) -> Option<GeneratedFault> {
         let fault = self.faults.get(usize::from(server)).copied().flatten();
         match fault.filter(|_| self.second >= FAULT_START) {
-            Some(GeneratedFault::SlowAsLeader) => {
-                (server == self.leader).then_some(GeneratedFault::Slow)
+            Some(GeneratedFault::SlowDiskAsLeader) => {
+                (server == self.leader).then_some(GeneratedFault::SlowDisk)
             }
             fault => fault,
         }
@@ -95,7 +94,8 @@ impl SimulatedCluster {
     }
 
     fn last_log(&self, server: u8) -> Option<LogPosition> {
-        let can_persist = |server| matches!(self.fault(server), None | Some(GeneratedFault::Slow));
+        let can_persist =
+            |server| matches!(self.fault(server), None | Some(GeneratedFault::SlowDisk));
         let index = if can_persist(server) && can_persist(self.leader) {
             self.second
         } else {
@@ -106,8 +106,8 @@ impl SimulatedCluster {
 
     fn disk(&self, server: u8) -> DiskView {
         match self.fault(server) {
-            Some(GeneratedFault::Hangs) => disk_view(self.second - FAULT_START, DISK_TIMEOUT),
-            Some(GeneratedFault::Slow) => DiskView {
+            Some(GeneratedFault::HungDisk) => disk_view(self.second - FAULT_START, DISK_TIMEOUT),
+            Some(GeneratedFault::SlowDisk) => DiskView {
                 recent_fsync_wait: seconds(7),
                 ..disk_view(1, DISK_TIMEOUT)
             },
@@ -167,7 +167,7 @@ impl SimulatedCluster {
                 state.disk.record_peers(
                     all_servers
                         .filter(|peer| self.responds(*peer) && self.can_observe(PEER_DISKS + peer))
-                        .filter(|peer| self.fault(*peer) != Some(GeneratedFault::Hangs))
+                        .filter(|peer| self.fault(*peer) != Some(GeneratedFault::HungDisk))
                         .map(|peer| match self.mutation {
                             Mutation::AllDisksReportFast => peer_disk(peer, Some(self.leader)),
                             _ => PeerDiskStatus {
@@ -198,13 +198,13 @@ impl SimulatedCluster {
                 let ip = state.failover.pod_to_mark().map(|(_, ip)| ip);
                 for marked_server in all_servers.filter(|peer| Some(at(*peer).ip()) == ip) {
                     state.failover.record_marked(at(marked_server).ip());
-                    self.effects.push((marked_server, Effect::Marked));
+                    self.effects.push((marked_server, Effect::MarkedNotReady));
                 }
             }
             Task::ReplaceSlowLeader | Task::ReplaceStuckLeader if server == self.leader => {
-                self.effects.push((server, Effect::Transferred));
+                self.effects.push((server, Effect::TransferredLeadership));
                 // A leader with a hung disk cannot even step down.
-                if self.fault(server) != Some(GeneratedFault::Hangs) {
+                if self.fault(server) != Some(GeneratedFault::HungDisk) {
                     self.replace_leader();
                 }
                 if self.mutation == Mutation::ForgetsTransfers {
@@ -223,8 +223,8 @@ impl SimulatedCluster {
     fn step(&mut self, server: u8, state: &mut MonitorState) -> bool {
         state.advance_to(seconds(self.second));
         state.disk.record_view(self.disk(server));
-        let (due, was_serving) = (decide(state), state.is_serving());
-        for task in due.tasks {
+        let (decision, was_serving) = (decide(state), state.is_serving());
+        for task in decision.tasks {
             state.start_task(task);
             self.perform(server, task, state);
             state.finish_task(task);
@@ -233,27 +233,27 @@ impl SimulatedCluster {
             && !state.is_serving()
             && state.agent.leader_status() != LeaderStatus::Unknown
         {
-            self.effects.push((server, Effect::Unready));
+            self.effects.push((server, Effect::StoppedServing));
         }
         self.effects
-            .extend(due.restart.map(|_| (server, Effect::Restarted)));
-        if server == self.leader && (due.restart.is_some() || !self.responds(server)) {
+            .extend(decision.restart.map(|_| (server, Effect::Restarted)));
+        if server == self.leader && (decision.restart.is_some() || !self.responds(server)) {
             self.replace_leader();
         }
-        due.restart.is_none() && self.fault(server) != Some(GeneratedFault::Dead)
+        decision.restart.is_none() && self.fault(server) != Some(GeneratedFault::Dead)
     }
 }
 
-/// Simulates several seeds, with three and five servers. `fault` assigns each server its fault.
+/// Simulates several seeds, with three and five servers. `fault_of` assigns each server its fault.
 fn simulate(
     mutation: Mutation,
-    fault: impl Fn(u8) -> Option<GeneratedFault>,
+    fault_of: impl Fn(u8) -> Option<GeneratedFault>,
 ) -> impl Iterator<Item = SimulatedCluster> {
     (0..10).map(move |seed| {
         let (mut random, size) = (Rng::with_seed(seed), 3 + 2 * (seed % 2) as u8);
         let mut cluster = SimulatedCluster {
             mutation,
-            faults: (0..size).map(&fault).collect(),
+            faults: (0..size).map(&fault_of).collect(),
             leader: random.u8(..2),
             second: 0,
             unobservable: 0,
@@ -263,6 +263,7 @@ fn simulate(
             .map(|server| (server, MonitorState::default()))
             .collect();
         for (_, state) in &mut agents {
+            // All Pods start out ready (`R`).
             state.failover = failover_with_pods(&"R".repeat(size.into()));
         }
         for second in 0..SIMULATED_SECONDS {
@@ -278,8 +279,12 @@ fn simulate(
     })
 }
 
-fn effects(mutation: Mutation, fault: impl Fn(u8) -> Option<GeneratedFault>) -> Vec<(u8, Effect)> {
-    simulate(mutation, fault)
+/// Runs all simulations, and returns each effect along with the server that it affected.
+fn effects(
+    mutation: Mutation,
+    fault_of: impl Fn(u8) -> Option<GeneratedFault>,
+) -> Vec<(u8, Effect)> {
+    simulate(mutation, fault_of)
         .flat_map(|cluster| cluster.effects)
         .collect()
 }
@@ -297,12 +302,12 @@ fn healthy_cluster_is_left_alone_whatever_becomes_unobservable() {
 
 #[test]
 fn fault_of_one_server_affects_only_that_server() {
-    for (fault, repair) in [
-        (GeneratedFault::Hangs, Effect::Restarted),
-        (GeneratedFault::Slow, Effect::Transferred),
+    for (fault, expected_effect) in [
+        (GeneratedFault::HungDisk, Effect::Restarted),
+        (GeneratedFault::SlowDisk, Effect::TransferredLeadership),
         (GeneratedFault::WasFull, Effect::Restarted),
-        (GeneratedFault::Frozen, Effect::Unready),
-        (GeneratedFault::Dead, Effect::Marked),
+        (GeneratedFault::Frozen, Effect::StoppedServing),
+        (GeneratedFault::Dead, Effect::MarkedNotReady),
     ] {
         let observed_effects = effects(Mutation::None, |server| (server == 0).then_some(fault));
         assert!(
@@ -310,7 +315,7 @@ fn fault_of_one_server_affects_only_that_server() {
             "{fault:?}: {observed_effects:?}"
         );
         assert!(
-            observed_effects.contains(&(0, repair)),
+            observed_effects.contains(&(0, expected_effect)),
             "{fault:?}: {observed_effects:?}"
         );
     }
@@ -322,15 +327,23 @@ fn fault_of_one_server_affects_only_that_server() {
 
 #[test]
 fn leadership_does_not_rotate_if_all_disks_are_slow() {
-    assert_eq!(effects(Mutation::None, |_| Some(GeneratedFault::Slow)), []);
-    assert_eq!(effects(Mutation::None, |_| Some(GeneratedFault::Hangs)), []);
+    assert_eq!(
+        effects(Mutation::None, |_| Some(GeneratedFault::SlowDisk)),
+        []
+    );
+    assert_eq!(
+        effects(Mutation::None, |_| Some(GeneratedFault::HungDisk)),
+        []
+    );
     assert_ne!(
-        effects(Mutation::AllDisksReportFast, |_| Some(GeneratedFault::Slow)),
+        effects(Mutation::AllDisksReportFast, |_| Some(
+            GeneratedFault::SlowDisk
+        )),
         []
     );
     // If the slowness follows the leader, each server transfers at most once.
     let transfers_repeatedly = |mutation| {
-        simulate(mutation, |_| Some(GeneratedFault::SlowAsLeader))
+        simulate(mutation, |_| Some(GeneratedFault::SlowDiskAsLeader))
             .any(|cluster| cluster.effects.len() > cluster.faults.len())
     };
     assert!(

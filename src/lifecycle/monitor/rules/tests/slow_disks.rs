@@ -7,8 +7,9 @@ const MB: u64 = 1_000_000;
 const BLOCKED_LEADER: Timeline = |s| IDLE.status(Leader).fsync_wait(s);
 
 #[test]
-fn device_progress_vetoes_the_kill() {
-    // Each case maps the current second to the time since the device last completed a write.
+fn leader_is_not_killed_while_its_block_device_completes_writes() {
+    // Each case maps the current second to the time since the device last completed a write,
+    // and gives the second in which the leader is killed.
     type DeviceIdle = fn(u64) -> u64;
     let cases: [(&str, DeviceIdle, Option<u64>); 6] = [
         ("steady writes", |_| 0, None),
@@ -29,6 +30,8 @@ fn device_progress_vetoes_the_kill() {
 
 #[test]
 fn snapshot_other_than_a_restore_delays_the_kill_only_without_a_device_counter() {
+    // The kill comes after the disk timeout of 20 s, plus 1 s per MB of the largest snapshot, up to
+    // 900 s.
     for (name, partial_size, temp_size, expected) in [
         ("no snapshot", None, None, 20),
         ("a Raft snapshot", Some(60 * MB), None, 80),
