@@ -271,7 +271,7 @@ pub enum Audience {
 impl Audience {
     /// Infers the audience from the subcommand, even if the rest of the command line is invalid.
     pub fn of(arguments: &[OsString]) -> Self {
-        match subcommand(arguments).as_deref() {
+        match subcommand_name(arguments).as_deref() {
             Some("install" | "run" | "init" | "leave" | "sync" | "secrets") => Self::Container,
             _ => Self::User,
         }
@@ -279,7 +279,7 @@ impl Audience {
 }
 
 /// Returns the first argument that is a subcommand name.
-fn subcommand(arguments: &[OsString]) -> Option<String> {
+fn subcommand_name(arguments: &[OsString]) -> Option<String> {
     let command = command();
     arguments
         .iter()

@@ -23,7 +23,7 @@ pub struct UsageError {
 impl UsageError {
     pub fn new(mut error: clap::Error, arguments: &[OsString]) -> Self {
         let program = super::display_name(arguments);
-        let subcommand = super::subcommand(arguments);
+        let subcommand = super::subcommand_name(arguments);
         if let Some(name @ ("run" | "init")) = subcommand.as_deref()
             && let Some(tip) = tip(&error, arguments, &format!("{program} {name}"))
         {
@@ -74,7 +74,8 @@ impl UsageError {
     }
 }
 
-/// Suggests a fix if part of the agent's command was passed as an argument to convene.
+/// Suggests a fix if part of the agent's command was passed as an argument to convene. `command`
+/// is the program and its subcommand, such as `convene run`.
 fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<String> {
     let (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) =
         (error.kind(), error.get(ContextKind::InvalidArg))
@@ -97,8 +98,8 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
 }
 
 /// Redacts everything after `=`, as in `provider=aws secret_access_key=…`. The part before `=` is
-/// kept only if it looks like a name: a Base64 gossip key ends with `=`, so there that part is the
-/// secret.
+/// kept only if it looks like a name, because it can be a secret too: a Base64 gossip key ends with
+/// `=`.
 fn redact_secret(word: &str) -> String {
     let Some((name, _)) = word.split_once('=') else {
         return word.to_owned();

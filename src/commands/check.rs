@@ -1,7 +1,7 @@
 //! `convene check ready|live|joined`, used as an exec probe. Prints the result and its reason on
 //! one line, and exits with 0 if the check passes or 1 if it fails.
 //!
-//! If Consul runs without `convene run`, `check ready` also does some of that command's work. When
+//! If Consul runs without `convene run`, `check ready` takes over some of the work of `run`. When
 //! the check passes, it releases the restart lock and records that the server is ready
 //! (`lifecycle::cluster::confirm`), after each start and then every five minutes. When a server
 //! reports no leader, the check joins that server to its peers (`lifecycle::rejoin`) and logs any
@@ -92,10 +92,11 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     let Ok(data) = DataDir::open(&observer.config.data_dir) else {
         return observer.evaluate(probe);
     };
-    let local = observer.local_agent();
+    let local_agent = observer.local_agent();
+    // If the voter check was inconclusive, a server that an earlier probe found ready stays ready.
     let voter_check_error = observer.state().voter.check_error().cloned();
     if let Some(failure) = voter_check_error
-        && catch_up::was_ready_before(&local, &data)
+        && catch_up::was_ready_before(&local_agent, &data)
     {
         let line = format!("ready: based on an earlier check ({failure})");
         observer.state().voter.restore_success(line);
@@ -103,7 +104,7 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     let line = observer.evaluate(probe)?;
     let leader = observer.state().agent.leader_status().leader();
     if let Some(leader) = leader
-        && is_log_stalled(&local, leader, &data).await
+        && is_log_stalled(&local_agent, leader, &data).await
     {
         return Err(log_stalled_failure(&DiskView::default()));
     }
@@ -112,7 +113,7 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
 
 /// Whether the Raft log is stalled behind the leader's. The modification time of the Raft files
 /// shows how long the log has not advanced.
-async fn is_log_stalled(local: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
+async fn is_log_stalled(local_agent: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
     let has_no_recent_write = || {
         let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
         age.is_some_and(|age| age >= UNREADY_AFTER)
@@ -121,16 +122,17 @@ async fn is_log_stalled(local: &LocalAgent, leader: SocketAddr, data: &DataDir) 
         return false;
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
-    let leader_report = port::query_status(&local.agent, leader, port::RESPONSE_TIMEOUT).await;
-    if local
+    let leader_status =
+        port::query_status(&local_agent.agent, leader, port::RESPONSE_TIMEOUT).await;
+    if local_agent
         .server_status()
         .await
-        .and_then(|report| report.last_log)
-        >= leader_report.and_then(|report| report.last_log)
+        .and_then(|status| status.last_log)
+        >= leader_status.and_then(|status| status.last_log)
     {
         return false;
     }
-    let view = local
+    let view = local_agent
         .cluster(&ServerAddrs::new(), REPLICATION_TIMEOUT)
         .await;
     if view.replication_status() != ReplicationStatus::Behind || !view.is_majority_caught_up() {
@@ -210,7 +212,7 @@ async fn record_readiness(
 /// or a throttled CPU would make every probe time out at the same step.
 fn time_budget(pod: &Pod) -> Duration {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    let seconds = containers
+    let shortest_timeout = containers
         .flat_map(|container| {
             [
                 &container.startup_probe,
@@ -226,7 +228,7 @@ fn time_budget(pod: &Pod) -> Duration {
                 .then_some(probe.timeout_seconds?)
         })
         .min();
-    let seconds = seconds
+    let seconds = shortest_timeout
         .and_then(|seconds| u64::try_from(seconds).ok())
         .unwrap_or_default();
     Duration::from_secs(seconds.saturating_sub(1)).max(DEFAULT_TIME_BUDGET)
@@ -240,14 +242,15 @@ mod tests {
     #[test]
     fn time_budget_follows_the_shortest_check_ready_probe() {
         let probe = |command: &str, seconds: i32| json!({"exec": {"command": Vec::from_iter(command.split(' '))}, "timeoutSeconds": seconds});
-        let ready = |seconds| probe("/convene/convene check ready", seconds);
+        let check_ready = |seconds| probe("/convene/convene check ready", seconds);
+        // The readiness probe, the startup probe, and the expected time budget in seconds.
         for (readiness, startup, expected) in [
             (Value::Null, Value::Null, 4),
-            (ready(1), Value::Null, 4),
-            (ready(5), Value::Null, 4),
-            (ready(30), Value::Null, 29),
-            (ready(30), ready(10), 9),
-            (ready(30), probe("convene check live", 5), 29),
+            (check_ready(1), Value::Null, 4),
+            (check_ready(5), Value::Null, 4),
+            (check_ready(30), Value::Null, 29),
+            (check_ready(30), check_ready(10), 9),
+            (check_ready(30), probe("convene check live", 5), 29),
             (probe("./ready.sh", 30), Value::Null, 4),
             (
                 json!({"httpGet": {"port": 8510}, "timeoutSeconds": 30}),

@@ -42,6 +42,7 @@ pub fn status(view: &ClusterState) -> String {
     for cells in &rows {
         let mut line = "  ".to_owned();
         for (column, cell) in cells.iter().enumerate() {
+            // Pad each cell to its column's width, and omit a column that is empty in all rows.
             let widths = rows.iter().filter_map(|row| Some(row.get(column)?.len()));
             if let Some(width @ 1..) = widths.max() {
                 line += &format!("{cell:width$}   ");
@@ -68,26 +69,26 @@ fn headline(view: &ClusterState) -> (Style, String) {
                 None => "failure tolerance unknown".to_owned(),
             };
             let (leader, replicas) = (leader_name_or_address(view), view.servers.len());
-            let voters = match view.raft_peer_count() {
+            let voters_text = match view.raft_peer_count() {
                 // The other Raft peers run outside this StatefulSet.
                 Some(peers) if peers > replicas => {
                     format!("{local_voters} of {peers} Raft peers are voters in this StatefulSet")
                 }
                 _ => format!("{local_voters} of {} voters reachable", view.voters().len()),
             };
-            let text = format!("leader {leader}   {voters}   {tolerance}");
+            let text = format!("leader {leader}   {voters_text}   {tolerance}");
             (GREEN, format!("Consul accepts writes   {text}"))
         }
         WriteAvailability::Refused => {
             let mut text = "Consul accepts NO writes   no leader".to_owned();
             let voters = view.voters();
             if !voters.is_empty() {
-                let reachable = view
+                let reachable_voters = view
                     .all_servers()
                     .filter(|server| voters.iter().any(|voter| voter.is(server)));
                 text += &format!(
                     "   {} of {} voters reachable",
-                    reachable.count(),
+                    reachable_voters.count(),
                     voters.len()
                 );
             }
@@ -148,7 +149,8 @@ fn row(view: &ClusterState, server: &Server) -> [String; 5] {
     ]
 }
 
-/// Whether the last log indexes differ, and some server has no leader to catch up from.
+/// Whether to show the last log indexes. They matter only if they differ, and some server has no
+/// leader to catch up from.
 fn should_show_last_index(view: &ClusterState) -> bool {
     let positions: BTreeSet<_> = view.all_servers().filter_map(Server::last_log).collect();
     positions.len() > 1
@@ -230,6 +232,7 @@ pub fn report_json(view: &ClusterState, report: &DoctorReport) -> Value {
     })
 }
 
+/// Returns the status summary as JSON.
 pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
     let servers = view.all_servers().map(|server| {
         json!({

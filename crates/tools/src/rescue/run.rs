@@ -66,6 +66,8 @@ pub async fn rescue(
         print,
     };
     let is_healthy = next(&rescue.view, request, &rescue.history) == RescueDecision::Healthy;
+    // With --yes, continue even on a healthy cluster if an earlier rescue left its annotation, so
+    // that this run removes the annotation.
     if is_healthy && !(request.is_confirmed && rescue.view.rescue_record.is_some()) {
         print("Consul works: there is nothing to rescue.");
         if let Some(servers) = text::unscheduled_servers(&rescue.view) {
@@ -91,7 +93,7 @@ pub async fn rescue(
             "Could not remove this rescue's annotation: {error}"
         ));
     }
-    for line in text::left_behind(&rescue.commands()) {
+    for line in text::left_behind(&rescue.command_builder()) {
         print(&line);
     }
     result
@@ -136,7 +138,7 @@ fn check_lost_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), 
 }
 
 impl Rescue<'_> {
-    fn commands(&self) -> CommandBuilder<'_> {
+    fn command_builder(&self) -> CommandBuilder<'_> {
         CommandBuilder {
             view: &self.view,
             request: self.request,
@@ -160,7 +162,7 @@ impl Rescue<'_> {
 
     fn show_steps(&self, steps: &[RescueStep]) {
         for (number, step) in (1..).zip(steps) {
-            let commands = self.commands().of(&step.action).unwrap_or_default();
+            let commands = self.command_builder().of(&step.action).unwrap_or_default();
             (self.print)(&text::step(number, step, &commands));
         }
     }
@@ -168,15 +170,18 @@ impl Rescue<'_> {
     fn report_blocker(&self, blocker: &Blocker) -> Code {
         (self.print)(&text::blocker(blocker));
         if !blocker.manual_steps.is_empty() {
-            (self.print)(&text::manual_steps(&blocker.manual_steps, &self.commands()));
+            (self.print)(&text::manual_steps(
+                &blocker.manual_steps,
+                &self.command_builder(),
+            ));
         }
         blocker.code()
     }
 
     async fn execute_plan(&mut self) -> Result<Code, Failure> {
-        let replicas = self.view.servers.len();
+        let replicas_before = self.view.servers.len();
         let mut signals = InterruptSignals::catch();
-        let mut last_message = (String::new(), Instant::now());
+        let mut last_wait_message = (String::new(), Instant::now());
         loop {
             match next(&self.view, self.request, &self.history) {
                 RescueDecision::Do(step) => {
@@ -201,16 +206,16 @@ impl Rescue<'_> {
                     }
                 }
                 RescueDecision::Wait(blocker) => {
-                    if last_message.0 != blocker.problem
-                        || last_message.1.elapsed() > WAIT_MESSAGE_INTERVAL
+                    if last_wait_message.0 != blocker.problem
+                        || last_wait_message.1.elapsed() > WAIT_MESSAGE_INTERVAL
                     {
                         let problem = blocker.problem.replace("\n ", "");
                         self.print_with_elapsed(&format!("waiting: {problem}"));
-                        last_message = (blocker.problem.clone(), Instant::now());
+                        last_wait_message = (blocker.problem.clone(), Instant::now());
                     }
                     self.history.record_wait(&blocker, self.view.now);
                 }
-                RescueDecision::Healthy => return self.finish(replicas).await,
+                RescueDecision::Healthy => return self.finish(replicas_before).await,
                 RescueDecision::Stop(blocker) => {
                     (self.print)(&text::with_causes(
                         format!("\n{}", show::status(&self.view)),
@@ -236,7 +241,7 @@ impl Rescue<'_> {
     /// Runs a step's commands, and records the result. After a failure, only cleanup commands run.
     /// A failed cleanup or GitOps pause does not fail the step.
     async fn run_step(&mut self, step: RescueStep, signals: &mut InterruptSignals) {
-        let commands = self.commands().of(&step.action).unwrap_or_default();
+        let commands = self.command_builder().of(&step.action).unwrap_or_default();
         (self.print)(&text::step(
             self.history.attempts.len() + 1,
             &step,
@@ -251,7 +256,7 @@ impl Rescue<'_> {
             if step_error.is_some() && !matches!(command, StepCommand::CleanUp(_)) {
                 continue;
             }
-            if let Err(error) = self.run(command, signals).await {
+            if let Err(error) = self.run_command(command, signals).await {
                 (self.print)(&wrapped(&format!("   failed: {}", error.message), "     "));
                 if !matches!(
                     command,
@@ -278,7 +283,7 @@ impl Rescue<'_> {
     }
 
     /// Runs a command and shows its progress. Signals abort only read-only commands.
-    async fn run(
+    async fn run_command(
         &mut self,
         command: &StepCommand,
         signals: &mut InterruptSignals,
@@ -341,15 +346,16 @@ impl Rescue<'_> {
         (self.print)(&format!(
             "\n{status}\nConsul works again, after {seconds} s."
         ));
-        if let Some(advice) = text::advice(&self.commands(), replicas_before) {
+        if let Some(advice) = text::prevention_advice(&self.command_builder(), replicas_before) {
             (self.print)(&advice);
         }
         Ok(Code::Success)
     }
 }
 
-/// Returns a blocker if `step` starts stopped servers and the working directory is not writable.
-/// Such a step can precede the first save, and must not run if that save is bound to fail.
+/// Returns a blocker if `step` risks a loss by starting stopped servers, and the working directory
+/// is not writable. Such a step can precede the first save, and must not run if that save is bound
+/// to fail.
 fn unwritable_directory_blocker(step: &RescueStep) -> Option<Blocker> {
     if step.action.milestone() != Some(Milestone::Start) || step.loss == Loss::Nothing {
         return None;

@@ -52,14 +52,14 @@ fn loss_not_shown_in_initial_plan_requires_a_flag() {
             numbers.for_each(|number| lose_disk(view, number))
         })
     });
-    let flag = Some(Consent::LoseWrites);
+    let lose_writes = Some(Consent::LoseWrites);
     // The view for the initial plan, a later view, the consent flag, and the expected result.
     for (initial_view, later_view, consent, expected) in [
         (&scaled_down, &two_disks_lost(), None, Err(Needs::Operator)),
-        (&scaled_down, &two_disks_lost(), flag, Ok(())),
+        (&scaled_down, &two_disks_lost(), lose_writes, Ok(())),
         (&three_lost, &three_lost, None, Ok(())),
         (&three_lost, &four_lost, None, Err(Needs::Operator)),
-        (&three_lost, &four_lost, flag, Ok(())),
+        (&three_lost, &four_lost, lose_writes, Ok(())),
     ] {
         let mut rescue = TestRescue::with(initial_view, &allowing(consent));
         rescue.view = later_view.clone();
@@ -74,19 +74,21 @@ fn pauses_gitops_controller_before_changing_stateful_set() {
             view.objects.metadata.labels = Some([(label.into(), "app".into())].into())
         })
     };
-    let flux = kubectl_calls(
+    let flux_calls = kubectl_calls(
         &managed_by("kustomize.toolkit.fluxcd.io/name"),
         &Action::Scale(3),
     );
     assert!(
-        flux[0].contains("reconcile=disabled") && flux[1].starts_with("scale "),
-        "{flux:?}"
+        flux_calls[0].contains("reconcile=disabled") && flux_calls[1].starts_with("scale "),
+        "{flux_calls:?}"
     );
-    let argo = commands(
+    let argo_commands = commands(
         &managed_by("argocd.argoproj.io/instance"),
         &Action::Scale(3),
     );
-    assert!(matches!(&argo[0], StepCommand::Hint(hint) if hint.contains("argocd app set app ")));
+    assert!(
+        matches!(&argo_commands[0], StepCommand::Hint(hint) if hint.contains("argocd app set app "))
+    );
 }
 
 #[test]
@@ -115,7 +117,7 @@ fn kubectl_delete_is_non_interactive_where_supported() {
 #[test]
 fn shell_block_is_commented_out_after_first_non_shell_command() {
     let view = changed(healthy(3), |view| crash(view, 1, ""));
-    let block = text::block(&commands(&view, &Action::MoveDataAside(name(1))));
+    let block = text::shell_block(&commands(&view, &Action::MoveDataAside(name(1))));
     assert!(block.contains("kubectl"), "{block}");
     assert!(block.lines().all(|line| line.trim().starts_with('#')));
 }

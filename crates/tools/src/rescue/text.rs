@@ -30,7 +30,7 @@ pub fn step(number: usize, step: &RescueStep, commands: &[StepCommand]) -> Strin
 }
 
 fn heading(number: usize, step: &RescueStep) -> String {
-    let reason = format!("\n{number}. {}.", sentence(&step.reason));
+    let reason = format!("\n{number}. {}.", capitalized(&step.reason));
     let loss = format!("   It can lose: {}.", step.loss.text());
     format!("{}\n{}", wrapped(&reason, "   "), wrapped(&loss, "   "))
 }
@@ -38,8 +38,8 @@ fn heading(number: usize, step: &RescueStep) -> String {
 /// Returns the text below a plan, which explains `--yes` and the losses that it accepts.
 pub fn confirmation(steps: &[RescueStep], history: &RescueHistory) -> String {
     let mut text = "\nNothing was changed. To run this plan, add --yes".to_owned();
-    let can_lose = |step: &RescueStep| !matches!(step.loss, Loss::Nothing | Loss::Acl);
-    if steps.iter().any(can_lose) {
+    let can_lose_data = |step: &RescueStep| !matches!(step.loss, Loss::Nothing | Loss::Acl);
+    if steps.iter().any(can_lose_data) {
         text += "\nWith --yes, you accept the losses listed above.";
     }
     let loses_writes = |step: &RescueStep| step.loss.consent() == Some(Consent::LoseWrites);
@@ -64,13 +64,13 @@ pub fn manual_steps(steps: &[RescueStep], commands: &CommandBuilder) -> String {
         .flatten()
         .collect();
     lines.push("\nThis block stops at the first failure. To run the steps by hand:".to_owned());
-    lines.push(block(&all_commands));
+    lines.push(shell_block(&all_commands));
     lines.join("\n")
 }
 
 /// Chains commands with `&&`. The first command that a shell cannot run, and everything after it,
 /// is commented out.
-pub fn block(commands: &[StepCommand]) -> String {
+pub fn shell_block(commands: &[StepCommand]) -> String {
     let (mut hints, mut chain, mut commented_out) = (Vec::new(), Vec::new(), Vec::new());
     for step_command in commands {
         let text = command(step_command);
@@ -161,13 +161,13 @@ fn command(command: &StepCommand) -> String {
         }
         StepCommand::NewToken {
             server,
-            reset,
+            reset: reset_arguments,
             file,
         } => format!(
             "{server}: PUT /v1/acl/bootstrap, into {}. If that returns a reset index, retry after \
              this:\n{}",
             quoted_path(file),
-            kubectl(reset, ["INDEX".to_owned()])
+            kubectl(reset_arguments, ["INDEX".to_owned()])
         ),
     };
     wrapped(format!("{COMMENT_PREFIX}{comment}").trim_end(), "   #   ")
@@ -192,7 +192,7 @@ fn kubectl(arguments: &[String], unquoted: impl IntoIterator<Item = String>) -> 
 
 pub fn blocker(blocker: &Blocker) -> String {
     let mut lines = vec![wrapped(
-        &format!("\n{}.", sentence(blocker.problem.trim_end_matches('?'))),
+        &format!("\n{}.", capitalized(blocker.problem.trim_end_matches('?'))),
         "    ",
     )];
     for line in blocker.advice.lines() {
@@ -207,7 +207,7 @@ pub fn blocker(blocker: &Blocker) -> String {
 }
 
 /// Capitalizes the first letter, unless the text starts with a server name.
-fn sentence(text: &str) -> String {
+fn capitalized(text: &str) -> String {
     let starts_with_server_name = text
         .split(' ')
         .next()
@@ -218,8 +218,8 @@ fn sentence(text: &str) -> String {
     }
 }
 
-/// Returns the names of the servers that are unscheduled and no longer count as starting. The
-/// rescue considers Consul healthy without them, so it mentions them separately.
+/// Returns the names of the servers that are unscheduled and no longer count as starting. They do
+/// not prevent a healthy result, so the output mentions them separately.
 pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
     let unscheduled = names(
         view.servers
@@ -231,7 +231,7 @@ pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
 }
 
 /// Returns the manifest changes that would prevent a recurrence, if any.
-pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<String> {
+pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> Option<String> {
     let (view, history, replicas) = (commands.view, commands.history, commands.view.servers.len());
     let rollback_advice = match view
         .objects

@@ -41,8 +41,9 @@ pub fn can_restart(server: &Server) -> bool {
         && server.disk.get().is_some_and(|disk| !disk.has_peers_json)
 }
 
-/// Saves the PVCs of the servers that `steps` would start. Without a leader, a majority of older
-/// copies could otherwise overwrite the newest disk before it has been read.
+/// Saves the PVCs of the servers that `steps` would start. Without a leader, a majority of servers
+/// with older logs could otherwise win the election, and overwrite the newest log before it has
+/// been read.
 pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueStep> {
     let view = situation.view;
     view.all_servers()
@@ -112,11 +113,11 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
                 "{} cannot start because of {file}, which holds no data: remove it",
                 server.name
             );
-            let unread_server = names(Some(server).filter(|it| it.disk.get().is_none()));
+            let name_if_disk_unread = names(Some(server).filter(|it| it.disk.get().is_none()));
             let server = server.name.clone();
             steps.push(situation.with_start_risk(
                 Action::RemoveFile { server, file }.because(reason),
-                &unread_server,
+                &name_if_disk_unread,
             ));
         }
     }
@@ -125,10 +126,10 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
 
 /// Whether the server's files can be modified, either in its container or from a helper Pod.
 pub fn can_reach_disk(view: &ClusterState, server: &Server) -> bool {
-    let has_mounted =
+    let has_mounted_volume =
         server.start_count > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
     server.disk.get().is_some()
-        || has_mounted && server.keeps_data() && !is_read_write_once_pod(view, server)
+        || has_mounted_volume && server.keeps_data() && !is_read_write_once_pod(view, server)
 }
 
 /// Whether the server's PVC is `ReadWriteOncePod`, so that no helper Pod can mount it.
@@ -209,11 +210,11 @@ pub fn bind_pods(situation: &Situation) -> RuleResult {
         }
         let is_blocked_by_spreading =
             why.contains("anti-affinity") || why.contains("topology spread");
-        let mut running = view
+        let mut running_servers = view
             .servers
             .iter()
             .filter(|other| other.state == PodState::Running);
-        let neighbor = running.find(|other| can_mount_on_node_of(server, other));
+        let neighbor = running_servers.find(|other| can_mount_on_node_of(server, other));
         if let Some(node) = neighbor
             .and_then(|other| other.node.clone())
             .filter(|_| is_blocked_by_spreading)
@@ -284,14 +285,14 @@ pub fn scale(situation: &Situation) -> RuleResult {
         "the StatefulSet's replica count excludes the voters {}",
         names(needed_voters.iter().copied())
     );
-    let extra_non_voters = names(
+    let non_voters_between = names(
         non_voters
             .into_iter()
             .filter(|other| other.ordinal < last_voter.ordinal),
     );
-    if !extra_non_voters.is_empty() {
+    if !non_voters_between.is_empty() {
         let advice = format!(
-            "Scaling up would also start {extra_non_voters}, whose data may be from an earlier \
+            "Scaling up would also start {non_voters_between}, whose data may be from an earlier \
              cluster. Delete those PVCs first, if you do not need them."
         );
         return Err(Blocker::needs_operator(problem, advice));
@@ -303,14 +304,18 @@ pub fn scale(situation: &Situation) -> RuleResult {
 /// Starts only the first server, whose Raft configuration then reveals the other voters.
 fn scale_from_zero(situation: &Situation) -> RuleResult {
     let (view, problem) = (situation.view, "the StatefulSet was scaled to 0");
-    let may_have_data = view.objects.keeps_data()
+    // Finding no PVC does not prove that there is no data: the volumes may not come from claim
+    // templates, or listing the PVCs may have failed.
+    let may_have_unlisted_volumes = view.objects.keeps_data()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
     match view.outside_replica_range.first() {
-        Some(first) if first.ordinal != view.first_ordinal => Err(Blocker::needs_operator(
-            format!("{problem}, and its first server has no PVC from which to read the voters"),
-            manual_scale_advice(situation),
-        )),
-        None if !may_have_data => {
+        Some(lowest_server) if lowest_server.ordinal != view.first_ordinal => {
+            Err(Blocker::needs_operator(
+                format!("{problem}, and its first server has no PVC from which to read the voters"),
+                manual_scale_advice(situation),
+            ))
+        }
+        None if !may_have_unlisted_volumes => {
             let reason = format!("{problem}, and no server has data");
             Ok(vec![Action::Scale(DEFAULT_REPLICAS).because(reason)])
         }
@@ -327,19 +332,19 @@ fn scale_from_zero(situation: &Situation) -> RuleResult {
 pub fn manual_scale_advice(situation: &Situation) -> String {
     let view = situation.view;
     let last_ordinal = view.all_servers().map(|server| server.ordinal).max();
-    let count = last_ordinal
+    let replicas = last_ordinal
         .unwrap_or_default()
         .saturating_sub(view.first_ordinal)
         + 1;
-    let scale = [
+    let scale_arguments = [
         "scale",
         &format!("statefulset/{}", view.name),
-        &format!("--replicas={count}"),
+        &format!("--replicas={replicas}"),
     ];
     format!(
         "If the PVCs of {} have this cluster's latest data, start them:\n   kubectl {}",
         names(&view.outside_replica_range),
-        view.kubectl.arguments(&scale).join(" ")
+        view.kubectl.arguments(&scale_arguments).join(" ")
     )
 }
 

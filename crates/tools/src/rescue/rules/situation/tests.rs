@@ -25,12 +25,12 @@ fn record_termination(
 
 #[test]
 fn unresponsive_server_is_neither_present_nor_lost() {
-    let unresponsive = changed(leaderless(3), |view| {
+    let one_unresponsive = changed(leaderless(3), |view| {
         make_unresponsive(view, 1);
         lose_disk(view, 2);
     });
-    assert_eq!(gives_up(unresponsive.clone()), (60, Needs::Operator));
-    let disk_forbidden = changed(unresponsive, |view| {
+    assert_eq!(gives_up(one_unresponsive.clone()), (60, Needs::Operator));
+    let disk_forbidden = changed(one_unresponsive, |view| {
         view.servers[1].disk = Known::Unknown("forbidden".into())
     });
     assert_eq!(gives_up(disk_forbidden), (60, Needs::Connectivity));
@@ -42,9 +42,9 @@ fn unresponsive_server_is_neither_present_nor_lost() {
 
 #[test]
 fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
-    // The ages in seconds of the PVC, the Pod and the node ID, the container's start count, and the
-    // expected result.
-    for (claim_age, pod_age, node_id_age, starts, is_lost) in [
+    // The ages in seconds of the PVC, the Pod and the node ID, the container's start count, and
+    // whether the data counts as lost.
+    for (claim_age, pod_age, node_id_age, start_count, is_lost) in [
         (100, 100, 90, 1, true),
         // The Pod has been replaced since.
         (1000, 100, 990, 1, true),
@@ -58,7 +58,7 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
     ] {
         let mut view = two_disks_lost();
         claim(&mut view.servers[1]).created = ago(claim_age);
-        (view.servers[1].created, view.servers[1].start_count) = (Some(ago(pod_age)), starts);
+        (view.servers[1].created, view.servers[1].start_count) = (Some(ago(pod_age)), start_count);
         disk(&mut view, 1).first_start = Some(ago(node_id_age));
         let force_plan = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
         let expected = if is_lost {
@@ -69,8 +69,10 @@ fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
         assert_eq!(
             outcome(&view),
             expected,
-            "{claim_age} {pod_age} {node_id_age} {starts}"
+            "{claim_age} {pod_age} {node_id_age} {start_count}"
         );
+        // In every case, the data counts as lost with `--lost`, or if an earlier rescue has moved
+        // it aside.
         assert_eq!(outcome_of(&view, &lost(&[1])), force_plan);
         disk(&mut view, 1).has_pre_rescue_raft_dir = true;
         assert_eq!(outcome(&view), force_plan);
@@ -127,6 +129,8 @@ fn lost_flag_is_not_suggested_for_a_crash_with_a_known_cause() {
 
 #[test]
 fn waits_for_an_agent_restarted_by_an_earlier_run() {
+    // The earlier rescue took its last step 21 s ago. It counts as the cause only of an exit at
+    // about that time that was neither a crash at startup nor an OOM kill.
     for (code, reason, seconds_ago, run_seconds, expected) in [
         (2, "Error", 20, DAY, Needs::Time),
         (2, "Error", 20, 1, Needs::Operator),
@@ -163,8 +167,8 @@ fn identifies_voters_from_disk_when_acls_deny_access() {
         .collect();
     assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
     let mut view = without_token(two_disks_lost());
-    // Without a token, the version of Consul is unknown, so the plan assumes that it drops entries
-    // and takes a snapshot first.
+    // Without a token, the version of Consul is unknown, so the plan assumes a version that drops
+    // log entries during a recovery, and takes a snapshot first.
     let (snapshot, force) = (snapshot_from_log_copy(), force_leader_with_snapshot());
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, force]));
     // An address used by two servers identifies neither.

@@ -39,7 +39,8 @@ fn removes_only_a_file_identified_by_the_agent_log() {
     });
     rescue.history.observe(&inconsistent_view);
     assert_eq!(rescue.outcome(), removal_plan("server_metadata.json"));
-    // A second such view shows that the server was removed before any election.
+    // A second such view shows that the server was removed before any election, so its file is no
+    // longer removed.
     rescue.history.observe(&inconsistent_view);
     assert_eq!(rescue.outcome(), Ok(vec![]));
 }
@@ -106,7 +107,7 @@ fn creates_pods_that_the_controller_holds_back() {
 fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
     let anti_affinity = "2 node(s) didn't match pod anti-affinity rules";
     let pinned_to = |node: &str| Known::Is(Some(node.to_owned()));
-    for (why, nodes, is_bound) in [
+    for (why, volume_nodes, is_bound) in [
         (anti_affinity, Known::Is(None), true),
         (anti_affinity, pinned_to("node-0"), true),
         (anti_affinity, pinned_to("node-2"), false),
@@ -123,7 +124,7 @@ fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
         (
             claim(&mut view.servers[0]).nodes,
             claim(&mut view.servers[2]).nodes,
-        ) = (pinned_to("node-0"), nodes);
+        ) = (pinned_to("node-0"), volume_nodes);
         let bind_plan = Ok(vec![
             save(&[0]),
             Action::BindPod {
@@ -151,6 +152,7 @@ fn agents_restart_when_their_full_disks_have_space_again() {
         "[ERROR] agent.server.raft: failed to commit logs: error=\"segment is sealed\"";
     let restart_plan = Ok(vec![save(&[0, 1, 2]), Action::Restart(names(&[0, 1]))]);
     let save_only_plan = Ok(vec![save(&[0, 1, 2])]);
+    // The agents' log lines, each with its age in seconds, the free disk space, and the plan.
     for (lines, free, expected) in [
         (&[(200, sealed_error)][..], 80 * MB, &restart_plan),
         (
