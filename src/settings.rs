@@ -12,7 +12,7 @@ pub use address::Advertise;
 
 use crate::volume::SavedDiscovery;
 use access::{agent_client, http_addr};
-use address::{advertise, bound_ips, pod_ips_from_env, route_ips};
+use address::{advertise, bound_ips, outbound_ips, pod_ips_from_env};
 use args::{AdoptVolume, DiscoveryArgs, StartArgs};
 use convene_consul::access::AgentClient;
 use convene_consul::agent_command::AgentCommand;
@@ -81,8 +81,8 @@ pub struct Config {
     pub advertise: Advertise,
     /// The user's agent config. May be incomplete: see `has_unread_files`.
     pub agent: AgentConfig,
-    /// The agent flags that override the rendered config. Only set for `convene init`, because
-    /// `run` appends a flag that takes precedence over all others.
+    /// The agent flags that override the config file that convene renders. Only set for
+    /// `convene init`, because `run` appends a flag that takes precedence over all others.
     pub overrides: AgentConfig,
     /// Whether the agent may have more settings than `agent`, for example in files that only its
     /// own container can read.
@@ -178,7 +178,7 @@ impl Config {
             Some(ips) => (ips, None),
             None if consul_selects_address => (bound_ips(&agent), None),
             None => {
-                let mut source_ips = route_ips().into_iter();
+                let mut source_ips = outbound_ips().into_iter();
                 (source_ips.next().into_iter().collect(), source_ips.next())
             }
         };
@@ -238,7 +238,7 @@ impl Config {
 
     /// The agent settings to persist in the state file for other processes. `None` if they may be
     /// incomplete.
-    pub fn saved_agent(&self) -> Option<Map<String, Value>> {
+    pub fn saved_agent_config(&self) -> Option<Map<String, Value>> {
         (!self.has_unread_files).then(|| self.agent.without_secrets())
     }
 
@@ -283,9 +283,10 @@ impl Config {
     /// leader. The release name is taken from the StatefulSet, which the chart names
     /// `<release>-server`.
     pub fn bootstrap_token_secret(&self) -> Option<String> {
-        let has_acls = self.agent.boolean("acl.enabled");
+        let acl_setting = self.agent.boolean("acl.enabled");
+        // If `acl.enabled` is not set, a config file that convene could not read may still set it.
         let may_need_token =
-            self.agent_client.token.is_none() && has_acls.unwrap_or(self.has_unread_files);
+            self.agent_client.token.is_none() && acl_setting.unwrap_or(self.has_unread_files);
         let stateful_set = &self
             .ordinal
             .as_ref()
@@ -366,6 +367,7 @@ fn sources(
     if !from_flags.is_empty() {
         return (from_flags.to_vec(), false);
     }
+    // An entry that only Consul can resolve becomes `None`.
     let joins = agent.joins().into_iter().map(Source::from_retry_join);
     let joins: Vec<_> = joins.collect();
     let has_unresolved_joins = joins.contains(&None);

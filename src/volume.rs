@@ -269,7 +269,7 @@ impl DataDir {
 
     /// Copies the Raft data into a new directory below `convene/archive`, and returns the path of
     /// this directory.
-    pub fn archive_copy(&self) -> Result<PathBuf, Error> {
+    pub fn copy_raft_to_archive(&self) -> Result<PathBuf, Error> {
         Ok(self.copy_raft_data(&new_archive_path())?.path)
     }
 
@@ -373,9 +373,9 @@ impl DataDir {
         if let Some((directory, _)) = name.rsplit_once('/') {
             self.create_directory(directory)?;
         }
-        let temporary = format!("{name}.new");
+        let temporary_name = format!("{name}.new");
         let write = || {
-            let (entry, temporary) = (self.resolve(name)?, self.resolve(&temporary)?);
+            let (entry, temporary) = (self.resolve(name)?, self.resolve(&temporary_name)?);
             let mut file = temporary.create()?;
             self.inherit_permissions(&file);
             file.write_all(text.as_bytes())?;
@@ -475,7 +475,8 @@ fn new_archive_path() -> String {
 }
 
 /// Creates the data directory and any missing parents. Each inherits the owner of its parent. If
-/// the agent runs `as_another_user`, each also inherits the parent's mode, such as that of /tmp.
+/// the agent runs `as_another_user`, each also inherits the parent's mode, so that a directory
+/// below a world-writable one such as /tmp is writable for that user too.
 pub fn create(path: &Path, as_another_user: bool) -> Result<(), Error> {
     if path.exists() {
         return Ok(());

@@ -59,14 +59,14 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
                 "this volume has data from a cluster of {server_count} servers"
             )),
         ),
-        ("NoLeader", no_leader(facts)),
+        ("NoLeader", check_no_leader(facts)),
         ("OthersKnown", check_others_known(&facts.others)),
-        ("QuorumLost", quorum_lost(facts)),
-        ("LatestData", latest_data(facts)),
+        ("QuorumLost", check_quorum_lost(facts)),
+        ("LatestData", check_latest_data(facts)),
     ]
 }
 
-fn no_leader(facts: &RecoveryFacts) -> PreconditionResult {
+fn check_no_leader(facts: &RecoveryFacts) -> PreconditionResult {
     let mut views = facts.discovery.in_cluster();
     let peer_and_leader = views.find_map(|(peer, view)| Some((&peer.name, view.leader?)));
     let problem = match (facts.leader, peer_and_leader, &facts.other_leader) {
@@ -97,7 +97,7 @@ pub fn no_leader_if_discovery_succeeded(discovery: &Discovery) -> PreconditionRe
     }
 }
 
-fn describe(OtherServer { name, data, .. }: &OtherServer) -> String {
+fn describe_data_status(OtherServer { name, data, .. }: &OtherServer) -> String {
     match data {
         DataStatus::Intact(_) => format!("{name} still has its data"),
         DataStatus::Lost => format!("{name} has permanently lost its data"),
@@ -111,7 +111,11 @@ fn describe(OtherServer { name, data, .. }: &OtherServer) -> String {
 }
 
 fn check_others_known(others: &[OtherServer]) -> PreconditionResult {
-    let text = others.iter().map(describe).collect::<Vec<_>>().join("; ");
+    let text = others
+        .iter()
+        .map(describe_data_status)
+        .collect::<Vec<_>>()
+        .join("; ");
     let has_unverified_server = others
         .iter()
         .any(|other| matches!(other.data, DataStatus::Unverified(_)));
@@ -122,7 +126,7 @@ fn check_others_known(others: &[OtherServer]) -> PreconditionResult {
     }
 }
 
-fn quorum_lost(facts: &RecoveryFacts) -> PreconditionResult {
+fn check_quorum_lost(facts: &RecoveryFacts) -> PreconditionResult {
     let voter_count = facts
         .this_server
         .raft_peers
@@ -148,7 +152,7 @@ fn quorum_lost(facts: &RecoveryFacts) -> PreconditionResult {
     }
 }
 
-fn latest_data(facts: &RecoveryFacts) -> PreconditionResult {
+fn check_latest_data(facts: &RecoveryFacts) -> PreconditionResult {
     for OtherServer { name, id, data, .. } in &facts.others {
         let DataStatus::Intact(other_last_log) = data else {
             continue;

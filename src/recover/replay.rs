@@ -14,7 +14,8 @@ use std::fs;
 pub enum ReplayBlocker {
     /// The log contains a chunked entry, which crashes Consul when it applies `peers.json`.
     ChunkedEntry,
-    /// The container has too little memory for the second agent that would snapshot the log.
+    /// The container has too little memory for the temporary second agent that convene would start
+    /// to create a snapshot from a copy of the log.
     InsufficientMemory,
 }
 
@@ -60,7 +61,7 @@ impl ReplayBlocker {
             ));
         }
         let log_before = read(context)?;
-        let archive = context.data.archive_copy()?;
+        let archive = context.data.copy_raft_to_archive()?;
         print(agent_snapshot::save(context, this_server).await);
         // Check the files, not the response: Consul can take a snapshot and then fail to send it.
         let log = read(context)?;

@@ -22,7 +22,7 @@ fn raft_peer(number: u8) -> RaftPeer {
 
 /// Returns server 0's facts about a cluster with one other server for each of `statuses`.
 fn facts_with_peers(statuses: &[DataStatus]) -> RecoveryFacts {
-    let other = |(number, data): (u8, &DataStatus)| {
+    let other_server = |(number, data): (u8, &DataStatus)| {
         let name = number.to_string();
         OtherServer {
             id: name.clone(),
@@ -31,7 +31,7 @@ fn facts_with_peers(statuses: &[DataStatus]) -> RecoveryFacts {
             data: data.clone(),
         }
     };
-    let others: Vec<OtherServer> = (1..).zip(statuses).map(other).collect();
+    let others: Vec<OtherServer> = (1..).zip(statuses).map(other_server).collect();
     let raft_peers = (0..=statuses.len() as u8).map(raft_peer).collect();
     let this_server = ThisServer {
         node_id: "0".to_owned(),
@@ -64,7 +64,7 @@ fn preconditions_depend_on_peer_data_and_quorum() {
         || DataStatus::Unverified("Pending".to_owned()),
     );
     let intact = |term, index| DataStatus::Intact(Some((term, index)));
-    for (statuses, unmet) in [
+    for (statuses, expected_unmet) in [
         (vec![lost(), lost()], vec![]),
         (vec![lost(), unverified()], vec!["OthersKnown"]),
         (vec![lost(), intact(2, 100)], vec!["QuorumLost"]),
@@ -85,14 +85,15 @@ fn preconditions_depend_on_peer_data_and_quorum() {
             vec!["LatestData"],
         ),
     ] {
-        assert_unmet(&facts_with_peers(&statuses), &unmet);
+        assert_unmet(&facts_with_peers(&statuses), &expected_unmet);
     }
-    let mut offline = facts_with_peers(&[lost(), lost()]);
-    offline.this_server.last_log = None;
-    assert_unmet(&offline, &[]);
-    let mut offline = facts_with_peers(&[lost(), lost(), lost(), intact(1, 1)]);
-    offline.this_server.last_log = None;
-    assert_unmet(&offline, &["LatestData"]);
+    // A stopped agent reports no last log index, which matters only if another server has data.
+    let mut agent_stopped = facts_with_peers(&[lost(), lost()]);
+    agent_stopped.this_server.last_log = None;
+    assert_unmet(&agent_stopped, &[]);
+    let mut agent_stopped = facts_with_peers(&[lost(), lost(), lost(), intact(1, 1)]);
+    agent_stopped.this_server.last_log = None;
+    assert_unmet(&agent_stopped, &["LatestData"]);
 }
 
 #[test]

@@ -71,7 +71,8 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
             (agent_self.raft_peers(), last_log)
         }
         None if data.has_raft_log()? => {
-            // Prefer the Raft files: with `convene init`, the state file can lag by five minutes.
+            // Prefer the peers in the Raft files: with `convene init`, those in convene's state
+            // file can be five minutes old.
             let saved_peers = data.state()?.and_then(|state| state.raft_peers);
             let peers = match (saved_peers, &raft_files) {
                 (_, Ok(files)) if !files.peers.is_empty() => files.peers.clone(),
@@ -114,8 +115,9 @@ async fn query_agent_self(agent: &AgentClient) -> Result<AgentSelf, Error> {
 async fn query_own_last_log(context: &Context) -> Option<LogPosition> {
     for ip in context.own_addresses() {
         let address = SocketAddr::new(ip, context.config.server_port);
-        if let Ok(mut server) = Connection::connect(&context.config.agent_client, address).await {
-            return server.last_log_position().await.ok();
+        if let Ok(mut connection) = Connection::connect(&context.config.agent_client, address).await
+        {
+            return connection.last_log_position().await.ok();
         }
     }
     None

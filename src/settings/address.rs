@@ -20,7 +20,7 @@ pub enum Advertise {
 }
 
 impl Advertise {
-    pub fn given(self) -> Option<IpAddr> {
+    pub fn given_ip(self) -> Option<IpAddr> {
         if let Self::Given(ip) = self { ip } else { None }
     }
 }
@@ -70,7 +70,7 @@ impl Config {
             .map_or_else(|| self.pod_ips.clone(), |ip| vec![ip])
             .into_iter()
             .chain(self.dual_stack_ipv6)
-            .chain(self.advertise.given())
+            .chain(self.advertise.given_ip())
             .collect()
     }
 
@@ -89,8 +89,8 @@ impl Config {
 /// volume cannot be read.
 fn ran_without_bind(data_dir: &Path) -> Option<bool> {
     let data = DataDir::open(data_dir).ok()?;
-    let rendered = data.read(RENDERED_CONFIG).ok()?.unwrap_or_default();
-    Some(data.has_raft_log().ok()? && !rendered.contains("\"bind_addr\""))
+    let rendered_config = data.read(RENDERED_CONFIG).ok()?.unwrap_or_default();
+    Some(data.has_raft_log().ok()? && !rendered_config.contains("\"bind_addr\""))
 }
 
 /// Returns the configured address: `advertise_addr`, or else `bind_addr`. A Pod IP yields `Auto`,
@@ -219,17 +219,17 @@ pub(super) fn host_ips() -> Vec<IpAddr> {
 
 /// Returns this host's source addresses for outbound connections, IPv4 first. Link-local addresses
 /// are excluded: on IPv6 EKS clusters, Pods have one only for Internet egress.
-pub(super) fn route_ips() -> Vec<IpAddr> {
+pub(super) fn outbound_ips() -> Vec<IpAddr> {
     // Connecting a UDP socket sends nothing. The targets are reserved for documentation (RFC 5737,
     // RFC 3849).
-    let route = |(from, to): (&str, &str)| {
+    let source_ip_of_route = |(from, to): (&str, &str)| {
         let socket = UdpSocket::bind(from).ok()?;
         socket.connect(to).ok()?;
         socket.local_addr().ok().map(|address| address.ip())
     };
     [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")]
         .into_iter()
-        .filter_map(route)
+        .filter_map(source_ip_of_route)
         .filter(|ip| match ip {
             IpAddr::V4(ip) => !ip.is_link_local(),
             IpAddr::V6(ip) => !ip.is_unicast_link_local(),
@@ -250,7 +250,7 @@ mod tests {
                 .collect();
             evaluate_template(template, &interfaces).map(|ip| ip.to_string())
         };
-        let pod = [
+        let one_network = [
             ("lo", "127.0.0.1"),
             ("eth0", "10.0.0.1"),
             ("eth0", "fe80::1"),
@@ -261,9 +261,9 @@ mod tests {
             ("net1", "192.168.0.1"),
         ];
         for (interfaces, template, expected) in [
-            (&pod, "GetPrivateIP", Some("10.0.0.1")),
+            (&one_network, "GetPrivateIP", Some("10.0.0.1")),
             (
-                &pod,
+                &one_network,
                 "GetAllInterfaces | include \"flags\" \"loopback\" | attr \"address\"",
                 None,
             ),

@@ -48,8 +48,8 @@ impl Config {
             .and_then(|command| command.check_loads_rendered_config(data_dir, is_prepared_by_init));
         let trusted_state =
             state.filter(|state| !(state.is_prepared_by_init && is_running_config_reliable));
-        // A state file without a node name was not written at startup, and can only belong to a
-        // server.
+        // A state file without a node name was written by `convene recover` and not at startup, so
+        // it can only belong to a server.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
         let (agent, has_unread_files) =
             match known_settings(trusted_state, running_command, is_server) {

@@ -78,13 +78,14 @@ fn dead_servers_are_kept_unless_the_user_may_have_configured_cleanup() {
         let command = AgentCommand::read(words.map(OsString::from).collect()).unwrap();
         let mut config = Config::read(&StartArgs::default(), &command, Container::Agent);
         config.ordinal = Ordinal::of_pod("consul-server-0");
+        let has_stable_address = true;
         assert_eq!(
-            config.keeps_dead_servers(true),
+            config.keeps_dead_servers(has_stable_address),
             expected,
             "{:?}",
             command.words
         );
-        assert!(!config.keeps_dead_servers(false));
+        assert!(!config.keeps_dead_servers(!has_stable_address));
     }
 }
 
@@ -163,6 +164,7 @@ fn settings_changed_after_startup_are_ignored() {
 #[test]
 fn previous_pod_ip_is_never_queried() {
     let directory = tempfile::tempdir().unwrap();
+    // The first address is not on this host, so it stands for a previous Pod's IP.
     for (client_addr, expected) in [
         ("203.0.113.1", "http://127.0.0.1:8500"),
         ("127.0.0.9", "http://127.0.0.9:8500"),

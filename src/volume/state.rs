@@ -131,6 +131,7 @@ mod tests {
 
     #[test]
     fn fields_of_earlier_formats_are_preserved() {
+        // `left` is the stored name of `is_outdated`.
         let stored = json!({"left": true, "recovery": {"id": "a"}}).to_string();
         let state = PersistedState::parse(stored.as_bytes()).unwrap();
         assert!(state.is_outdated);

@@ -21,9 +21,11 @@ fn archive_keeps_the_state_file_in_place() {
 fn files_inherit_write_permissions_of_the_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
-    for (mode, directory_mode, file_mode) in [(0o2775, 0o2775, 0o664), (0o700, 0o755, 0o644)] {
-        fs::set_permissions(directory.path(), Permissions::from_mode(mode)).unwrap();
-        data.write("convene/archive/file", &mode.to_string())
+    for (data_dir_mode, directory_mode, file_mode) in
+        [(0o2775, 0o2775, 0o664), (0o700, 0o755, 0o644)]
+    {
+        fs::set_permissions(directory.path(), Permissions::from_mode(data_dir_mode)).unwrap();
+        data.write("convene/archive/file", &data_dir_mode.to_string())
             .unwrap();
         let mode_of =
             |name: &str| fs::metadata(directory.path().join(name)).unwrap().mode() & 0o7777;
@@ -168,7 +170,12 @@ fn no_write_or_delete_follows_a_symlink() {
             true,
         ),
         (ARCHIVE, "", |data| data.archive().is_ok(), false),
-        (ARCHIVE, "", |data| data.archive_copy().is_ok(), false),
+        (
+            ARCHIVE,
+            "",
+            |data| data.copy_raft_to_archive().is_ok(),
+            false,
+        ),
         (DIRECTORY, "", |data| data.try_lock().is_ok(), false),
         (DIRECTORY, "", |data| data.write(STATE, "a").is_ok(), false),
         (DIRECTORY, "", |data| data.check_disk().is_ok(), false),
@@ -212,20 +219,21 @@ fn no_write_or_delete_follows_a_symlink() {
 #[test]
 fn data_directory_and_raft_directory_may_be_symlinks() {
     let root = tempfile::tempdir().unwrap();
-    let [real, link, disk] = ["real", "link", "disk"].map(|name| root.path().join(name));
-    fs::create_dir(&real).unwrap();
-    fs::create_dir(&disk).unwrap();
-    fs::set_permissions(&disk, Permissions::from_mode(0o700)).unwrap();
-    symlink(&real, &link).unwrap();
-    symlink(&disk, real.join("raft")).unwrap();
+    let [real_data_dir, link, raft_disk] =
+        ["real", "link", "disk"].map(|name| root.path().join(name));
+    fs::create_dir(&real_data_dir).unwrap();
+    fs::create_dir(&raft_disk).unwrap();
+    fs::set_permissions(&raft_disk, Permissions::from_mode(0o700)).unwrap();
+    symlink(&real_data_dir, &link).unwrap();
+    symlink(&raft_disk, real_data_dir.join("raft")).unwrap();
     let data = DataDir::open(&link).unwrap();
     assert!(!data.has_nonempty_raft_dir().unwrap());
 
     data.write(PEERS_JSON, "peers").unwrap();
     data.rename(PEERS_JSON, CANCELLED_PEERS_JSON).unwrap();
-    assert!(disk.join("peers.json.void").is_file() && data.has_nonempty_raft_dir().unwrap());
-    let copy = data.archive_copy().unwrap();
+    assert!(raft_disk.join("peers.json.void").is_file() && data.has_nonempty_raft_dir().unwrap());
+    let copy = data.copy_raft_to_archive().unwrap();
     assert!(!copy.join("raft").is_symlink() && copy.join(CANCELLED_PEERS_JSON).is_file());
     assert!(data.delete_file(CANCELLED_PEERS_JSON).unwrap());
-    assert_eq!(fs::metadata(&disk).unwrap().mode() & 0o777, 0o700);
+    assert_eq!(fs::metadata(&raft_disk).unwrap().mode() & 0o777, 0o700);
 }

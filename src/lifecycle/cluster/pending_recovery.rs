@@ -104,7 +104,7 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let copy_status = if RecoverySpace::of(data).is_some_and(|space| !space.has_room_for_copy()) {
         "The volume has no space for a copy of the log".to_owned()
     } else {
-        match data.archive_copy() {
+        match data.copy_raft_to_archive() {
             Ok(directory) => format!("{} has a copy of the log", directory.display()),
             Err(error) => format!("Could not copy the log: {}", error_chain(&error)),
         }

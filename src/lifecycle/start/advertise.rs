@@ -174,7 +174,7 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     } else {
         format!("{EMPTY_GREETING}{}\n", config.node_name)
     };
-    let addresses = match config.advertise.given() {
+    let addresses = match config.advertise.given_ip() {
         Some(configured_ip) => vec![configured_ip],
         None => config
             .pod_ips

@@ -156,7 +156,7 @@ pub(super) fn state_to_persist(
         is_prepared_by_init: config.container == Container::Init,
         server_port: is_port_known.then_some(config.server_port),
         agent_client: is_config_complete.then(|| config.agent_client.clone()),
-        agent: config.saved_agent(),
+        agent: config.saved_agent_config(),
         discovery: Some(config.saved_discovery()),
         ..PersistedState::default()
     }
