@@ -67,13 +67,23 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
     start(first, &consul);
     first.assert_has(&state);
 
+    // The temporary agents have the original's Raft peers. Here they share the loopback interface
+    // with it, so they could depose it if it were running.
+    first.kill();
+    convert_archive_as_documented(first, &consul);
+    start(first, &consul);
     first.put("later", "x");
-    restore_archive_as_documented(first, &consul);
+    run(Command::new(&consul)
+        .args(["snapshot", "restore"])
+        .arg(format!("-http-addr={}:8500", first.ip))
+        .arg(first.file("saved.snap")))
+    .unwrap();
     first.assert_has(&state);
     assert!(!first.agent().has("later"));
 }
 
-fn restore_archive_as_documented(server: &LocalServer, consul: &Path) {
+/// Converts the server's archived log to the file `saved.snap`, with the commands in the docs.
+fn convert_archive_as_documented(server: &LocalServer, consul: &Path) {
     let block = Markdown::parse(include_str!("../../../docs/recovery.md"))
         .blocks_with_language("sh example")
         .map(|block| &block.code)
@@ -83,9 +93,7 @@ fn restore_archive_as_documented(server: &LocalServer, consul: &Path) {
     let script = format!(
         "ln -s \"$0\" consul; PATH=$PWD:$PATH
          tar cf old.tar -C data/convene/archive/* raft
-         {block}
-         consul snapshot restore -http-addr={}:8500 saved.snap",
-        server.ip
+         {block}"
     );
     run(Command::new("bash")
         .args(["-ec", &script])
