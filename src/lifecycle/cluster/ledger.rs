@@ -253,7 +253,7 @@ impl Ledger<'_> {
     pub fn leave(&mut self, raft_peers: &[RaftPeer]) -> WriteFirst {
         self.confirm_removals(raft_peers);
         if let Some(id) = self.volume.node_id.clone() {
-            self.remove(self.server, &id);
+            self.begin_removal(self.server, &id);
         }
         WriteFirst::Marker
     }
@@ -303,7 +303,7 @@ impl Ledger<'_> {
 
     /// Records that the leader is about to remove `server`, which may never learn of its removal.
     /// `id` is the node ID of its Raft peer.
-    pub fn remove(&mut self, server: &str, id: &str) -> WriteFirst {
+    pub fn begin_removal(&mut self, server: &str, id: &str) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.leaving.insert(server.to_owned(), id.to_owned());
         }

@@ -2,8 +2,8 @@
 //! and servers that were scaled down.
 //!
 //! Such a server never learns of its removal, and could vote if it returned with its data. convene
-//! therefore first records the pending removal in the cluster marker. The next server to record its
-//! readiness confirms whether the removal took place.
+//! therefore first records the pending removal in the cluster marker. The next server that becomes
+//! ready marks the removal as complete if the peer is no longer in the Raft configuration.
 
 use super::marker::Marker;
 use super::record::record;
@@ -86,7 +86,7 @@ async fn try_remove_predecessor(
         return Ok(false);
     }
     let (pod_name, id) = (&context.config.pod_name, &predecessor.id);
-    record(context, |ledger| ledger.remove(pod_name, id)).await?;
+    record(context, |ledger| ledger.begin_removal(pod_name, id)).await?;
     port::remove_peer(agent, leader, id).await?;
     Ok(true)
 }
@@ -131,7 +131,7 @@ impl PartitionedPeers {
         }
     }
 
-    /// Whether the external voters need a smaller quorum once this StatefulSet's servers have left.
+    /// Whether the quorum shrinks if this StatefulSet's servers leave and external voters remain.
     /// False, for example, with three zones that each have a single-server StatefulSet: those
     /// servers stay voters, so that they can all stop at once and return together.
     fn leaving_lowers_quorum(&self) -> bool {
@@ -205,7 +205,7 @@ pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
             continue;
         }
         let removal = async {
-            record(context, |ledger| ledger.remove(&pod, &peer.id)).await?;
+            record(context, |ledger| ledger.begin_removal(&pod, &peer.id)).await?;
             if peer.is_nameless() {
                 agent.remove_raft_peer(&peer.id).await?;
             } else {

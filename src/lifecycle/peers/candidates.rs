@@ -107,14 +107,15 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         .ordinal
         .as_ref()
         .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
-    // Unless the StatefulSet can be read, `api` stays without a Kubernetes client. Its requests
-    // then fail, which makes `sibling` look the Pods up in DNS.
-    let (mut first_ordinal, mut api, mut error_suffix) = (0, &KubeApi(None), String::new());
+    // Look up the Pods through the Kubernetes API only if the StatefulSet can be read. Otherwise,
+    // `sibling` gets `KubeApi(None)`, which fails every request, and falls back to DNS.
+    let mut pod_api = &KubeApi(None);
+    let (mut first_ordinal, mut error_suffix) = (0, String::new());
     let mut discovery = Discovery::default();
     match kube.get(&ordinal.stateful_set).await {
         Ok(Some(stateful_set)) => {
             let (start, count) = start_and_replicas(&stateful_set);
-            (first_ordinal, api) = (start, kube);
+            (first_ordinal, pod_api) = (start, kube);
             discovery.replicas = Some(count);
             discovery.includes_self = true;
         }
@@ -135,7 +136,10 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
     let pods: Vec<String> = other_ordinals
         .map(|number| format!("{}-{number}", ordinal.stateful_set))
         .collect();
-    let peers = join_all(pods.iter().map(|pod| sibling(config, api, ordinal, pod))).await;
+    let lookups = pods
+        .iter()
+        .map(|pod| sibling(config, pod_api, ordinal, pod));
+    let peers = join_all(lookups).await;
     for (pod, peer) in pods.iter().zip(peers) {
         // Give the agent the peer's hostname, unless the peer has a per-Pod Service and so a stable
         // address.

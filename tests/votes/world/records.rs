@@ -224,7 +224,7 @@ impl DiskWorld {
         let Some(leader) = self.leader() else { return };
         if self.rules != StartRules::WithoutRemovals {
             let (name, id) = (name(server), self.node_ids[server].clone());
-            self.record(leader, |ledger| ledger.remove(&name, &id));
+            self.record(leader, |ledger| ledger.begin_removal(&name, &id));
         }
     }
 

@@ -211,8 +211,8 @@ pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
     bootstraps_alone.then(|| view.finding("", fix))
 }
 
-/// Finds a termination grace period that is shorter than the one convene assumes when it cannot
-/// read its own Pod.
+/// Finds a termination grace period that is shorter than `--grace-period`, which convene uses if it
+/// cannot read its own Pod.
 pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     let objects = &view.objects;
     let actual_secs = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;

@@ -158,9 +158,9 @@ checks! {
         "Some environment variables have no effect, because only the Consul image's entrypoint \
          reads them, and the container's command bypasses it.";
     GracePeriod Warning NotUrgent [] setup::grace_period,
-        "The Pods' termination grace period is shorter than convene assumes when it cannot read \
-         the Pod. A server can be killed while leaving, so a scale-down can leave the cluster \
-         without a leader.";
+        "The Pods' termination grace period is shorter than `--grace-period`, which convene uses \
+         if it cannot read the Pod. Kubernetes can then kill a server while it is leaving, so a \
+         scale-down can leave the cluster without a leader.";
     TokenMissing Warning NotUrgent [Token, Variables] setup::token_missing,
         "ACLs are enabled, but convene has no token. Servers still start and leave, but with \
          less protection.";
@@ -233,8 +233,8 @@ checks! {
     WritesFail Warning NotUrgent [Token] agents::writes_fail,
         "With this Consul version, some application writes fail with HTTP 500.";
     LocksWithClients Warning NotUrgent [Token] agents::locks_with_clients,
-        "Applications still lose their locks when a server is slow to restart, because the \
-         servers' `suspicion_mult` has no effect while clients are in the gossip pool.";
+        "The servers raise `suspicion_mult` so that applications keep their locks during a slow \
+         server restart, but the setting has no effect while clients are in the gossip pool.";
     PreStopLeave Warning NotUrgent [] services::pre_stop_leave,
         "A server leaves the cluster on every restart, although its address is stable.";
     DisruptionBudget Warning NotUrgent [DisruptionBudgets] manifests::disruption_budget,
