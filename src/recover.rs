@@ -157,7 +157,7 @@ pub async fn recover(
 /// marker may still need updating.
 async fn is_already_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, Failure> {
     let volume = read_volume(&context.data)?;
-    let mut views = facts.discovery.in_cluster();
+    let mut views = facts.discovery.peers_with_cluster();
     Ok(!facts.this_server.is_running
         && volume.has_peers_json
         && volume.state.is_some_and(|state| state.recovery.is_some())

@@ -4,9 +4,9 @@
 //! empty or stale volume violates that assumption. The cluster marker ([`marker`]), a ConfigMap
 //! that all servers share, lets convene detect such servers.
 //!
-//! [`ledger`] defines the state transitions of the marker and the volume, and [`record`] persists
-//! them. The other modules detect the events that trigger a transition: a server became ready
-//! ([`confirm`]), was removed ([`remove`]) or lost its PVC ([`claims`]), or a recovery became
+//! [`ledger`] defines how each event changes the marker and the state file on a server's volume,
+//! and [`record`] persists those changes. The other modules detect the events: a server became
+//! ready ([`confirm`]), was removed ([`remove`]) or lost its PVC ([`claims`]), or a recovery became
 //! obsolete ([`pending_recovery`]).
 
 pub mod claims;

@@ -175,7 +175,7 @@ fn empty_source_hint(source: &Source) -> String {
 
 impl Discovery {
     /// Returns the servers that report Raft peers. They have data, but not necessarily a leader.
-    pub fn in_cluster(&self) -> impl Iterator<Item = (&Peer, &PeerView)> {
+    pub fn peers_with_cluster(&self) -> impl Iterator<Item = (&Peer, &PeerView)> {
         self.peers
             .iter()
             .filter_map(|peer| Some((peer, peer.view()?)))
@@ -183,7 +183,7 @@ impl Discovery {
 
     /// Returns a server that reports itself as the leader, with its view and its Raft address.
     pub fn leader(&self) -> Option<(&Peer, &PeerView, SocketAddr)> {
-        self.in_cluster().find_map(|(peer, view)| {
+        self.peers_with_cluster().find_map(|(peer, view)| {
             let leader = view.leader.filter(|leader| peer.is_at(leader.ip()))?;
             Some((peer, view, leader))
         })
@@ -218,13 +218,13 @@ impl Discovery {
     /// Whether `other` is the view of another cluster: it is known to share no node ID with the
     /// view of any discovered server.
     fn is_foreign(&self, other: &PeerView) -> bool {
-        self.in_cluster()
+        self.peers_with_cluster()
             .all(|(_, view)| view.membership().is_same_cluster(&other.membership()) == Some(false))
     }
 
     /// Returns the node ID that the peers list for a node name.
     pub fn listed_id(&self, name: &str) -> Option<&String> {
-        self.in_cluster()
+        self.peers_with_cluster()
             .flat_map(|(_, view)| view.servers())
             .find(|server| server.node == name)
             .map(|server| &server.id)

@@ -306,7 +306,7 @@ async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
             "its PersistentVolumeClaim was deleted",
         ),
         None => (
-            facts.discovery.in_cluster().collect(),
+            facts.discovery.peers_with_cluster().collect(),
             "its volume is empty, and all other voters have responded",
         ),
     };

@@ -56,7 +56,9 @@ pub fn diagnose_discovery(
     let expected = bootstrap_expect(config.expect, discovery.replicas);
     // Report nothing if this is the only server, if Consul's cloud auto-join may find other
     // servers, or if a peer that is in a cluster proves that discovery works.
-    if expected == Some(1) || config.has_unresolved_joins || discovery.in_cluster().next().is_some()
+    if expected == Some(1)
+        || config.has_unresolved_joins
+        || discovery.peers_with_cluster().next().is_some()
     {
         return None;
     }

@@ -45,7 +45,9 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         )
     };
     let discovery = discover_peers(context, &[]).await;
-    let reported_leader = discovery.in_cluster().find_map(|(_, view)| view.leader);
+    let reported_leader = discovery
+        .peers_with_cluster()
+        .find_map(|(_, view)| view.leader);
     let no_leader = match reported_leader {
         None => no_leader_if_discovery_succeeded(&discovery),
         Some(leader) => PreconditionResult::Unmet(format!(

@@ -119,7 +119,7 @@ async fn other_leader(
     discovery: &Discovery,
 ) -> OtherLeader {
     let mut leader_status = OtherLeader::Unconfirmed;
-    for (_, view) in discovery.in_cluster() {
+    for (_, view) in discovery.peers_with_cluster() {
         let Some(leader) = view.leader else { continue };
         let Ok(mut connection) = Connection::connect(&context.config.agent_client, leader).await
         else {

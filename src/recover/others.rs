@@ -73,7 +73,7 @@ impl PeerInspector<'_> {
             });
         }
         // Add the servers that joined while this one was down, starting with those that respond.
-        for (peer, _) in self.discovery.in_cluster() {
+        for (peer, _) in self.discovery.peers_with_cluster() {
             if others.iter().all(|other| other.name != peer.name) {
                 others.push(OtherServer {
                     name: peer.name.clone(),
@@ -167,7 +167,7 @@ impl PeerInspector<'_> {
     ) -> Option<&'a String> {
         let members =
             (self.members.iter()).filter_map(|member| Some((member.tags.get("id")?, &member.name)));
-        let raft_servers = (self.discovery.in_cluster())
+        let raft_servers = (self.discovery.peers_with_cluster())
             .flat_map(|(_, view)| view.servers())
             .filter(|server| !server.is_nameless())
             .map(|server| (&server.id, &server.node));

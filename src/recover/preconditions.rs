@@ -67,7 +67,7 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
 }
 
 fn check_no_leader(facts: &RecoveryFacts) -> PreconditionResult {
-    let mut views = facts.discovery.in_cluster();
+    let mut views = facts.discovery.peers_with_cluster();
     let peer_and_leader = views.find_map(|(peer, view)| Some((&peer.name, view.leader?)));
     let problem = match (facts.leader, peer_and_leader, &facts.other_leader) {
         (Some(leader), ..) => format!("this server reports leader {leader} again"),

@@ -128,7 +128,7 @@ impl StartRules {
             ..Discovery::default()
         };
         let mut omits_this_server = discovery
-            .in_cluster()
+            .peers_with_cluster()
             .map(|(_, view)| !view.raft_peers.contains(&socket(number)));
         let may_start = match self {
             Self::None => true,

@@ -26,7 +26,7 @@ pub fn cancellation_reason(
     marker: Option<&Marker>,
     discovery: &Discovery,
 ) -> Option<String> {
-    let mut views = discovery.in_cluster();
+    let mut views = discovery.peers_with_cluster();
     if let Some((peer, leader)) = views.find_map(|(peer, view)| Some((&peer.name, view.leader?))) {
         return Some(format!("{peer} reports leader {leader}"));
     }

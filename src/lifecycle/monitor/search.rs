@@ -43,7 +43,7 @@ impl Monitor {
         let leader_result = config.agent_client.leader_with_long_timeout().await;
         // `Some(true)` if any server reports a leader, and `None` if no server is in a cluster.
         let peers_report_leader = discovery
-            .in_cluster()
+            .peers_with_cluster()
             .map(|(_, view)| view.leader.is_some())
             .max();
         let cluster_has_leader = servers_have_leader(

@@ -245,7 +245,7 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
     {
         return with_unreadable_marker(facts, reason);
     }
-    let peer_has_cluster = facts.discovery.in_cluster().next().is_some();
+    let peer_has_cluster = facts.discovery.peers_with_cluster().next().is_some();
     match (facts.volume.has_data, peer_has_cluster) {
         (true, _) if is_stale(facts) => with_stale_data(facts),
         (true, _) => Decision::Start(with_data(facts, peer_has_cluster)),
@@ -312,7 +312,7 @@ fn with_unreadable_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
 fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
     let has_leader = facts
         .discovery
-        .in_cluster()
+        .peers_with_cluster()
         .any(|(_, view)| view.leader.is_some());
     let timeout = if has_leader {
         MARKER_TIMEOUT_WITH_LEADER
@@ -344,7 +344,7 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
     let would_help = match blocker.reason {
         Reason::ClusterMarkerExists => false,
         Reason::PeerUnknown | Reason::DiscoveryFailed => {
-            facts.marker.has_cluster() || facts.discovery.in_cluster().next().is_some()
+            facts.marker.has_cluster() || facts.discovery.peers_with_cluster().next().is_some()
         }
         Reason::NoLeader => inherits_vote(facts) && vote::completes_majority(facts),
         _ => true,
@@ -364,7 +364,9 @@ pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
         MarkerStatus::Unused => discovery.listed_id(facts.node_name).is_some(),
         MarkerStatus::Unreadable(_) => false,
     };
-    can_reuse_node_id && discovery.in_cluster().next().is_some() && discovery.leader().is_none()
+    can_reuse_node_id
+        && discovery.peers_with_cluster().next().is_some()
+        && discovery.leader().is_none()
 }
 
 /// Returns the node ID that an empty server inherits from its predecessor when there is no marker
@@ -466,7 +468,7 @@ fn with_damaged_state_file(facts: &StartFacts<'_>, damage: &str) -> Decision {
 
 /// `--adopt-volume=fresh`: archives the data, and joins as an empty server.
 fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
-    if facts.discovery.in_cluster().next().is_none() {
+    if facts.discovery.peers_with_cluster().next().is_none() {
         return wait(
             Reason::NoLeader,
             "waiting until there is a cluster that this server can join \

@@ -40,7 +40,7 @@ fn diagnose_changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
 
 /// Detects a running peer that already has this server's configured node name or node ID.
 fn diagnose_duplicate_identity(config: &Config, facts: &StartFacts<'_>) -> Option<Failure> {
-    facts.discovery.in_cluster().find_map(|(peer, view)| {
+    facts.discovery.peers_with_cluster().find_map(|(peer, view)| {
         let mut servers = view.servers().iter();
         let raft_peer = servers.find(|server| server.ip().is_some_and(|ip| peer.is_at(ip)))?;
         let (reason, flag) = if config.agent.node_id().as_ref() == Some(&raft_peer.id) {

@@ -126,7 +126,7 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
 /// has changed can be matched to a voter only by name.
 async fn add_node_names(context: &Context, discovery: &mut Discovery) {
     if !discovery
-        .in_cluster()
+        .peers_with_cluster()
         .any(|(_, view)| view.leader.is_none())
     {
         return;

@@ -68,7 +68,7 @@ fn listed_id_from_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
     let id = facts.marker.marker()?.node_ids.get(facts.pod_name)?;
     facts
         .discovery
-        .in_cluster()
+        .peers_with_cluster()
         .flat_map(|(_, view)| view.servers())
         .any(|server| server.id == *id)
         .then_some(id)

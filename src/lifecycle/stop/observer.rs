@@ -145,7 +145,7 @@ impl Shutdown<'_> {
         let params = &self.progress.params;
         if params.address_changed && !cluster.allows_restart() {
             let discovery = discover(config, kube, &self.context.own_addresses()).await;
-            if discovery.in_cluster().count() > cluster.voters_with_leader().len() {
+            if discovery.peers_with_cluster().count() > cluster.voters_with_leader().len() {
                 return Siblings::AddressesChanged;
             }
         }

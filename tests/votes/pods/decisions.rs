@@ -37,7 +37,7 @@ impl PodWorld {
         let discovery = self.discover(server);
         let listed = discovery.listed_id(&name).cloned();
         let is_listed_here = discovery
-            .in_cluster()
+            .peers_with_cluster()
             .any(|(_, view)| view.raft_peers.contains(&socket(pod.address)));
         let has_leader = discovery.leader().is_some();
         match (self.decide(server, &discovery, waited), self.rules) {

@@ -48,9 +48,9 @@ pub struct Objects {
     pub policies: Known<Vec<NetworkPolicy>>,
     pub storage_classes: Known<Vec<StorageClass>>,
     /// The Pod of deploy/components/secure, which creates the cluster's tokens and certificates.
-    pub secure_pod: Option<Pod>,
-    /// The last ten minutes of the log of `secure_pod`.
-    pub secure_log: Vec<LogLine>,
+    pub consul_secure_pod: Option<Pod>,
+    /// The last ten minutes of the log of `consul_secure_pod`.
+    pub consul_secure_log: Vec<LogLine>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
     pub has_limit_range: Option<bool>,
     // Only `doctor` collects the fields below.

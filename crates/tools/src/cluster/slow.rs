@@ -66,7 +66,7 @@ impl ClusterState {
     /// Whether `consul-secure` is installed, and will create the Secret or ConfigMap with this
     /// name.
     pub fn is_created_by_consul_secure(&self, name: &str) -> bool {
-        self.objects.secure_pod.is_some() && CREATED_BY_CONSUL_SECURE.contains(&name)
+        self.objects.consul_secure_pod.is_some() && CREATED_BY_CONSUL_SECURE.contains(&name)
     }
 }
 

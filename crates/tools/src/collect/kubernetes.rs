@@ -79,7 +79,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
         marker_name(name),
         format!("involvedObject.name={name},type=Warning"),
     );
-    let (pods, claims, revisions, marker, secure_pods, events, headless, policies, classes) = tokio::join!(
+    let (pods, claims, revisions, marker, consul_secure_pods, events, headless, policies, classes) = tokio::join!(
         kube.list::<Pod>(&selector, ""),
         kube.list::<PersistentVolumeClaim>("", ""),
         kube.list::<ControllerRevision>(&selector, ""),
@@ -103,11 +103,11 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
     (objects.claims, objects.events, objects.headless) =
         (claims.into(), events.into(), headless.into());
     (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
-    objects.secure_pod = secure_pods.unwrap_or_default().pop();
+    objects.consul_secure_pod = consul_secure_pods.unwrap_or_default().pop();
     objects.has_limit_range = kube.has_any("limitranges").await.ok();
-    if let Some(pod) = &objects.secure_pod {
+    if let Some(pod) = &objects.consul_secure_pod {
         let log = kube.log(&pod.name_any(), SECURE_CONTAINER).await;
-        objects.secure_log = log.unwrap_or_default();
+        objects.consul_secure_log = log.unwrap_or_default();
     }
     view.has_marker = marker.ok().map(|marker| marker.is_some());
     view.rollout.numbers = revisions

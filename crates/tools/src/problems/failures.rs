@@ -217,7 +217,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
     });
     let details: Vec<_> = expiry_message.as_deref().into_iter().chain(line).collect();
     details.first()?;
-    let fix = if view.objects.secure_pod.is_some() {
+    let fix = if view.objects.consul_secure_pod.is_some() {
         let delete_command = view.kubectl(
             "delete secret -l app.kubernetes.io/managed-by=consul-secure \
              --field-selector metadata.name=consul-server-tls",
@@ -229,7 +229,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
              reload it\n\
              {delete_command}\n\
              # if this does not help, check what consul-secure is waiting for\n{}",
-            view.secure_log_command()
+            view.consul_secure_log_command()
         )
     } else {
         let suspects = servers_with_suspect_certificate(view);

@@ -129,7 +129,7 @@ impl ClusterState {
     /// Like [`Self::exec`], but passes the management token if `consul-secure` keeps it in a
     /// Secret.
     pub(super) fn exec_with_token(&self, server: &str, command: &str) -> String {
-        if self.objects.secure_pod.is_none() {
+        if self.objects.consul_secure_pod.is_none() {
             return self.exec(server, command);
         }
         let read_token = "get secret consul-management-acl -o jsonpath='{.data.token}'";
@@ -193,7 +193,7 @@ impl ClusterState {
     }
 
     /// Returns the command that prints the last log lines of the `consul-secure` Deployment.
-    pub(super) fn secure_log_command(&self) -> String {
+    pub(super) fn consul_secure_log_command(&self) -> String {
         self.kubectl("logs deployment/consul-secure --tail=3")
     }
 

@@ -260,9 +260,9 @@ pub fn make_unschedulable(view: &mut ClusterState, message: &str) {
 }
 
 /// Adds deploy/components/secure, which creates the Secrets and tokens.
-pub fn add_secure_component(view: &mut ClusterState) {
+pub fn add_consul_secure(view: &mut ClusterState) {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-    view.objects.secure_pod = Some(typed(ready));
+    view.objects.consul_secure_pod = Some(typed(ready));
     let secret = json!({"secret": {"name": "consul-gossip"}});
     let volume = json!({"name": "config", "projected": {"sources": [secret]}});
     view.objects.pod_spec.volumes.as_mut().unwrap()[0] = typed(volume);

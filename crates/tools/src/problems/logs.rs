@@ -171,14 +171,14 @@ pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
     let line = view.repeated_log_line(|line| LogPattern::TokenUnknown.matches(line))?;
     let mut variables = view.objects.container.env.iter().flatten();
     let token_file_variable = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
-    let fix = if view.objects.secure_pod.is_some() {
+    let fix = if view.objects.consul_secure_pod.is_some() {
         let restart = view.kubectl(&format!("rollout restart {}", view.stateful_set_ref()));
         format!(
             "# consul-secure creates this token in Consul. Check what it is waiting for\n\
              {}\n\
              # if the token of consul-secure is also missing from Consul\n\
              {restart}",
-            view.secure_log_command()
+            view.consul_secure_log_command()
         )
     } else if let Some(file) = token_file_variable.and_then(|variable| variable.value.as_ref()) {
         let create = format!(

@@ -201,9 +201,9 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
 
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
 fn waits_for_consul_secure(view: &ClusterState, why: &str) -> (String, String) {
-    let secure_pod = view.objects.secure_pod.as_ref();
-    let scheduler_message =
-        secure_pod.and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
+    let consul_secure_pod = view.objects.consul_secure_pod.as_ref();
+    let scheduler_message = consul_secure_pod
+        .and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
     let details = match scheduler_message {
         Some(message) => format!("{why}. The consul-secure Pod cannot be scheduled: {message}"),
         None => why.to_owned(),

@@ -18,16 +18,16 @@ const WARNING_REPEAT_WINDOW: SignedDuration = SignedDuration::from_secs(150);
 /// Reports the latest `SecretUnusable` line in the log of `consul-secure`, if the line is recent or
 /// that Pod is not ready. In an unready Pod, an old line still counts: if the problem keeps the
 /// servers from starting, `consul-secure` exits instead of repeating the warning.
-pub fn secure_reports_unusable_secret(view: &ClusterState) -> Option<Finding> {
+pub fn unusable_secret(view: &ClusterState) -> Option<Finding> {
     let (pod, reason) = (
-        view.objects.secure_pod.as_ref()?,
+        view.objects.consul_secure_pod.as_ref()?,
         Reason::SecretUnusable.to_string(),
     );
-    let mut log = view.objects.secure_log.iter();
+    let mut log = view.objects.consul_secure_log.iter();
     let line = log.rfind(|line| line.text.contains(&reason))?;
     let fix = format!(
         "# correct the object as described in the message. consul-secure then reads it again\n{}",
-        view.secure_log_command()
+        view.consul_secure_log_command()
     );
     (!is_ready(pod) || view.is_within(WARNING_REPEAT_WINDOW, line.time))
         .then(|| Finding::new("deployment/consul-secure", &line.text, fix))
@@ -92,7 +92,7 @@ fn has_stale_key(server: &Server) -> bool {
 fn stale_key_finding(view: &ClusterState) -> Option<Finding> {
     let stale_servers = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
     stale_servers.first()?;
-    let fix = if view.objects.secure_pod.is_some() {
+    let fix = if view.objects.consul_secure_pod.is_some() {
         let read_secret =
             format!(r"get secret {GOSSIP_SECRET} -o jsonpath='{{.data.gossip\.json}}'");
         let install_key = r#"exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); consul keyring -install="$key" && consul keyring -use="$key"'"#;
@@ -117,14 +117,14 @@ pub(super) mod tests {
 
     pub const CASES: &[CheckCase] = &[(
         "SecretUnusable",
-        |view| add_secure_warning(view, JUST_NOW),
-        |view| add_secure_warning(view, LONG_AGO),
+        |view| add_consul_secure_warning(view, JUST_NOW),
+        |view| add_consul_secure_warning(view, LONG_AGO),
     )];
 
     /// Adds a ready `consul-secure` Pod that logged a warning at `time`.
-    fn add_secure_warning(view: &mut ClusterState, time: &str) {
-        add_secure_component(view);
-        view.objects.secure_log = vec![LogLine {
+    fn add_consul_secure_warning(view: &mut ClusterState, time: &str) {
+        add_consul_secure(view);
+        view.objects.consul_secure_log = vec![LogLine {
             time: time.parse().unwrap(),
             text: format!("WARN text reason={}", Reason::SecretUnusable),
         }];
@@ -134,7 +134,7 @@ pub(super) mod tests {
     /// `"new"` from the Secret.
     fn cluster_with_keyrings(keyrings: [&[&str]; 3]) -> ClusterState {
         let mut view = example_cluster(3);
-        add_secure_component(&mut view);
+        add_consul_secure(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
         for (ordinal, keys) in keyrings.into_iter().enumerate() {
             patch_pod(&mut view, ordinal, volumes.clone());

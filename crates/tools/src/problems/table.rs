@@ -108,7 +108,7 @@ checks! {
         "Two servers have the same node name, so they cannot join each other.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
         "The servers use an ACL token that does not exist in Consul.";
-    SecretUnusable Error Related [] secrets::secure_reports_unusable_secret,
+    SecretUnusable Error Related [] secrets::unusable_secret,
         "The `consul-secure` Deployment, which manages the cluster's credentials, cannot use a \
          Secret or a certificate.";
     SecretUnusable Error NotUrgent [ContainerFiles] secrets::gossip_not_encrypted,

@@ -48,7 +48,7 @@ fn lists_this_server(facts: &StartFacts<'_>, view: &PeerView) -> bool {
 fn have_all_peers_removed_this_server(facts: &StartFacts<'_>) -> bool {
     facts
         .discovery
-        .in_cluster()
+        .peers_with_cluster()
         .flat_map(|(_, view)| &view.raft_peers)
         .all(|server| {
             facts
@@ -70,7 +70,7 @@ fn has_majority_removed_this_server(facts: &StartFacts<'_>, leader_view: &PeerVi
     // A server that was running during `convene recover` keeps its previous Raft configuration
     // until the leader adds it. Under that configuration, it could win an election with this empty
     // server's vote. So wait while any non-voter still lists this server.
-    let is_listed_by_non_voter = facts.discovery.in_cluster().any(|(peer, view)| {
+    let is_listed_by_non_voter = facts.discovery.peers_with_cluster().any(|(peer, view)| {
         lists_this_server(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
     });
     if is_listed_by_non_voter || lists_this_server(facts, leader_view) {
@@ -88,7 +88,7 @@ fn wait_for_removal(
     leader_view: &PeerView,
     leader: SocketAddr,
 ) -> Decision {
-    let views = || facts.discovery.in_cluster();
+    let views = || facts.discovery.peers_with_cluster();
     let voters = leader_view.possible_voters();
     if let Some((listing_peer, _)) = views().find(|(_, view)| lists_this_server(facts, view)) {
         let listed_id = facts.discovery.listed_id(facts.node_name);

@@ -30,7 +30,7 @@ pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
 
 /// Whether this server and the responding voters, with or without data, form a majority.
 pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
-    facts.discovery.in_cluster().any(|(_, view)| {
+    facts.discovery.peers_with_cluster().any(|(_, view)| {
         let voters = voters(view);
         facts.discovery.completes_majority(voters.len(), |peer| {
             (peer.is_running() || peer.status == PeerStatus::Empty)
@@ -46,7 +46,7 @@ pub fn servers_with_data<'a>(
     discovery: &'a Discovery,
 ) -> Vec<(&'a Peer, &'a PeerView)> {
     let (started_empty, others): (Vec<_>, Vec<_>) = discovery
-        .in_cluster()
+        .peers_with_cluster()
         .partition(|(peer, _)| marker.started_to_vote(&peer.name));
     if others.is_empty() {
         started_empty
@@ -157,7 +157,7 @@ fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(
 /// 4. Their logs end at the same position. Otherwise the empty servers could elect the server with
 ///    the older log.
 fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
-    let views = || facts.discovery.in_cluster().map(|(_, view)| view);
+    let views = || facts.discovery.peers_with_cluster().map(|(_, view)| view);
     // Prefer a view that includes the voter list, which ACLs may hide.
     let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
         return Err("no server has data".to_owned());

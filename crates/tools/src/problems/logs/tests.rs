@@ -82,7 +82,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            add_secure_component(view);
+            add_consul_secure(view);
             add_client_with_wrong_key(view);
         },
         "| kubectl -n clients apply --server-side --force-conflicts -f -",
@@ -103,7 +103,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            add_secure_component(view);
+            add_consul_secure(view);
             log(view, UNKNOWN_TOKEN_LINE);
         },
         "rollout restart statefulset/consul-server",
@@ -212,7 +212,7 @@ fn reports_crash_looping_client_with_wrong_key() {
 #[test]
 fn sidecar_without_secret_is_reported_immediately_and_not_restarted() {
     let mut view = example_cluster(3);
-    add_secure_component(&mut view);
+    add_consul_secure(&mut view);
     let sidecar = json!({"name": "consul", "args": ["consul", "agent"]});
     known(&mut view.objects.all_pods).push(typed(json!({
         "metadata": {"name": "app", "namespace": "default"},

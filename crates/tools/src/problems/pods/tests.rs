@@ -410,7 +410,7 @@ fn pod_is_slow_rather_than_stuck_only_if_new_and_without_a_permanent_error() {
         (JUST_NOW, "CreateContainerConfigError", "", false),
     ] {
         let mut view = example_cluster(3);
-        add_secure_component(&mut view);
+        add_consul_secure(&mut view);
         replace_pod(&mut view, 1, created, reason, message);
         let actual = view.is_slow_to_start(&view.servers[1]);
         assert_eq!(actual, is_slow_to_start, "{created} {reason} {message}");
@@ -452,6 +452,6 @@ fn fix_waits_for_objects_that_consul_secure_creates() {
     let message = "failed for volume \"config\" : configmap \"consul-ca\" not found";
     replace_pod(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", message);
     assert!(!advises(&view, "component=secure"));
-    add_secure_component(&mut view);
+    add_consul_secure(&mut view);
     assert!(advises(&view, "component=secure"));
 }
