@@ -81,8 +81,8 @@ pub struct Config {
     pub advertise: Advertise,
     /// The user's agent config. May be incomplete: see `has_unread_files`.
     pub agent: AgentConfig,
-    /// The agent flags that override the config file that convene renders. Only set for
-    /// `convene init`, because `run` appends a flag that takes precedence over all others.
+    /// The agent flags that take precedence over the config file that `convene init` renders.
+    /// Empty for `convene run`, which passes its config as the last flag, so nothing overrides it.
     pub overrides: AgentConfig,
     /// Whether the agent may have more settings than `agent`, for example in files that only its
     /// own container can read.
@@ -188,7 +188,7 @@ impl Config {
                 .map(|error| format!("CONSUL_HTTP_ADDR is ignored: {error}")),
         );
         let advertise = match advertise(&agent, &pod_ips, &mut warnings) {
-            Advertise::Auto if consul_selects_address => Advertise::Given(None),
+            Advertise::Auto if consul_selects_address => Advertise::FromAgentConfig(None),
             advertise => advertise,
         };
         let has_stateful_set = role == Role::Server && ordinal.is_some();

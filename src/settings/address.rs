@@ -14,14 +14,18 @@ use std::path::Path;
 pub enum Advertise {
     /// The address of the per-Pod Service, or else the Pod IP.
     Auto,
-    /// The address in the agent's config. `None` if only Consul can resolve it, as with some
-    /// go-sockaddr templates.
-    Given(Option<IpAddr>),
+    /// The address that follows from the agent's own config. `None` if only Consul can determine
+    /// it, as with some go-sockaddr templates, or when it selects among a host's addresses.
+    FromAgentConfig(Option<IpAddr>),
 }
 
 impl Advertise {
-    pub fn given_ip(self) -> Option<IpAddr> {
-        if let Self::Given(ip) = self { ip } else { None }
+    pub fn configured_ip(self) -> Option<IpAddr> {
+        if let Self::FromAgentConfig(ip) = self {
+            ip
+        } else {
+            None
+        }
     }
 }
 
@@ -70,7 +74,7 @@ impl Config {
             .map_or_else(|| self.pod_ips.clone(), |ip| vec![ip])
             .into_iter()
             .chain(self.dual_stack_ipv6)
-            .chain(self.advertise.given_ip())
+            .chain(self.advertise.configured_ip())
             .collect()
     }
 
@@ -114,7 +118,7 @@ pub(super) fn advertise(
                  convene knows the address too"
             ));
         }
-        return Advertise::Given(configured_ip);
+        return Advertise::FromAgentConfig(configured_ip);
     }
     Advertise::Auto
 }

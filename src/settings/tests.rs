@@ -43,11 +43,11 @@ fn configured_pod_ip_is_treated_as_auto() {
         ("-bind=[::]", Advertise::Auto),
         (
             "-advertise=192.168.0.1",
-            Advertise::Given("192.168.0.1".parse().ok()),
+            Advertise::FromAgentConfig("192.168.0.1".parse().ok()),
         ),
         (
             "-bind=127.0.0.2",
-            Advertise::Given("127.0.0.2".parse().ok()),
+            Advertise::FromAgentConfig("127.0.0.2".parse().ok()),
         ),
     ] {
         let mut warnings = Vec::new();

@@ -132,7 +132,7 @@ pub async fn find(
 pub fn without_service(config: &Config, service_ips: Vec<IpAddr>) -> Advertised {
     Advertised {
         ip: match config.advertise {
-            Advertise::Given(ip) => ip,
+            Advertise::FromAgentConfig(ip) => ip,
             Advertise::Auto => config.pod_ips.first().copied(),
         },
         // Without a namespace, convene runs outside Kubernetes, where a host keeps its address.
@@ -174,7 +174,7 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     } else {
         format!("{EMPTY_GREETING}{}\n", config.node_name)
     };
-    let addresses = match config.advertise.given_ip() {
+    let addresses = match config.advertise.configured_ip() {
         Some(configured_ip) => vec![configured_ip],
         None => config
             .pod_ips
