@@ -41,7 +41,7 @@ pub struct Objects {
     /// The data directory that a running agent uses. `None` if no agent could be inspected.
     pub data_dir: Option<String>,
     /// The StatefulSet's warning Events, oldest first.
-    pub events: Known<Vec<Event>>,
+    pub warning_events: Known<Vec<Event>>,
     /// The Service that the StatefulSet names as its `serviceName`.
     pub headless: Known<Option<Service>>,
     pub claims: Known<Vec<PersistentVolumeClaim>>,

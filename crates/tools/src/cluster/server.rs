@@ -77,7 +77,7 @@ pub struct Server {
     /// The per-Pod Service.
     pub service: Known<Option<Service>>,
     /// The Pod's warning Events, oldest first.
-    pub events: Known<Vec<Event>>,
+    pub warning_events: Known<Vec<Event>>,
     /// The Pod's normal Events.
     pub normal_events: Vec<Event>,
 }

@@ -76,7 +76,7 @@ impl Server {
         (self
             .normal_events
             .iter()
-            .chain(self.events.items_or_empty()))
+            .chain(self.warning_events.items_or_empty()))
         .filter(|event| !has_reason(event, &REDUNDANT_REASONS))
         .max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))
     }
@@ -100,7 +100,7 @@ impl Server {
 
     /// Whether convene is delaying the agent's start for `reason`, according to its latest Event.
     pub fn is_waiting_for(&self, reason: Reason) -> bool {
-        let last_convene_event = self.events.items_or_empty().iter().rfind(|event| {
+        let last_convene_event = self.warning_events.items_or_empty().iter().rfind(|event| {
             event
                 .source
                 .iter()

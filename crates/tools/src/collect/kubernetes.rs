@@ -100,7 +100,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
             return Err(error.clone());
         }
     }
-    (objects.claims, objects.events, objects.headless) =
+    (objects.claims, objects.warning_events, objects.headless) =
         (claims.into(), events.into(), headless.into());
     (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
     objects.consul_secure_pod = consul_secure_pods.unwrap_or_default().pop();
@@ -174,7 +174,7 @@ async fn read_server(
     let (pod, service) = tokio::join!(kube.get::<Pod>(&server.name), kube.get(&server.name));
     (server.pod, server.service) = (pod?, service.into());
     let Some(pod) = &server.pod else {
-        server.events = Known::Is(Vec::new());
+        server.warning_events = Known::Is(Vec::new());
         return Ok(());
     };
     // Select by UID, because earlier Pods had the same name.
@@ -183,8 +183,8 @@ async fn read_server(
     let node = OptionFuture::from(node.map(|name| kube.get_cluster_scoped::<Node>(name)));
     let (events, node) = tokio::join!(events(kube, &uid_selector), node);
     let is_normal = |event: &mut Event| event.type_.as_deref() == Some("Normal");
-    server.events = events.into();
-    if let Known::Is(events) = &mut server.events {
+    server.warning_events = events.into();
+    if let Known::Is(events) = &mut server.warning_events {
         server.normal_events = events.extract_if(.., is_normal).collect();
     }
     pod::read(

@@ -108,7 +108,7 @@ pub(super) mod tests {
             let mut view = example_cluster(3);
             let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
             view.objects.prunable_volume = Some(typed(volume));
-            assert_eq!(reasons(&view), expected);
+            assert_eq!(reported_checks(&view), expected);
         }
     }
 }

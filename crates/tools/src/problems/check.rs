@@ -132,7 +132,7 @@ impl CheckInput {
             }
             Self::Token => view.most_current_server()?.1.why_incomplete.as_deref(),
             Self::Logs => running_servers.find_map(|server| server.log.why_unknown()),
-            Self::Events => objects.events.why_unknown(),
+            Self::Events => objects.warning_events.why_unknown(),
             Self::Services => objects
                 .services
                 .why_unknown()

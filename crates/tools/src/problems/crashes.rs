@@ -88,7 +88,7 @@ pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str>
     if let Some((_, cause)) = errors.find(|(pattern, _)| server.has_logged(*pattern)) {
         return Some(cause);
     }
-    let mut events = server.events.items_or_empty().iter();
+    let mut events = server.warning_events.items_or_empty().iter();
     let has_failed_probe = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
     (has_failed_probe && probe_kills_servers(view).is_some())
         .then_some("its liveness probe kills it")
@@ -105,7 +105,7 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
                 .iter()
                 .all(|other| other.name != server.name) =>
         {
-            let mut events = view.objects.events.items_or_empty().iter();
+            let mut events = view.objects.warning_events.items_or_empty().iter();
             events
                 .any(|event| event.reason.as_deref() == Some("FailedCreate"))
                 .then_some("Kubernetes refuses to create its Pod")
@@ -119,7 +119,7 @@ fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str>
             Some(init) if init.runs_convene => None,
             Some(_) => Some("an init container has not completed"),
             None => server
-                .events
+                .warning_events
                 .items_or_empty()
                 .iter()
                 .rev()

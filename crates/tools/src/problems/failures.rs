@@ -471,7 +471,7 @@ pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
         .filter(|server| server.start_count > 1)
         .find_map(|server| {
             server
-                .events
+                .warning_events
                 .items_or_empty()
                 .iter()
                 .rev()

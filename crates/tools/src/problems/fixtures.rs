@@ -92,7 +92,7 @@ pub fn healthy_cluster(
             status: None,
         });
         (server.service, server.agent) = (service(name), Known::Is(agent.clone()));
-        (server.log, server.events) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
+        (server.log, server.warning_events) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
         (server.node_id, server.disk) = (
             Some(format!("id-{name}")),
             Known::Is(DiskState {
@@ -116,7 +116,7 @@ pub fn healthy_cluster(
     (objects.services, objects.budgets) = (Known::Is(services), Known::Is(budgets));
     objects.ingresses = Known::Is(Vec::new());
     objects.roles = Known::Is(Vec::new());
-    (objects.events, objects.claims) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
+    (objects.warning_events, objects.claims) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
     (objects.nodes, objects.all_pods) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
     (objects.backups, objects.policies) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
     view
@@ -155,7 +155,7 @@ pub fn example_cluster(replicas: u32) -> ClusterState {
 }
 
 /// Returns the names of the checks that have findings.
-pub fn reasons(view: &ClusterState) -> Vec<&'static str> {
+pub fn reported_checks(view: &ClusterState) -> Vec<&'static str> {
     findings(view)
         .into_iter()
         .map(|(check, _)| check.reason)
@@ -198,7 +198,7 @@ pub fn lose_leader(view: &mut ClusterState) {
 pub fn set_waiting(server: &mut Server, since: &str, reason: Reason) {
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": since});
     change_pod(server, &json!({"status": {"conditions": [condition]}}));
-    server.events = Known::Is(vec![convene_warning(reason)]);
+    server.warning_events = Known::Is(vec![convene_warning(reason)]);
     server.probe_failure = Some(reason.to_string());
     server.agent = Known::default();
 }
@@ -368,7 +368,7 @@ pub fn replace_pod(
     let mut event = warning(message);
     event.reason = Some("Failed".to_owned());
     let server = &mut view.servers[number];
-    (server.events, server.agent) = (Known::Is(vec![event]), Known::default());
+    (server.warning_events, server.agent) = (Known::Is(vec![event]), Known::default());
 }
 
 /// Whether any finding's fix contains `text`.

@@ -140,7 +140,7 @@ pub(super) mod tests {
         ] {
             let mut view = example_cluster(3);
             add_remote_peers(&mut view, discover, flag);
-            let is_reported = reasons(&view).contains(&"ForeignServers");
+            let is_reported = reported_checks(&view).contains(&"ForeignServers");
             assert_eq!(is_reported, is_foreign, "{discover} {flag}");
             assert_eq!(show::status_json(&view, &examine(&view))["raft_peers"], 6);
             assert!(show::status(&view).contains("3 of 6"));
@@ -150,8 +150,8 @@ pub(super) mod tests {
         for pod in known(&mut view.objects.all_pods) {
             pod.metadata.namespace = Some("default".to_owned());
         }
-        assert_eq!(reasons(&view), [""; 0], "a second StatefulSet");
+        assert_eq!(reported_checks(&view), [""; 0], "a second StatefulSet");
         known(&mut view.objects.all_pods).clear();
-        assert_eq!(reasons(&view), [""; 0], "servers on VMs");
+        assert_eq!(reported_checks(&view), [""; 0], "servers on VMs");
     }
 }

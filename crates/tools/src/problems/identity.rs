@@ -119,7 +119,10 @@ pub(super) mod tests {
             "NodeIdChanged",
             |view| set_all_waiting(view, Reason::NodeIdChanged),
             // The Event is stale: the server has since started.
-            |view| view.servers[0].events = Known::Is(vec![convene_warning(Reason::NodeIdChanged)]),
+            |view| {
+                view.servers[0].warning_events =
+                    Known::Is(vec![convene_warning(Reason::NodeIdChanged)])
+            },
         ),
         (
             "NodeIdChanged",

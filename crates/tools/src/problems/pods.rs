@@ -265,7 +265,7 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
         // error of any Pod.
         let mut causes = view
             .objects
-            .events
+            .warning_events
             .items_or_empty()
             .iter()
             .filter_map(|event| event.message.as_ref()?.split_once("failed error: "));
@@ -387,7 +387,7 @@ pub fn not_ready(view: &ClusterState) -> Option<Finding> {
             return None;
         }
         let not_ready_for = view.now.duration_since(not_ready_since(pod)?);
-        let event = server.events.items_or_empty().last();
+        let event = server.warning_events.items_or_empty().last();
         let event = event.and_then(|event| {
             Some(format!(
                 "{}: {}",
@@ -436,7 +436,7 @@ fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
 pub fn unprotected(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ConfigurationUnclear.to_string();
     view.per_server_finding("pod", |server| {
-        let mut events = server.events.items_or_empty().iter();
+        let mut events = server.warning_events.items_or_empty().iter();
         let event = events.rfind(|event| event.reason.as_ref() == Some(&reason));
         // Prefer the server's current status to the Event, because the container may have restarted
         // after the Event with a repaired configuration.
@@ -474,7 +474,7 @@ pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
     let reason = Reason::ClusterMarkerRefused;
     let mut servers = view.servers.iter();
     let server = servers.find(|server| server.is_waiting_for(reason))?;
-    let mut events = server.events.items_or_empty().iter();
+    let mut events = server.warning_events.items_or_empty().iter();
     let event = events.rfind(|event| event.reason == Some(reason.to_string()))?;
     Some(Finding::new(
         format!("configmap/{}", marker_name(&view.name)),

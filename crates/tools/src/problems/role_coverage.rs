@@ -112,7 +112,7 @@ pub(super) mod tests {
     fn seven_servers_exceed_both_the_role_and_the_services() {
         let mut view = example_cluster(7);
         set_roles(&mut view, [role("consul-server", 0..5)]);
-        assert_eq!(reasons(&view), ["ServerNotInRole", "ServerAddress"]);
+        assert_eq!(reported_checks(&view), ["ServerNotInRole", "ServerAddress"]);
         let (_, finding) = findings(&view).remove(0);
         assert!(
             finding

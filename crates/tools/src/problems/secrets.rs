@@ -147,20 +147,20 @@ pub(super) mod tests {
     #[test]
     fn reports_gossip_secret_without_a_key() {
         let mut view = cluster_with_keyrings([&[]; 3]);
-        assert_eq!(reasons(&view), [""; 0]);
+        assert_eq!(reported_checks(&view), [""; 0]);
         for server in &mut view.servers {
             server.settings.gossip_key = None;
         }
-        assert_eq!(reasons(&view), ["SecretUnusable"]);
+        assert_eq!(reported_checks(&view), ["SecretUnusable"]);
         // The rollout that adds the Secret has not reached this server.
         patch_pod(&mut view, 0, json!({"spec": {"volumes": []}}));
-        assert_eq!(reasons(&view), [""; 0]);
+        assert_eq!(reported_checks(&view), [""; 0]);
     }
 
     #[test]
     fn stale_key_is_reported_before_it_blocks_a_join() {
         assert_eq!(
-            reasons(&cluster_with_keyrings([&["new", "old"]; 3])),
+            reported_checks(&cluster_with_keyrings([&["new", "old"]; 3])),
             [""; 0]
         );
         for (keyrings, is_cause) in [
@@ -171,7 +171,7 @@ pub(super) mod tests {
         ] {
             let mut view = cluster_with_keyrings(keyrings);
             agent(&mut view, 2).leader = None;
-            assert_eq!(reasons(&view), ["GossipKeyDiffers"], "{keyrings:?}");
+            assert_eq!(reported_checks(&view), ["GossipKeyDiffers"], "{keyrings:?}");
             assert_eq!(!causes(&view).is_empty(), is_cause, "{keyrings:?}");
             assert!(findings(&view)[0].1.fix.contains("keyring -install"));
         }

@@ -393,12 +393,12 @@ pub(super) mod tests {
         for server in &mut view.servers {
             server.settings.overridden_ports = [(8600, 8653)].into();
         }
-        assert_eq!(reasons(&view), ["ServerService"]);
+        assert_eq!(reported_checks(&view), ["ServerService"]);
         let ports = json!({"spec": {"ports": [{"port": 8600, "targetPort": 8653}]}});
         let mut services = known(&mut view.objects.services).iter_mut();
         let app_service =
             services.find(|service| service.metadata.name.as_deref() == Some("consul"));
         merge(app_service.unwrap(), &ports);
-        assert_eq!(reasons(&view), [""; 0]);
+        assert_eq!(reported_checks(&view), [""; 0]);
     }
 }

@@ -102,10 +102,10 @@ fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
     for (reason, apply_fault, apply_harmless_change) in CASES.concat() {
         let (mut faulty_view, mut harmless_view) = (example_cluster(3), example_cluster(3));
         apply_fault(&mut faulty_view);
-        assert_eq!(reasons(&faulty_view), [reason]);
+        assert_eq!(reported_checks(&faulty_view), [reason]);
         apply_harmless_change(&mut harmless_view);
         assert_eq!(
-            reasons(&harmless_view),
+            reported_checks(&harmless_view),
             [""; 0],
             "a harmless change near {reason}"
         );
@@ -130,12 +130,12 @@ fn secondary_symptoms_are_not_reported() {
         "couldn't join: error=\"Member 'consul-server-2' part of wrong datacenter 'dc1'\"\n\
          agent: error getting server health from server: error=\"x509: certificate is valid for server.dc2.consul\"",
     );
-    assert_eq!(reasons(&view), ["WrongDatacenter"]);
+    assert_eq!(reported_checks(&view), ["WrongDatacenter"]);
 
     // On three nodes, two of four servers always share a node, so `SameNode` is not reported.
     let mut view = example_cluster(4);
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
-    assert_eq!(reasons(&view), ["EvenServers"]);
+    assert_eq!(reported_checks(&view), ["EvenServers"]);
     let fix = |view: &ClusterState| findings(view).pop().unwrap().1.fix;
     assert!(fix(&view).ends_with("--replicas=5"));
     // If the fourth server is unscheduled, the fix removes it instead of adding a fifth.
@@ -161,7 +161,7 @@ fn new_outage_is_reported_immediately_with_a_hint_to_check_again() {
     let mut view = example_cluster(3);
     assert_eq!(examine(&view).not_checked, [""; 0]);
     set_all_waiting(&mut view, Reason::PeerUnknown);
-    assert_eq!(reasons(&view), ["NoLeader"]);
+    assert_eq!(reported_checks(&view), ["NoLeader"]);
     assert!(
         examine(&view).not_checked[0].contains("consul-server-0, consul-server-1, consul-server-2")
     );
@@ -177,7 +177,7 @@ fn two_clusters_suppresses_other_findings() {
     agent(&mut view, 2).cluster_id = Some("other".to_owned());
     // On its own, this probe would cause a finding whose fix restarts the servers.
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
-    assert_eq!(reasons(&view), ["TwoClusters"]);
+    assert_eq!(reported_checks(&view), ["TwoClusters"]);
     assert_eq!(findings(&view).remove(0).1.fix, RESCUE);
 }
 
@@ -185,7 +185,7 @@ fn two_clusters_suppresses_other_findings() {
 fn fixes_for_hashicorps_chart_use_helm_values() {
     let mut view = hashicorp_chart_cluster();
     assert_eq!(
-        reasons(&view),
+        reported_checks(&view),
         ["ReadinessProbe", "ServerAddress", "CpuLimit"]
     );
     // The Services of deploy/hashicorp-chart exist now, but the image still does not contain
@@ -195,7 +195,7 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
         .iter_mut()
         .for_each(|server| server.service = Known::Is(Some(typed(service.clone()))));
     assert_eq!(
-        reasons(&view),
+        reported_checks(&view),
         ["ReadinessProbe", "ServerAddress", "CpuLimit"]
     );
     let fix = |reason: &str| {
@@ -282,9 +282,9 @@ fn check_with_missing_inputs_is_unknown() {
 fn non_urgent_findings_are_hidden_during_an_outage() {
     let mut view = example_cluster(4);
     set_cpu_limit(&mut view, "100m");
-    assert_eq!(reasons(&view), ["EvenServers", "CpuLimit"]);
+    assert_eq!(reported_checks(&view), ["EvenServers", "CpuLimit"]);
     lose_leader(&mut view);
-    assert_eq!(reasons(&view), ["NoLeader"]);
+    assert_eq!(reported_checks(&view), ["NoLeader"]);
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn no_findings_if_only_pods_and_services_are_readable() {
     make_all_unreachable(&mut view);
     (view.objects.services, view.objects.budgets, view.has_marker) = Default::default();
     view.objects.container.readiness_probe = None;
-    assert_eq!(reasons(&view), [""; 0]);
+    assert_eq!(reported_checks(&view), [""; 0]);
 }
 
 #[test]

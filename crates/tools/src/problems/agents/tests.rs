@@ -220,7 +220,7 @@ fn slow_pods_show_events_instead_of_suggesting_rescue() {
                 ATTACH_FAILED,
             );
         }
-        assert_eq!(reasons(&view)[0], "QuorumLost");
+        assert_eq!(reported_checks(&view)[0], "QuorumLost");
         assert_eq!(advises(&view, RESCUE), suggests_rescue, "{created}");
         assert!(show::report(&view, &examine(&view)).contains("AttachVolume"));
     }

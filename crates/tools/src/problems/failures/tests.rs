@@ -113,7 +113,7 @@ pub const CASES: &[CheckCase] = &[
         // One probe has failed during a restart.
         |view| {
             record_probe_failures(view, JUST_NOW);
-            known(&mut view.servers[1].events)[0].count = Some(1);
+            known(&mut view.servers[1].warning_events)[0].count = Some(1);
         },
     ),
     (
@@ -183,7 +183,7 @@ fn record_probe_failures(view: &mut ClusterState, time: &str) {
     (server.start_count, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
     let mut event = warning("Liveness probe failed: connection refused");
     (event.last_timestamp, event.count) = (Some(typed(json!(time))), Some(9));
-    server.events = Known::Is(vec![event]);
+    server.warning_events = Known::Is(vec![event]);
 }
 
 #[test]
@@ -232,10 +232,10 @@ fn closed_port_is_reported_only_for_a_current_address() {
     let mut view = example_cluster(3);
     // No server has this address. The address of server 2, 10.244.0.2, is only a prefix of it.
     log_failed_vote_request(&mut view, "10.244.0.22");
-    assert_eq!(reasons(&view), ["NoLeader"]);
+    assert_eq!(reported_checks(&view), ["NoLeader"]);
     assert!(findings(&view)[0].1.message.contains("10.244.0.22:8300"));
     log_failed_vote_request(&mut view, "10.244.0.2");
-    assert_eq!(reasons(&view), ["ServerPortClosed", "NoLeader"]);
+    assert_eq!(reported_checks(&view), ["ServerPortClosed", "NoLeader"]);
     for (name, selector) in [
         ("all", json!({})),
         ("web", json!({"matchLabels": {"app": "web"}})),
@@ -254,7 +254,7 @@ fn closed_port_is_reported_only_for_a_current_address() {
     );
     // The error is expected if the target server had only just started.
     view.servers[2].started = JUST_NOW.parse().ok();
-    assert_eq!(reasons(&view), ["NoLeader"]);
+    assert_eq!(reported_checks(&view), ["NoLeader"]);
 }
 
 #[test]
@@ -262,10 +262,13 @@ fn leader_dependent_probe_is_a_root_cause_only_if_acls_deny_its_request() {
     let mut view = example_cluster(3);
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
     record_probe_failures(&mut view, JUST_NOW);
-    assert_eq!(reasons(&view), ["LivenessProbe"]);
+    assert_eq!(reported_checks(&view), ["LivenessProbe"]);
     let message = "Liveness probe failed: Unexpected response code: 403 (Permission denied)";
-    known(&mut view.servers[1].events)[0].message = Some(message.to_owned());
-    assert_eq!(reasons(&view), ["ProbeKillsServers", "LivenessProbe"]);
+    known(&mut view.servers[1].warning_events)[0].message = Some(message.to_owned());
+    assert_eq!(
+        reported_checks(&view),
+        ["ProbeKillsServers", "LivenessProbe"]
+    );
     assert!(findings(&view)[0].1.fix.contains("consul acl bootstrap"));
 }
 

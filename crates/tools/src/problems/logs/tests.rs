@@ -159,7 +159,7 @@ fn join_error_explains_unready_server() {
             &decrypt_error_line("10.244.0.2"),
         );
         set_waiting(&mut view.servers[2], not_ready_since, Reason::NoLeader);
-        reasons(&view)
+        reported_checks(&view)
     };
     assert_eq!(reasons_with(LONG_AGO), ["GossipKeyDiffers", "PodNotReady"]);
     assert_eq!(
@@ -173,9 +173,9 @@ fn join_error_explains_unready_server() {
 fn unknown_token_is_ignored_without_a_leader() {
     let mut view = example_cluster(3);
     log(&mut view, UNKNOWN_TOKEN_LINE);
-    assert_eq!(reasons(&view), ["TokenUnknown"]);
+    assert_eq!(reported_checks(&view), ["TokenUnknown"]);
     agent(&mut view, 1).leader = None;
-    assert_eq!(reasons(&view), [""; 0]);
+    assert_eq!(reported_checks(&view), [""; 0]);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn errors_resolved_before_leader_loss_are_ignored() {
         let lines = format!("{}\n{last_line}", decrypt_error_line("10.244.0.2"));
         log_at(&mut view, &[LONG_AGO], &lines);
         agent(&mut view, 1).leader = None;
-        reasons(&view)
+        reported_checks(&view)
     };
     assert_eq!(reasons_with("agent: something else"), ["GossipKeyDiffers"]);
     assert_eq!(reasons_with("agent: Synced node info"), [""; 0]);
@@ -200,13 +200,13 @@ fn reports_crash_looping_client_with_wrong_key() {
         &[TWO_MINUTES_AGO],
         &decrypt_error_line("10.244.9.9"),
     );
-    assert_eq!(reasons(&view), [""; 0]);
+    assert_eq!(reported_checks(&view), [""; 0]);
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO});
     merge(
         &mut known(&mut view.objects.all_pods)[0],
         &json!({"status": {"conditions": [ready]}}),
     );
-    assert_eq!(reasons(&view), ["GossipKeyDiffers"]);
+    assert_eq!(reported_checks(&view), ["GossipKeyDiffers"]);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn sidecar_without_secret_is_reported_immediately_and_not_restarted() {
         "status": {"podIPs": [{"ip": "10.244.9.9"}]},
     })));
     log_at(&mut view, &[JUST_NOW], &decrypt_error_line("10.244.9.9"));
-    assert_eq!(reasons(&view), ["GossipKeyDiffers"]);
+    assert_eq!(reported_checks(&view), ["GossipKeyDiffers"]);
     let (_, finding) = &findings(&view)[0];
     assert_eq!(finding.object, "pod/app");
     assert!(!finding.fix.contains("delete pod"));

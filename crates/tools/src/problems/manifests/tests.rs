@@ -231,7 +231,7 @@ fn serving_probe_is_treated_like_ready() {
         view.objects.container.liveness_probe = Some(typed(probe));
         view.objects.stateful_set.pod_management_policy = None;
         view.has_marker = Some(false);
-        let check_names = reasons(&view);
+        let check_names = reported_checks(&view);
         for expected in ["OrderedStart", "ProbePort", "LivenessProbe"] {
             assert!(check_names.contains(&expected), "{path}: {check_names:?}");
         }

@@ -7,7 +7,8 @@ pub const CASES: &[CheckCase] = &[
         "ClusterMarkerRefused",
         |view| set_all_waiting(view, Reason::ClusterMarkerRefused),
         |view| {
-            view.servers[0].events = Known::Is(vec![convene_warning(Reason::ClusterMarkerRefused)])
+            view.servers[0].warning_events =
+                Known::Is(vec![convene_warning(Reason::ClusterMarkerRefused)])
         },
     ),
     (
@@ -171,13 +172,13 @@ pub const FIXES: &[FixCase] = &[
 fn fail_volume_mount(view: &mut ClusterState, message: &str) {
     set_container_waiting(view, "ContainerCreating");
     let message = format!("MountVolume.SetUp failed for volume \"tls\" : {message}");
-    view.servers[1].events = Known::Is(vec![warning(&message)]);
+    view.servers[1].warning_events = Known::Is(vec![warning(&message)]);
 }
 
 /// Simulates that Kubernetes refuses to create the Pod of server 1.
 fn forbid_pod_creation(view: &mut ClusterState, why: &str) {
     view.servers[1].pod = None;
-    view.objects.events = Known::Is(vec![warning(&format!(
+    view.objects.warning_events = Known::Is(vec![warning(&format!(
         "create Pod a in StatefulSet b failed error: pods \"a\" is forbidden: {why}"
     ))]);
 }
@@ -214,7 +215,7 @@ fn set_container_name(view: &mut ClusterState, name: &str) {
 
 /// Records a `ConfigurationUnclear` Event for server 1.
 fn record_unclear_config(view: &mut ClusterState) {
-    view.servers[1].events = Known::Is(vec![convene_warning(Reason::ConfigurationUnclear)]);
+    view.servers[1].warning_events = Known::Is(vec![convene_warning(Reason::ConfigurationUnclear)]);
 }
 
 #[test]
@@ -373,7 +374,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
         }),
         None,
     );
-    assert_eq!(reasons(&view), ["PodNotReady"]);
+    assert_eq!(reported_checks(&view), ["PodNotReady"]);
     assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
 }
 
@@ -381,7 +382,7 @@ fn blocked_init_container_finding_quotes_last_log_line() {
 fn privileged_port_error_is_not_mistaken_for_file_permissions() {
     let mut view = example_cluster(3);
     crash(&mut view, "listen udp 0.0.0.0:53: bind: permission denied");
-    assert_eq!(reasons(&view), ["PodNotRunning"]);
+    assert_eq!(reported_checks(&view), ["PodNotRunning"]);
     assert!(findings(&view)[0].1.fix.contains("ip_unprivileged_port"));
 }
 
@@ -441,7 +442,7 @@ fn pvc_deletion_is_suggested_only_after_ten_minutes_unscheduled() {
         let mut view = example_cluster(3);
         replace_pod(&mut view, 1, created, "ContainerCreating", "");
         make_unschedulable(&mut view, "1 node(s) had volume node affinity conflict");
-        assert_eq!(reasons(&view), ["PodNotRunning"]);
+        assert_eq!(reported_checks(&view), ["PodNotRunning"]);
         assert_eq!(advises(&view, "pvc/"), is_advised);
     }
 }

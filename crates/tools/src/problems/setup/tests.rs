@@ -152,7 +152,7 @@ fn harmless_edits_to_the_examples_are_not_reported() {
             &renamed,
             &[ONE_REPLICA, ORDERED_READY, NO_BUDGET],
         ] {
-            let check_names = reasons(&example(manifest, changes));
+            let check_names = reported_checks(&example(manifest, changes));
             assert_eq!(check_names, [""; 0], "{changes:?}");
         }
     }
@@ -168,7 +168,7 @@ fn harmless_edits_to_the_examples_are_not_reported() {
         (INIT, &[(POD_SELECTOR_SOURCE, "statefulset")]),
     ];
     for (manifest, changes) in cases {
-        let check_names = reasons(&example(manifest, changes));
+        let check_names = reported_checks(&example(manifest, changes));
         assert_eq!(check_names, [""; 0], "{changes:?}");
     }
 }
@@ -220,7 +220,7 @@ fn harmful_edits_to_the_examples_are_reported() {
         ),
     ];
     for (manifest, changes, reason) in cases {
-        let check_names = reasons(&example(manifest, changes));
+        let check_names = reported_checks(&example(manifest, changes));
         assert_eq!(check_names, [reason], "{changes:?}");
     }
 }
@@ -252,7 +252,7 @@ fn per_pod_service_is_not_a_stable_address_without_convene() {
         let service = typed(json!({"spec": {"selector": selector}}));
         *known(&mut server.service) = Some(service);
     }
-    assert_eq!(reasons(&view), ["ServerAddress"]);
+    assert_eq!(reported_checks(&view), ["ServerAddress"]);
 }
 
 #[test]
@@ -267,16 +267,19 @@ fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
     ] {
         let with_flags = format!("{flags}, {CONFIG_FILE_FLAG}");
         let change = (CONFIG_FILE_FLAG, with_flags.as_str());
-        let check_names = reasons(&example(INIT, &[change]));
+        let check_names = reported_checks(&example(INIT, &[change]));
         assert_eq!(
             check_names.contains(&"BootstrapForced"),
             expect_finding,
             "{flags}"
         );
-        assert_eq!(reasons(&example(INIT, &[change, ONE_REPLICA])), [""; 0]);
+        assert_eq!(
+            reported_checks(&example(INIT, &[change, ONE_REPLICA])),
+            [""; 0]
+        );
         // `run` overrides the flag.
         let with_flags = format!("-server, {flags},");
-        let check_names = reasons(&example(RUN, &[("-server,", &with_flags)]));
+        let check_names = reported_checks(&example(RUN, &[("-server,", &with_flags)]));
         assert_eq!(check_names, [""; 0], "{flags}");
     }
 }
@@ -298,7 +301,7 @@ fn ignored_variables_are_named_without_their_values() {
         let mut view = example(manifest, &[]);
         add_env_var(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"encrypt": "s3cret"}"#);
         set_variable_via_env_from(&mut view, "CONSUL_BIND_INTERFACE");
-        assert_eq!(reasons(&view), ["VariableIgnored"]);
+        assert_eq!(reported_checks(&view), ["VariableIgnored"]);
         let text = format!("{:?}", findings(&view));
         assert!(text.contains("CONSUL_LOCAL_CONFIG, CONSUL_BIND_INTERFACE"));
         assert!(!text.contains("s3cret"));
@@ -307,7 +310,7 @@ fn ignored_variables_are_named_without_their_values() {
     // variable.
     let mut view = example(RUN, &[("args: [consul, agent", "args: [agent")]);
     add_env_var(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"ui": true}"#);
-    assert_eq!(reasons(&view), [""; 0]);
+    assert_eq!(reported_checks(&view), [""; 0]);
 }
 
 #[test]
@@ -345,7 +348,7 @@ fn missing_token_is_reported_only_if_convene_needs_one_and_has_none() {
             let mut view = example(manifest, &[]);
             enable_acls(&mut view);
             change(&mut view);
-            let has_finding = reasons(&view).contains(&"TokenMissing");
+            let has_finding = reported_checks(&view).contains(&"TokenMissing");
             assert_eq!(has_finding, expect_finding, "case {number}");
         }
     }
@@ -356,10 +359,10 @@ fn without_a_token_a_rollout_needs_min_ready_seconds() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[]);
         enable_acls(&mut view);
-        assert_eq!(reasons(&view), ["TokenMissing", "ReadinessProbe"]);
+        assert_eq!(reported_checks(&view), ["TokenMissing", "ReadinessProbe"]);
         assert!(findings(&view)[1].1.fix.contains(r#""minReadySeconds":30"#));
         view.objects.stateful_set.min_ready_seconds = Some(30);
-        assert_eq!(reasons(&view), ["TokenMissing"]);
+        assert_eq!(reported_checks(&view), ["TokenMissing"]);
     }
 }
 

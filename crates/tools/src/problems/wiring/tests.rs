@@ -96,7 +96,7 @@ fn diagnosis_of_a_waiting_server_is_read_from_its_log() {
             if is_current {
                 assert_cause(&view, reason, "the fix");
             } else {
-                assert!(!reasons(&view).contains(&reason));
+                assert!(!reported_checks(&view).contains(&reason));
             }
         }
     }
@@ -116,7 +116,7 @@ fn starting_or_missing_pods_are_not_wiring_mistakes() {
         );
         for mut view in [starting, pending] {
             set_diagnosis(&mut view, reason);
-            assert!(!reasons(&view).contains(&reason), "{reason}");
+            assert!(!reported_checks(&view).contains(&reason), "{reason}");
         }
     }
 }
@@ -161,7 +161,7 @@ fn ordered_ready_deadlock_comes_first_and_hides_too_few_servers() {
         };
     }
     assert_cause(&view, "OrderedStart", "");
-    assert_eq!(reasons(&view), ["OrderedStart", "NoLeader"]);
+    assert_eq!(reported_checks(&view), ["OrderedStart", "NoLeader"]);
 }
 
 /// The config path does not exist, so all agents crash.
@@ -187,7 +187,7 @@ fn crash_comes_first_unless_the_volumes_may_have_data() {
             assert_cause(&view, "PodNotRunning", "/x");
             assert!(advises(&view, "mount"));
         } else {
-            assert_eq!(reasons(&view), ["NoLeader", "PodNotRunning"]);
+            assert_eq!(reported_checks(&view), ["NoLeader", "PodNotRunning"]);
             assert!(advises(&view, "rescue"));
         }
     }
@@ -196,5 +196,5 @@ fn crash_comes_first_unless_the_volumes_may_have_data() {
 #[test]
 fn reports_probe_on_the_wrong_port() {
     let view = example(RUN, &[("--probe-port=8510", "--probe-port=8511")]);
-    assert_eq!(reasons(&view), ["ProbePort"]);
+    assert_eq!(reported_checks(&view), ["ProbePort"]);
 }

@@ -215,7 +215,7 @@ fn lost_flag_is_not_suggested_for_a_pod_blocked_by_another_cause() {
             json!([{"metadata": {}, "involvedObject": {}, "reason": reason, "message": message}]);
         let events = Known::Is(serde_json::from_value::<Vec<_>>(event).unwrap());
         assert_eq!(
-            suggests_lost(&|server| server.events = events.clone()),
+            suggests_lost(&|server| server.warning_events = events.clone()),
             is_suggested,
             "{message}"
         );
