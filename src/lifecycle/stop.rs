@@ -243,7 +243,8 @@ pub async fn shut_down(
 }
 
 /// Returns the voters outside this StatefulSet that keep the cluster running without it. Empty if
-/// there are none, if they report no leader, or if they do not need this server to leave.
+/// there are none, if they report no leader, or if the quorum would not shrink when this
+/// StatefulSet's servers leave.
 async fn healthy_external_voters(context: &Context, local: &LocalAgent) -> ServerAddrs {
     let until = Instant::now() + QUICK_TIMEOUT;
     let voters = timeout_at(until, external_voters(context, &local.agent)).await;

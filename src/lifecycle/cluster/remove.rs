@@ -140,8 +140,8 @@ impl PartitionedPeers {
     }
 
     /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas,
-    /// returns none: all servers remain voters so that they can come back, unless external voters
-    /// need them to leave.
+    /// returns none: all servers remain voters so that they can come back, unless their leaving
+    /// shrinks the quorum for the external voters.
     fn scaled_down(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
         let all_will_return = replicas == 0 && !self.leaving_lowers_quorum();
         let remaining_ordinals = start..start + replicas;

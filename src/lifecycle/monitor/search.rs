@@ -30,9 +30,9 @@ impl Monitor {
         if let Some(restart_cause) = bootstrap_expect_changed(&self.context).await {
             return self.state().request_restart(restart_cause);
         }
-        let joined_probe_failure = self.state().joined().err();
-        let Some(failure) = joined_probe_failure.or(self.state().agent.catalog_failure().cloned())
-        else {
+        // Search only if the `/joined` probe fails, or if the catalog does not list this client.
+        let probe_failure = self.state().joined().err();
+        let Some(failure) = probe_failure.or(self.state().agent.catalog_failure().cloned()) else {
             return;
         };
         let waited_s = self.state().agent.disconnected_for().as_secs();

@@ -385,7 +385,7 @@ impl CommandBuilder<'_> {
     /// Takes a snapshot before restoring, to capture writes made since the disks were saved. Each
     /// attempt gets its own file, because a failed restore may still have replaced the data.
     fn restore(&self, leader: &str) -> Option<Vec<StepCommand>> {
-        let number = self.history.attempts_at(&Action::Restore).count() + 1;
+        let number = self.history.attempts_for(&Action::Restore).count() + 1;
         Some(vec![
             StepCommand::Snapshot {
                 server: leader.to_owned(),

@@ -39,7 +39,8 @@ pub enum ActionErrorKind {
     GossipKey,
     /// A stopped server's volume could not be mounted, or has no data.
     NotMounted,
-    /// An additional agent cannot start in the server's container, even without data.
+    /// A temporary agent, needed to snapshot a copy of the Raft log, cannot start in the server's
+    /// container. That agent has no data, so the log is not the cause.
     NoSecondAgent,
     Other,
 }
@@ -177,7 +178,7 @@ impl RescueHistory {
                 .all(|attempt| attempt.action.is_read_only())
     }
 
-    pub(super) fn attempts_at(
+    pub(super) fn attempts_for(
         &self,
         action: &Action,
     ) -> impl DoubleEndedIterator<Item = &ActionAttempt> {
@@ -188,12 +189,12 @@ impl RescueHistory {
 
     /// Whether `action` has used up its attempts.
     pub(super) fn is_exhausted(&self, action: &Action) -> bool {
-        self.attempts_at(action).count() >= MAX_ATTEMPTS
+        self.attempts_for(action).count() >= MAX_ATTEMPTS
     }
 
     /// Whether the last attempt at `action` succeeded, and no server has reported a leader since.
     pub(super) fn succeeded_since_last_leader(&self, action: &Action) -> bool {
-        let last = self.attempts_at(action).next_back();
+        let last = self.attempts_for(action).next_back();
         last.is_some_and(|attempt| attempt.error.is_none() && attempt.at >= self.leader_seen_at)
     }
 

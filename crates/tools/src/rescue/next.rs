@@ -104,7 +104,7 @@ fn first_runnable_step(
         ));
     }
     if history
-        .attempts_at(&step.action)
+        .attempts_for(&step.action)
         .any(|attempt| attempt.is_in_progress(view))
     {
         return Err(Blocker::transient("the last step has not taken effect yet"));

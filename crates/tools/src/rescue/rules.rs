@@ -65,7 +65,7 @@ pub fn plan(
         let steps = prepend_saves(&situation, steps);
         if let Some(step) = steps.iter().find(|step| history.is_exhausted(&step.action)) {
             let last_error = history
-                .attempts_at(&step.action)
+                .attempts_for(&step.action)
                 .rev()
                 .find_map(|attempt| attempt.error.clone());
             let blocker = Blocker::needs_operator(

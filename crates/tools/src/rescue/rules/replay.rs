@@ -167,7 +167,7 @@ fn agent_snapshot_step(situation: &Situation, name: &str, why: &str) -> ReplayPr
 fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a ActionError> {
     situation
         .history
-        .attempts_at(action)
+        .attempts_for(action)
         .next_back()?
         .error
         .as_ref()

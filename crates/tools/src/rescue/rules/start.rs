@@ -64,7 +64,7 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
         .filter(|step| {
             // Drop a save that has succeeded, or whose volume could not be mounted: such a volume
             // must not keep the other servers from starting.
-            situation.history.attempts_at(&step.action).all(|attempt| {
+            situation.history.attempts_for(&step.action).all(|attempt| {
                 (attempt.error.as_ref())
                     .is_some_and(|error| error.kind != ActionErrorKind::NotMounted)
             })
