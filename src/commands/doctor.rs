@@ -53,7 +53,7 @@ async fn watch(mut collector: Collector, output: Output) -> Result<ExitCode, Fai
     let mut view = Ok(collector.collect().await?);
     loop {
         if let Ok(view) = &mut view {
-            collector.find_stalled(view).await;
+            collector.mark_stalled_servers(view).await;
         }
         match (&view, output) {
             (Err(failure), _) => eprintln!("{failure}"),

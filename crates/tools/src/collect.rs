@@ -130,7 +130,7 @@ impl Collector {
         let (view, doctor_objects) =
             tokio::join!(self.collect(), kubernetes::read_doctor_objects(&kube));
         let mut view = view?;
-        self.find_stalled(&mut view).await;
+        self.mark_stalled_servers(&mut view).await;
         self.read_diagnoses(&mut view).await;
         let objects = &mut view.objects;
         (objects.services, objects.budgets, objects.backups) = (
@@ -165,7 +165,7 @@ impl Collector {
     }
 
     /// Re-queries the servers that lag behind the leader, and marks those whose logs are stalled.
-    pub async fn find_stalled(&mut self, view: &mut ClusterState) {
+    pub async fn mark_stalled_servers(&mut self, view: &mut ClusterState) {
         let Some(leader_log) = view.leader().and_then(Server::last_log) else {
             return;
         };

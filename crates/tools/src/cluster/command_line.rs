@@ -19,7 +19,7 @@ pub fn split(command: &str) -> Vec<String> {
 }
 
 /// Whether a command invokes this subcommand of convene.
-pub fn calls(words: &[String], subcommand: &str) -> bool {
+pub fn calls_convene(words: &[String], subcommand: &str) -> bool {
     words.windows(2).any(|pair| {
         matches!(pair, [program, word] if Path::new(program).ends_with("convene") && word == subcommand)
     })
@@ -32,7 +32,7 @@ pub fn init_container(objects: &Objects) -> Option<&Container> {
     containers.find(|container| {
         let words = arguments(container);
         let has = |wanted: &str| words.iter().any(|word| word == wanted);
-        calls(&words, "init")
+        calls_convene(&words, "init")
             || words.first().is_some_and(|word| word == "init") && has("--") && has("agent")
     })
 }

@@ -165,7 +165,7 @@ pub struct DiskState {
     /// The total validity period of the RPC certificate.
     pub certificate_lifetime: Option<SignedDuration>,
     /// The names of the container's environment variables that start with `CONSUL_`.
-    pub variables: Vec<String>,
+    pub container_env_names: Vec<String>,
 }
 
 /// An init container that has not completed.

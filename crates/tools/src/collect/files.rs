@@ -179,7 +179,7 @@ impl Shell<'_> {
             certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
             certificate_expiry: certificate.and_then(|pem| certificate::expiry_times(&pem).next()),
             ca_expiry: ca.and_then(|pem| certificate::expiry_times(&pem).max()),
-            variables: variables
+            container_env_names: variables
                 .iter()
                 .flat_map(|names| names.lines())
                 .map(str::to_owned)

@@ -153,7 +153,7 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
     {
-        let patch = view.replace_flag(
+        let patch = view.replace_flag_commands(
             &format!("-bootstrap-expect={expect}"),
             &[&format!("-bootstrap-expect={replicas}")],
         );

@@ -39,7 +39,10 @@ pub fn out_of_memory(view: &ClusterState) -> Option<Finding> {
             format!("OOMKilled, with a memory limit of {limit}"),
             format!(
                 "# doubling the memory may not be enough: {advice}\n{}",
-                view.patch_container("resources", &json!({"limits": {"memory": doubled_limit}}))
+                view.patch_container_commands(
+                    "resources",
+                    &json!({"limits": {"memory": doubled_limit}})
+                )
             ),
         ),
         None => (

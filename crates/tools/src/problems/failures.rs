@@ -448,7 +448,7 @@ pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
     let fix = format!(
         "# this init container changes the owner of the files. Remove it once all servers are \
          healthy\n{}",
-        view.patch_pods(&json!({"spec": {"initContainers": [chown_container]}}))
+        view.patch_template_commands(&json!({"spec": {"initContainers": [chown_container]}}))
     );
     view.per_server_finding("pod", |server| {
         let line = data_permission_error(view, server)?;
@@ -509,7 +509,7 @@ pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
             .insert("readinessProbe".into(), probe);
     }
     fix += "# this probe needs neither a token nor a leader\n";
-    fix += &view.patch_pods(&json!({"spec": {"containers": [container]}}));
+    fix += &view.patch_template_commands(&json!({"spec": {"containers": [container]}}));
     Some(view.finding(message.trim(), fix))
 }
 
@@ -531,7 +531,7 @@ pub fn conflicting_volume_affinity<'a>(
 
 pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
     let rule = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
-    let patch = view.patch_pods(&json!({"spec": {"affinity": rule}}));
+    let patch = view.patch_template_commands(&json!({"spec": {"affinity": rule}}));
     let fix = format!(
         "# allow the servers to share the node. Later, move them one at a time: \
          docs/runbook.md#a-disk-or-node-is-permanently-lost\n\

@@ -261,7 +261,7 @@ impl ClusterState {
     /// Returns the commands that patch the Pod template and get the change rolled out. They are
     /// commented out if replacing the Pods would lose the data. During an outage, they also delete
     /// the Pods, because the rollout would block.
-    pub(super) fn patch_pods(&self, change: &Value) -> String {
+    pub(super) fn patch_template_commands(&self, change: &Value) -> String {
         let patch = self.patch(
             &self.stateful_set_ref(),
             &json!({"spec": {"template": change}}),
@@ -313,15 +313,15 @@ impl ClusterState {
         )
     }
 
-    /// Like [`Self::patch_pods`], for one field of the Consul container.
-    pub(super) fn patch_container(&self, key: &str, value: &Value) -> String {
-        self.patch_pods(
+    /// Like [`Self::patch_template_commands`], for one field of the Consul container.
+    pub(super) fn patch_container_commands(&self, key: &str, value: &Value) -> String {
+        self.patch_template_commands(
             &json!({"spec": {"containers": [{"name": self.objects.container.name, key: value}]}}),
         )
     }
 
     /// Returns the commands that replace one of the agent's flags with the flags in `replacement`.
-    pub(super) fn replace_flag(&self, flag: &str, replacement: &[&str]) -> String {
+    pub(super) fn replace_flag_commands(&self, flag: &str, replacement: &[&str]) -> String {
         let Container { command, args, .. } = &self.objects.container;
         let (key, words) = if args.is_some() {
             ("args", args)
@@ -343,7 +343,7 @@ impl ClusterState {
             let edit = self.kubectl(&format!("edit {}", self.stateful_set_ref()));
             return format!("# replace {flag} with: {}\n{edit}", replacement.join(" "));
         }
-        self.patch_container(key, &json!(new_words))
+        self.patch_container_commands(key, &json!(new_words))
     }
 
     /// Returns the command that deletes a server's PVC and Pod, so that it rejoins with an empty

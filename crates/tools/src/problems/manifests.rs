@@ -177,7 +177,7 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
     let is_port_configured = port_settings
         .iter()
         .any(|setting| manifest.contains(setting));
-    let fix = view.patch_container(
+    let fix = view.patch_container_commands(
         "env",
         &json!([{"name": "CONVENE_PROBE_PORT", "value": port.to_string()}]),
     );
@@ -185,7 +185,7 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
 }
 
 pub fn liveness_probe(view: &ClusterState) -> Option<Finding> {
-    let fix = view.patch_container("livenessProbe", &json!(null));
+    let fix = view.patch_container_commands("livenessProbe", &json!(null));
     needs_leader(&view.objects.container.liveness_probe).then(|| view.finding("", fix))
 }
 
@@ -201,7 +201,7 @@ pub fn cpu_limit(view: &ClusterState) -> Option<Finding> {
         consul.find_map(|container| container.resources.as_ref()?.limits.as_ref()?.get("cpu"))?;
     // Kubernetes normalizes limits below one core to millicores, such as `500m`.
     let limit: u32 = limit.0.strip_suffix('m')?.parse().ok()?;
-    let patch = view.patch_container("resources", &json!({"limits": {"cpu": "2"}}));
+    let patch = view.patch_container_commands("resources", &json!({"limits": {"cpu": "2"}}));
     let fix = view.helm_fix_or("server.resources.limits.cpu: null", patch);
     (limit < MIN_CPU_MILLICORES).then(|| view.finding("", fix))
 }
@@ -213,7 +213,8 @@ pub fn host_network_dns(view: &ClusterState) -> Option<Finding> {
         .dns_policy
         .as_deref()
         .unwrap_or("ClusterFirst");
-    let fix = view.patch_pods(&json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}));
+    let fix =
+        view.patch_template_commands(&json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}));
     (view.objects.pod_spec.host_network == Some(true) && policy == "ClusterFirst")
         .then(|| view.finding("", fix))
 }
@@ -302,7 +303,7 @@ fn in_memory_finding(view: &ClusterState) -> Finding {
             .unwrap_or(&view.name)
     );
     let steps = [
-        view.replace_flag("-dev", &["-server", &expect, &join]),
+        view.replace_flag_commands("-dev", &["-server", &expect, &join]),
         view.delete_all_pods_command(),
         view.kubectl(&format!("rollout status {}", view.stateful_set_ref())),
     ];

@@ -192,7 +192,7 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
             view.server_names_where(|server| server.node.is_some())
                 .len(),
         ),
-        view.patch_pods(&json!({"spec": {"affinity": affinity}})),
+        view.patch_template_commands(&json!({"spec": {"affinity": affinity}})),
         view.kubectl(&format!("rollout status {}", view.stateful_set_ref())),
         view.scale_command(view.servers.len()),
     ];
@@ -489,7 +489,7 @@ pub fn same_node(view: &ClusterState) -> Option<Finding> {
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
         move_server_command(view, &servers)
     } else {
-        view.patch_pods(&json!({"spec": {"affinity": preferred_anti_affinity(view)}}))
+        view.patch_template_commands(&json!({"spec": {"affinity": preferred_anti_affinity(view)}}))
     };
     let fix = view.helm_fix_or(
         "remove server.affinity. By default, the chart keeps servers on different nodes",
@@ -554,7 +554,8 @@ pub fn sidecar(view: &ClusterState) -> Option<Finding> {
     });
     let (name, annotation, value) = containers
         .find_map(|container| SIDECARS.iter().find(|(name, ..)| container.name == *name))?;
-    let patch = view.patch_pods(&json!({"metadata": {"annotations": {*annotation: value}}}));
+    let patch =
+        view.patch_template_commands(&json!({"metadata": {"annotations": {*annotation: value}}}));
     let fix = view.helm_fix_or(
         &format!("server.annotations: '{annotation}: \"{value}\"'"),
         patch,

@@ -295,7 +295,7 @@ pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
          deploy/examples/init-container-selector.yaml"
             .to_owned()
     } else {
-        view.patch_container("lifecycle", &json!({"preStop": null}))
+        view.patch_container_commands("lifecycle", &json!({"preStop": null}))
     };
     leaves_needlessly.then(|| view.finding("", fix))
 }

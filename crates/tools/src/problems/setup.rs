@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::fixes::commented_out;
-use crate::cluster::command_line::{arguments, calls, init_container, split};
+use crate::cluster::command_line::{arguments, calls_convene, init_container, split};
 use crate::cluster::objects::{Objects, image, joined_command};
 use crate::cluster::{ClusterState, Server, Settings};
 use convene_consul::agent_config::parse_bool;
@@ -37,7 +37,7 @@ impl LaunchMode {
     pub fn of(objects: &Objects) -> Self {
         let container = &objects.container;
         let arguments = arguments(container);
-        if calls(&arguments, "run") {
+        if calls_convene(&arguments, "run") {
             let is_exec = arguments.iter().any(|word| word == "--exec")
                 || env_value(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
             return if is_exec { Self::Exec } else { Self::Run };
@@ -127,7 +127,7 @@ pub fn convene_handles_shutdown(objects: &Objects) -> bool {
         LaunchMode::Run => true,
         // Assume that a hook that runs a script file calls `convene leave`.
         LaunchMode::Exec | LaunchMode::Init => pre_stop(objects)
-            .is_some_and(|hook| calls(&split(&hook), "leave") || hook.ends_with(".sh")),
+            .is_some_and(|hook| calls_convene(&split(&hook), "leave") || hook.ends_with(".sh")),
     }
 }
 
@@ -144,7 +144,7 @@ fn env_from_variable_names(view: &ClusterState) -> Option<&[String]> {
         return Some(&[]);
     }
     let disk = view.servers.iter().find_map(|server| server.disk.get())?;
-    Some(&disk.variables)
+    Some(&disk.container_env_names)
 }
 
 /// Returns a server's per-Pod Service, if the server uses it. The Service is unused if it selects
@@ -228,7 +228,9 @@ pub fn grace_period(view: &ClusterState) -> Option<Finding> {
     let fix = format!(
         "# extend the grace period with this command. To keep it instead, give convene \
          --grace-period={actual_secs}s\n{}",
-        view.patch_pods(&json!({"spec": {"terminationGracePeriodSeconds": assumed_secs}}))
+        view.patch_template_commands(
+            &json!({"spec": {"terminationGracePeriodSeconds": assumed_secs}})
+        )
     );
     Some(view.finding(format!("{actual_secs} s instead of {assumed_secs} s"), fix))
 }
@@ -339,7 +341,7 @@ fn mount_token_commands(view: &ClusterState) -> String {
     }
     let volume = json!({"name": TOKEN_SECRET, "secret": {"secretName": TOKEN_SECRET}});
     spec.insert("volumes".into(), json!([volume]));
-    let patch = view.patch_pods(&json!({ "spec": spec }));
+    let patch = view.patch_template_commands(&json!({ "spec": spec }));
     format!(
         "# first create a token with the policy in deploy/policies/server.hcl, adapted to your \
          server names, and save it in a file named token: docs/security.md#tokens\n\

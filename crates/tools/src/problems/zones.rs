@@ -88,7 +88,8 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
     let fix = if spreads(&view.objects.pod_spec, ZONE) {
         move_advice.to_owned()
     } else {
-        let patch = view.patch_pods(&json!({"spec": {"topologySpreadConstraints": [rule]}}));
+        let patch =
+            view.patch_template_commands(&json!({"spec": {"topologySpreadConstraints": [rule]}}));
         let chart_advice = format!("add to server.topologySpreadConstraints: {rule}");
         format!("{}\n{move_advice}", view.helm_fix_or(&chart_advice, patch))
     };

@@ -66,8 +66,8 @@ impl<'a> GitOpsController<'a> {
     pub fn resume_command(&self, view: &ClusterState) -> String {
         match self {
             Self::ArgoCd { application } => format!(
-                "# with --auto-prune and --self-heal, if it had them\n   argocd app set {application} \
-                 --sync-policy=automated"
+                "# add --auto-prune and --self-heal if the sync policy had those options\n   \
+                 argocd app set {application} --sync-policy=automated"
             ),
             Self::FluxKustomization => {
                 let resume = [

@@ -87,7 +87,12 @@ fn unreachable_pod_is_marked_only_while_a_majority_stays_ready() {
         ),
         ("a rollout will replace the Pod", "RRo", &[2], ""),
         ("a rollout has replaced the Pod", "oRR", &[2], "2"),
-        ("a rollout will replace one of two", "RRRoR", &[3, 4], "4"),
+        (
+            "a rollout will replace one of two unreachable Pods",
+            "RRRoR",
+            &[3, 4],
+            "4",
+        ),
     ] {
         let marked = marked_ordinals(&failover_with_pods(pods), &[(20, unreachable)]);
         assert_eq!(marked, expected, "{case}");
@@ -111,14 +116,18 @@ fn pod_is_marked_once_per_outage_of_six_rounds() {
             &[(6, one_down), (1, all_up), (6, one_down)],
             "22",
         ),
-        ("no majority before", &[(50, two_down), (5, one_down)], ""),
         (
-            "no majority between",
+            "rounds without a majority do not count",
+            &[(50, two_down), (5, one_down)],
+            "",
+        ),
+        (
+            "losing the majority does not reset the count",
             &[(3, one_down), (9, two_down), (3, one_down)],
             "2",
         ),
         (
-            "no majority after",
+            "regaining the majority does not mark the Pod again",
             &[(6, one_down), (9, two_down), (9, one_down)],
             "2",
         ),

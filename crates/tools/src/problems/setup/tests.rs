@@ -108,7 +108,7 @@ pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
 fn set_variable_via_env_from(view: &mut ClusterState, name: &str) {
     let source = json!({"secretRef": {"name": "settings"}});
     view.objects.container.env_from = Some(vec![typed(source)]);
-    disk(view, 0).variables = vec![name.to_owned()];
+    disk(view, 0).container_env_names = vec![name.to_owned()];
 }
 
 #[test]
