@@ -62,7 +62,7 @@ fn take_over(file: &Path) -> String {
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap()))
         .collect();
     servers.selector = labels.join(",");
-    servers.name = set["metadata"]["name"].as_str().unwrap().to_owned();
+    servers.stateful_set = set["metadata"]["name"].as_str().unwrap().to_owned();
     let count: usize = set["spec"]["replicas"]
         .as_u64()
         .unwrap_or(1)
@@ -95,7 +95,7 @@ fn take_over(file: &Path) -> String {
         servers.request_any(Method::PUT, path, &autopilot.to_string());
         servers.kubectl(&format!(
             "delete statefulset {} --cascade=orphan",
-            servers.name
+            servers.stateful_set
         ));
         servers.apply_manifest(&injected);
     });

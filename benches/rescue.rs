@@ -63,7 +63,7 @@ fn by_hand(servers: &TestNamespace) {
 /// Returns the seconds until the first write, and until all servers vote.
 fn measure(repair: RecoveryMethod) -> [f64; 2] {
     let mut servers = TestNamespace::new(&[]);
-    servers.name = "consul".to_owned();
+    servers.stateful_set = "consul".to_owned();
     servers.poll_interval = Duration::from_millis(100);
     let survivor = lose_two_disks(&servers);
     let begun = Instant::now();

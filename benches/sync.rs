@@ -45,7 +45,7 @@ struct QueryStats {
 }
 
 fn main() -> ExitCode {
-    let (servers, _) = TestNamespace::formed_with(&[]);
+    let (servers, _) = TestNamespace::with_running_cluster(&[]);
     servers.allow_root();
     // All nodes share this host, so only one client could bind host port 8500.
     let clients = servers.render("deploy/client", &["sync"], json!([]));

@@ -1,11 +1,11 @@
 //! `convene check ready|live|joined`, used as an exec probe. Prints the result and its reason on
 //! one line, and exits with 0 if the check passes or 1 if it fails.
 //!
-//! If Consul runs without `convene run`, `check ready` takes over some of the work of `run`. When
-//! the check passes, it releases the restart lock and records that the server is ready
-//! (`lifecycle::cluster::confirm`), after each start and then every five minutes. When a server
-//! reports no leader, the check joins that server to its peers (`lifecycle::rejoin`) and logs any
-//! misconfiguration that prevents the join (`lifecycle::wiring`).
+//! If Consul runs without `convene run`, `check ready` takes over some of the work of `run`. The
+//! first passing check after the agent starts releases the restart lock and records that the server
+//! is ready (`lifecycle::cluster::confirm`). Later checks repeat this every five minutes. When a
+//! server reports no leader, the check joins that server to its peers (`lifecycle::rejoin`) and
+//! logs any misconfiguration that prevents the join (`lifecycle::wiring`).
 
 use super::load_started_agent;
 use crate::cli::CheckArgs;

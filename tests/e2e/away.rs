@@ -33,7 +33,7 @@ fn ungate_after_delay(servers: &TestNamespace, name: &str) {
 
 #[test]
 fn writes_continue_while_pods_stay_down_past_the_lock_timeout() {
-    let (servers, before) = TestNamespace::formed_with(&[]);
+    let (servers, before) = TestNamespace::with_running_cluster(&[]);
     let gate = json!({"template": {"spec": {"schedulingGates": [{"name": "node"}]}}});
     let (writes, after) = servers.disturb(3, || {
         servers.patch(gate);

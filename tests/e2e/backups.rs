@@ -7,7 +7,7 @@ use support::whole_state::Acls;
 
 #[test]
 fn backup_restores_data_after_all_volumes_are_lost() {
-    let (servers, _) = TestNamespace::formed_with(&["backup", "backup-volume"]);
+    let (servers, _) = TestNamespace::with_running_cluster(&["backup", "backup-volume"]);
     let run = |page: &str, heading: &str| servers.run_commands(page, heading).unwrap();
     let keys = || servers.request_any(Method::GET, "/v1/kv/?keys&separator=/&consistent", "");
     servers.request_any(Method::PUT, "/v1/kv/a", "1");

@@ -61,7 +61,7 @@ fn clients_rejoin_after_all_server_addresses_change() {
 /// without leaving, Consul rejects the next client on that node.
 #[test]
 fn all_clients_return_after_a_rollout_of_servers_and_clients() {
-    let (mut servers, _) = TestNamespace::formed_with(&["secure"]);
+    let (mut servers, _) = TestNamespace::with_running_cluster(&["secure"]);
     servers.components = &["acls", "tls", "gossip-encryption"];
     apply_clients(&servers);
     servers.components = &["secure"];

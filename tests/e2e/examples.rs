@@ -9,7 +9,7 @@ use support::namespace::{TestNamespace, address};
 /// Takes one cluster through both stages, which saves forming a second one.
 fn check_example(manifest: &str) {
     let mut servers = TestNamespace::new(&[]);
-    servers.name = "consul".to_owned();
+    servers.stateful_set = "consul".to_owned();
     let mut manifest = manifest.to_owned();
     for (image, name) in [
         ("convene:0.1.0", "CONVENE_IMAGE"),

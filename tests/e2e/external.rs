@@ -43,7 +43,7 @@ fn ips(voters: &[ListedVoter]) -> Vec<IpAddr> {
 
 #[test]
 fn servers_switch_to_load_balancer_addresses() {
-    let (mut servers, inside) = TestNamespace::formed_with(&[]);
+    let (mut servers, inside) = TestNamespace::with_running_cluster(&[]);
     servers.components = &["external"];
     servers.apply("server", json!([]));
     // The load balancers have no addresses yet, so the servers keep their old addresses.

@@ -39,7 +39,7 @@ fn assert_alert_metrics(servers: &TestNamespace) {
 
 #[test]
 fn servers_form_a_cluster_at_the_addresses_of_their_services() {
-    let (servers, before) = TestNamespace::formed_with(&[]);
+    let (servers, before) = TestNamespace::with_running_cluster(&[]);
     for voter in &before {
         let service = &servers.get(&format!("service {}", voter.name))[0];
         assert_eq!(address(service), Some(voter.ip));
@@ -63,7 +63,7 @@ fn servers_form_a_cluster_at_the_addresses_of_their_services() {
 
 #[test]
 fn init_container_and_pre_stop_hook_restart_without_disruption() {
-    let (servers, before) = TestNamespace::formed_with(&["init-container"]);
+    let (servers, before) = TestNamespace::with_running_cluster(&["init-container"]);
     let first = servers.kubectl("exec consul-server-0 -c consul -- cat /proc/1/comm");
     assert_eq!(first.trim(), "consul", "Consul must be PID 1");
     restart_without_disruption(&servers, &before);
@@ -71,7 +71,7 @@ fn init_container_and_pre_stop_hook_restart_without_disruption() {
 
 #[test]
 fn without_the_kubernetes_api_dns_is_enough() {
-    let (servers, before) = TestNamespace::formed_with(&["no-kubernetes-api"]);
+    let (servers, before) = TestNamespace::with_running_cluster(&["no-kubernetes-api"]);
     assert_eq!(
         servers.try_kubectl(&["get", "role", "consul-server"]).ok(),
         None
@@ -81,7 +81,7 @@ fn without_the_kubernetes_api_dns_is_enough() {
 
 #[test]
 fn with_pod_ips_servers_leave_and_rejoin_one_at_a_time() {
-    let (servers, before) = TestNamespace::formed_with(&["pod-ip"]);
+    let (servers, before) = TestNamespace::with_running_cluster(&["pod-ip"]);
     let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_none_lost();
     assert_eq!(writes.fewest_voters(), 2);

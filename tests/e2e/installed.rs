@@ -30,7 +30,7 @@ fn release_archive_works_as_a_kubectl_plugin() {
     run(&mut bash).unwrap();
     let installed = directory.path().join("installed");
     symlink("convene", installed.join("kubectl-convene")).unwrap();
-    let (servers, _) = TestNamespace::formed_with(&[]);
+    let (servers, _) = TestNamespace::with_running_cluster(&[]);
     let path = format!("{}:{}", installed.display(), std::env::var("PATH").unwrap());
     let elsewhere = tempfile::tempdir().unwrap();
     let mut plugin = Command::new("kubectl");

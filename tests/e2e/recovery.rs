@@ -17,7 +17,7 @@ const BOTH_PEERS_LOST: &str = "--lost=consul-server-1,consul-server-2";
 fn secure_cluster(
     components: &'static [&'static str],
 ) -> (TestNamespace, Vec<ListedVoter>, WholeState) {
-    let (servers, voters) = TestNamespace::formed_with(components);
+    let (servers, voters) = TestNamespace::with_running_cluster(components);
     servers.wait_for_rollout("deployment/consul-secure");
     let state = servers.store_whole_state(Acls::On);
     servers.assert_whole_state(&state);

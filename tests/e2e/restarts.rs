@@ -38,7 +38,7 @@ fn kill_agents(servers: &TestNamespace) {
 /// A planned shutdown must not disrupt writes, and a crash must not lose any.
 #[test]
 fn cluster_survives_every_kind_of_shutdown() {
-    let (servers, before) = TestNamespace::formed_with(&[]);
+    let (servers, before) = TestNamespace::with_running_cluster(&[]);
     let disturb = |what: &str, disturb: &dyn Fn()| {
         eprintln!("{what}");
         let (writes, after) = servers.disturb(3, disturb);
@@ -55,7 +55,7 @@ fn cluster_survives_every_kind_of_shutdown() {
 #[test]
 fn changing_replicas_scales_the_cluster() {
     // Five servers run on three nodes here, so they need the component `one-node`.
-    let (servers, three) = TestNamespace::formed_with(&["one-node"]);
+    let (servers, three) = TestNamespace::with_running_cluster(&["one-node"]);
     let writes = servers.under_write_load(|| {
         for count in [5, 3, 1, 3] {
             servers.scale(count);

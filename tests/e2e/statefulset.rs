@@ -23,7 +23,7 @@ fn manifests(heading: &str) -> Vec<String> {
 fn forms_a_cluster_and_uses_the_token(form: &str) {
     let mut servers = TestNamespace::new(&[]);
     servers.allow_root();
-    servers.name = "consul".to_owned();
+    servers.stateful_set = "consul".to_owned();
     servers.selector = "app=consul".to_owned();
     servers.use_token(TOKEN);
     let [service, config_map] = manifests("Wire it by hand").try_into().unwrap();

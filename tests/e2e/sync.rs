@@ -60,7 +60,7 @@ fn pod_ips(servers: &TestNamespace) -> BTreeSet<String> {
 
 #[test]
 fn a_rollout_waits_until_consul_has_the_new_pods() {
-    let (mut servers, _) = TestNamespace::formed_with(&[]);
+    let (mut servers, _) = TestNamespace::with_running_cluster(&[]);
     servers.components = &["sync"];
     apply_clients(&servers);
     servers.apply_manifest(include_str!("web.yaml"));

@@ -8,7 +8,7 @@ use support::whole_state::Acls;
 /// volumes.
 #[test]
 fn cluster_survives_statefulset_deletion_while_volumes_remain() {
-    let (servers, first) = TestNamespace::formed_with(&[]);
+    let (servers, first) = TestNamespace::with_running_cluster(&[]);
     let delete = || servers.kubectl("delete statefulset consul-server --cascade=foreground");
     let state = servers.store_whole_state(Acls::Off);
     delete();
@@ -49,7 +49,7 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
 
 #[test]
 fn wiped_disks_on_existing_pvcs_do_not_bootstrap_automatically() {
-    let (servers, before) = TestNamespace::formed_with(&[]);
+    let (servers, before) = TestNamespace::with_running_cluster(&[]);
     for server in &before {
         servers.wipe(&server.name);
     }

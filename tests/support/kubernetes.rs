@@ -92,19 +92,19 @@ impl Kubernetes {
         json!({"current-context": "test", "clusters": [cluster], "contexts": [context], "users": [user]}).to_string()
     }
 
-    /// Applies a merge patch to an object, or creates the object. `name` includes the resource, as
-    /// in `pods/consul-server-0`.
-    pub fn apply(&self, name: &str, change: Value) {
-        self.lock().change(name, &change);
+    /// Applies a merge patch to an object, or creates the object. `key` is the resource and the
+    /// object's name, as in `pods/consul-server-0`.
+    pub fn apply(&self, key: &str, change: Value) {
+        self.lock().change(key, &change);
     }
 
-    pub fn delete(&self, name: &str) {
-        self.lock().delete(name);
+    pub fn delete(&self, key: &str) {
+        self.lock().delete(key);
     }
 
     /// Returns an object, or null if it does not exist.
-    pub fn get(&self, name: &str) -> Value {
-        self.lock().objects.get(name).cloned().unwrap_or_default()
+    pub fn get(&self, key: &str) -> Value {
+        self.lock().objects.get(key).cloned().unwrap_or_default()
     }
 
     /// Returns the reasons of all Events.
@@ -113,7 +113,7 @@ impl Kubernetes {
         let events = store
             .objects
             .iter()
-            .filter(|(name, _)| name.starts_with("events/"));
+            .filter(|(key, _)| key.starts_with("events/"));
         events
             .map(|(_, event)| event["reason"].as_str().unwrap_or_default().to_owned())
             .collect()
@@ -148,21 +148,21 @@ impl Kubernetes {
         self.lock().failed_requests
     }
 
-    /// Creates a PVC with a new UID for a StatefulSet's server, and mounts it at `data` in the
-    /// StatefulSet's Pod template.
-    pub fn create_pvc(&self, server: &str, data: &Path) {
-        let path = format!("statefulsets/{}", server.rsplit_once('-').unwrap().0);
-        let container = &self.get(&path)["spec"]["template"]["spec"]["containers"][0];
+    /// Creates a PVC with a new UID for a StatefulSet's server, and mounts it at `mount_path` in
+    /// the StatefulSet's Pod template.
+    pub fn create_pvc(&self, server: &str, mount_path: &Path) {
+        let key = format!("statefulsets/{}", server.rsplit_once('-').unwrap().0);
+        let container = &self.get(&key)["spec"]["template"]["spec"]["containers"][0];
         let mut mounts = container["volumeMounts"]
             .as_array()
             .cloned()
             .unwrap_or_default();
-        mounts.push(json!({"name": "data", "mountPath": data}));
+        mounts.push(json!({"name": "data", "mountPath": mount_path}));
         let pod_template =
             json!({"spec": {"containers": [{"name": "consul", "volumeMounts": mounts}]}});
         let claim_templates = json!([{"metadata": {"name": "data"}}]);
         self.apply(
-            &path,
+            &key,
             json!({"spec": {"template": pod_template, "volumeClaimTemplates": claim_templates}}),
         );
         let uid = self.lock().version.to_string();
@@ -195,12 +195,12 @@ impl Kubernetes {
 
     /// Creates a Pod, replacing any existing Pod with this name.
     pub fn create_or_replace_pod(&self, name: &str, ip: IpAddr) {
-        let path = format!("pods/{name}");
-        let spec = self.get(&path)["spec"].clone();
-        self.delete(&path);
+        let key = format!("pods/{name}");
+        let spec = self.get(&key)["spec"].clone();
+        self.delete(&key);
         let status = json!({"phase": "Running", "hostIP": ip, "podIPs": [{"ip": ip}]});
         self.apply(
-            &path,
+            &key,
             json!({"metadata": {"uid": name}, "spec": spec, "status": status}),
         );
     }
@@ -239,17 +239,18 @@ impl MockObjects {
         }
         // Paths: /api/v1/namespaces/demo/pods/NAME,
         // /apis/apps/v1/namespaces/demo/statefulsets/NAME, and /api/v1/pods for all namespaces.
-        let namespaced_name = request
+        // `key` is `pods/NAME` for one object, or just `pods` for a list, watch or creation.
+        let namespaced_key = request
             .path
             .split_once(&format!("/namespaces/{NAMESPACE}/"))
-            .map(|(_, name)| name);
-        let name = namespaced_name
+            .map(|(_, key)| key);
+        let key = namespaced_key
             .or(request.path.strip_prefix("/api/v1/"))
             .unwrap_or_default();
         let failure = self
             .failures
             .iter()
-            .find(|(method, resource, _)| *method == request.method && name.starts_with(resource));
+            .find(|(method, resource, _)| *method == request.method && key.starts_with(resource));
         if let Some((_, _, status)) = failure {
             self.failed_requests += 1;
             return match status {
@@ -263,23 +264,23 @@ impl MockObjects {
             .and(request.query.split_once("resourceVersion="))
         {
             let version = rest.split('&').next().unwrap().parse().unwrap();
-            return (200, self.next_event(name, version, &request.query));
+            return (200, self.next_event(key, version, &request.query));
         }
         let mut body: Value = serde_json::from_str(&request.body).unwrap_or_default();
-        let name = name
+        let key = key
             .strip_suffix("/status")
-            .inspect(|name| self.add_omitted_conditions(name, &mut body))
-            .unwrap_or(name);
-        let existing_object = self.objects.get(name).cloned();
+            .inspect(|key| self.add_omitted_conditions(key, &mut body))
+            .unwrap_or(key);
+        let existing_object = self.objects.get(key).cloned();
         match (request.method.as_str(), existing_object) {
             ("GET", Some(object)) => (200, object),
-            ("GET", None) if !name.contains('/') => {
-                let prefix = format!("{name}/");
+            ("GET", None) if !key.contains('/') => {
+                let prefix = format!("{key}/");
                 let items: Vec<&Value> = self
                     .objects
                     .iter()
-                    .filter(|(name, object)| {
-                        name.starts_with(&prefix) && is_selected(object, &request.query)
+                    .filter(|(key, object)| {
+                        key.starts_with(&prefix) && is_selected(object, &request.query)
                     })
                     .map(|(_, object)| object)
                     .collect();
@@ -289,14 +290,14 @@ impl MockObjects {
                 )
             }
             ("POST", _) => {
-                let name = format!(
-                    "{name}/{}",
+                let key = format!(
+                    "{key}/{}",
                     body["metadata"]["name"].as_str().unwrap_or_default()
                 );
-                match self.objects.contains_key(&name) {
+                match self.objects.contains_key(&key) {
                     true => error_status(409, "AlreadyExists"),
                     false if request.query.contains("dryRun") => (201, body),
-                    false => (201, self.change(&name, &body)),
+                    false => (201, self.change(&key, &body)),
                 }
             }
             (_, None) => error_status(404, "NotFound"),
@@ -309,10 +310,10 @@ impl MockObjects {
                 error_status(409, "Conflict")
             }
             ("PUT", Some(_)) => {
-                self.objects.remove(name);
-                (200, self.change(name, &body))
+                self.objects.remove(key);
+                (200, self.change(key, &body))
             }
-            (_, Some(_)) => (200, self.change(name, &body)),
+            (_, Some(_)) => (200, self.change(key, &body)),
         }
     }
 
@@ -341,13 +342,13 @@ impl MockObjects {
 
     /// Adds the existing conditions that a status patch omits, as a strategic merge patch would
     /// keep them.
-    fn add_omitted_conditions(&self, name: &str, change: &mut Value) {
+    fn add_omitted_conditions(&self, key: &str, change: &mut Value) {
         let Some(patch_conditions) = change["status"]["conditions"].as_array_mut() else {
             return;
         };
         let existing = self
             .objects
-            .get(name)
+            .get(key)
             .and_then(|object| object["status"]["conditions"].as_array());
         let patched_types: Vec<Value> = patch_conditions
             .iter()
@@ -362,36 +363,36 @@ impl MockObjects {
         );
     }
 
-    fn delete(&mut self, name: &str) {
-        let Some(mut object) = self.objects.remove(name) else {
+    fn delete(&mut self, key: &str) {
+        let Some(mut object) = self.objects.remove(key) else {
             return;
         };
         self.version += 1;
         object["metadata"]["resourceVersion"] = json!(self.version.to_string());
-        self.record_event("DELETED", name, object);
+        self.record_event("DELETED", key, object);
     }
 
-    fn record_event(&mut self, kind: &str, name: &str, object: Value) {
-        let resource = name.split('/').next().unwrap().to_owned();
+    fn record_event(&mut self, kind: &str, key: &str, object: Value) {
+        let resource = key.split('/').next().unwrap().to_owned();
         self.history
             .push((resource, json!({"type": kind, "object": object})));
     }
 
     /// Merges `change` into an object, creating it if necessary. Returns the updated object.
-    fn change(&mut self, name: &str, change: &Value) -> Value {
+    fn change(&mut self, key: &str, change: &Value) -> Value {
         self.version += 1;
-        let object = self.objects.entry(name.to_owned()).or_default();
+        let object = self.objects.entry(key.to_owned()).or_default();
         merge(object, change);
-        if name.starts_with("secrets/") {
+        if key.starts_with("secrets/") {
             object["kind"] = json!("Secret");
         }
-        let short_name = name.split_once('/').map(|(_, name)| name);
+        let name = key.split_once('/').map(|(_, name)| name);
         merge(
             object,
-            &json!({"metadata": {"name": short_name, "namespace": NAMESPACE, "resourceVersion": self.version.to_string()}}),
+            &json!({"metadata": {"name": name, "namespace": NAMESPACE, "resourceVersion": self.version.to_string()}}),
         );
         let object = object.clone();
-        self.record_event("MODIFIED", name, object.clone());
+        self.record_event("MODIFIED", key, object.clone());
         object
     }
 }

@@ -41,7 +41,7 @@ pub struct TestNamespace {
     /// The components from `deploy/components` that later calls to [`Self::apply`] include.
     pub components: &'static [&'static str],
     /// The name of the StatefulSet.
-    pub name: String,
+    pub stateful_set: String,
     /// The label selector for the server Pods.
     pub selector: String,
     /// The interval between the writes of [`Self::under_write_load`].
@@ -65,11 +65,11 @@ impl TestNamespace {
         let namespace = format!("e2e-{}-{}", std::process::id(), unique_number());
         let runtime = runtime();
         let kube = runtime.block_on(Kube::new(Some(&namespace), false));
-        let servers = Self {
+        let test_namespace = Self {
             namespace,
             directory: tempfile::tempdir_in(scratch_directory()).unwrap(),
             components,
-            name: "consul-server".to_owned(),
+            stateful_set: "consul-server".to_owned(),
             selector: SERVERS.to_owned(),
             write_interval: WRITE_INTERVAL,
             poll_interval: Duration::from_millis(500),
@@ -79,17 +79,17 @@ impl TestNamespace {
             kube: kube.unwrap(),
             runtime,
         };
-        servers.kubectl(&format!("create namespace {}", servers.namespace));
-        servers.set_pod_security("restricted");
-        servers
+        test_namespace.kubectl(&format!("create namespace {}", test_namespace.namespace));
+        test_namespace.set_pod_security("restricted");
+        test_namespace
     }
 
     /// Starts three servers and waits for them to form a cluster. Also returns the voters.
-    pub fn formed_with(components: &'static [&'static str]) -> (Self, Vec<ListedVoter>) {
-        let servers = Self::new(components);
-        servers.apply("server", json!([]));
-        let voters = servers.wait_for_cluster(3);
-        (servers, voters)
+    pub fn with_running_cluster(components: &'static [&'static str]) -> (Self, Vec<ListedVoter>) {
+        let test_namespace = Self::new(components);
+        test_namespace.apply("server", json!([]));
+        let voters = test_namespace.wait_for_cluster(3);
+        (test_namespace, voters)
     }
 
     /// Allows containers to run as root and to use host ports, as most third-party manifests do.
@@ -251,9 +251,8 @@ impl TestNamespace {
     /// voters. Returns the voters, sorted by name.
     #[track_caller]
     pub fn wait_for_cluster(&self, count: usize) -> Vec<ListedVoter> {
-        self.wait_for("servers that are ready", || {
-            self.all_ready_and_updated(count)
-        });
+        let what = format!("exactly {count} server Pods, all ready and updated");
+        self.wait_for(&what, || self.all_ready_and_updated(count));
         self.wait_for_voters(count)
     }
 
@@ -385,6 +384,7 @@ pub fn consul_upgrade() -> (String, String) {
 pub fn recycle_volumes() {
     static LOCK: Mutex<()> = Mutex::new(());
     let _guard = LOCK.lock();
+    // `CLUSTER` is the path of the program that manages the test cluster (see `tests/e2e/images`).
     // The command can fail if another process runs it concurrently, so errors are ignored.
     let _ = run(Command::new(variable("CLUSTER")).arg("volumes"));
 }

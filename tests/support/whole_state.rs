@@ -39,8 +39,9 @@ impl WholeState {
     }
 
     /// Also stores the largest KV value that Consul accepts, which becomes a chunked log entry.
-    /// Consul crashes if a `peers.json` recovery replays such an entry, so a server can then be
-    /// recovered only if it has applied the entry and can take a snapshot that covers it.
+    /// Consul crashes if a `peers.json` recovery replays such an entry. Once this value is stored,
+    /// a server can be recovered only if it has applied the entry and can take a snapshot that
+    /// covers it.
     pub fn with_large_value(self, agent: &AgentApi) -> Self {
         // The JSON quotes add two bytes.
         let value = json!("x".repeat((512 << 10) - 2));

@@ -17,8 +17,8 @@ use std::time::Duration;
 /// limit, because `allow_write_http_from` may not include it.
 const FALLBACK_SOURCE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 85));
 
-/// The last certificates that worked for the agent's HTTP API. The initial fallback is to use none,
-/// because most agents do not require a client certificate.
+/// The last certificates that worked for the agent's HTTP API, used if the current files are
+/// unusable. Starts as "no client certificate", which most agents accept.
 static CERTIFICATES: CertificateCache = CertificateCache::new(Some(Certificates {
     ca_bundle: Vec::new(),
     identity: None,
@@ -85,7 +85,7 @@ impl AgentClient {
             .await
     }
 
-    /// Returns a client without retries or fallbacks, for requests that must be sent only once.
+    /// Returns an [`Api`], which sends each request once, without retries or fallbacks.
     pub(super) fn api(&self) -> Result<Api, Error> {
         let files = Certificates::read_identity(&self.tls).unwrap_or_default();
         self.api_with(self.client(files.identity.as_deref())?)

@@ -359,7 +359,10 @@ impl SecretsController {
             .create_token(old, &tokens.management, Grant::Management, &description)
             .await;
         match result {
-            Ok(()) => self.info_deduplicated(format!("created the token from the {description}")),
+            Ok(()) => self.info_deduplicated(format!(
+                "created the token from the Secret {}",
+                tokens::MANAGEMENT_ACL_SECRET
+            )),
             // The old token does not exist in Consul, or not yet.
             Err(error) if error.is_denied() => {}
             Err(error) => self.warn_deduplicated(

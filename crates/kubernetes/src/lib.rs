@@ -45,8 +45,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// server is still starting.
 const API_STARTUP_PERIOD: Duration = Duration::from_secs(60);
 /// How many seconds a watch lasts before it is renewed. If the API server's host loses power, the
-/// watch misses events for up to this long. The load is modest: 5,000 nodes cause 125 watch
-/// renewals per second, while their kubelets already renew 500 node leases per second.
+/// watch misses events for up to this long. The load is modest: with one watch per node, 5,000
+/// nodes cause 125 watch renewals per second, while their kubelets already renew 500 node leases
+/// per second.
 const WATCH_TIMEOUT_SECONDS: u32 = 40;
 /// The number of objects per page of a list, as in kubectl.
 const PAGE_SIZE: u32 = 500;
@@ -256,8 +257,9 @@ impl Kube {
         }
     }
 
-    /// Sends a GET request to `url` and returns the body. `target` is the component whose timeouts
-    /// are tracked (see `request_to`), and `name` identifies the request in errors.
+    /// Sends a GET request to `url` and returns the body. `target` is [`API_SERVER`] or the name of
+    /// the proxied Pod; timeouts are tracked per target (see `request_to`). `name` identifies the
+    /// request in errors.
     async fn get_text(&self, target: &str, name: &str, url: &str) -> Result<String, Error> {
         self.request_to::<Pod, _, _>(target, "get", name, || async {
             let request = Request::get(url).body(Vec::new());

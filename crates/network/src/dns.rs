@@ -98,9 +98,9 @@ impl Dns {
         Ok(records?.iter().filter_map(RData::ip_addr).collect())
     }
 
-    /// Appends `NAMESPACE.svc` to a name of the form `SERVICE` or `POD.SERVICE`, and returns `None`
-    /// for any other name. `POD.SERVICE` looks like an external name, so it gets the suffix only if
-    /// `hosts`, the content of /etc/hosts, lists `SERVICE` as this Pod's headless Service.
+    /// Appends `NAMESPACE.svc` to `SERVICE`, or to `POD.SERVICE` if `hosts` (the content of
+    /// /etc/hosts) shows that `SERVICE` is this Pod's headless Service. Otherwise returns `None`,
+    /// because a name with a dot may be external.
     fn qualify_in_namespace(&self, hosts: &str, name: &str) -> Option<String> {
         let domain = format!("{}.svc", self.namespace()?);
         name.split_once('.')

@@ -73,9 +73,9 @@ reasons! {
     /// The server lost its volume and is starting without data, so the leader removed the Raft peer
     /// with this server's previous node ID.
     PredecessorRemoved => Success,
-    /// The gossip member at this server's old address is now marked as `left`, so the peers accept
-    /// the new address immediately. convene marked it because the previous agent had stopped
-    /// without leaving the cluster.
+    /// convene marked the gossip member at this server's old address as `left`, because the
+    /// previous agent had stopped without leaving the cluster. The peers now accept the new address
+    /// immediately.
     OldAddressLeft => Success,
     /// The gossip member at this server's old address is still listed, because convene could not
     /// mark it as `left`. The agent starts at its new address anyway. To do: Wait a minute. If the
@@ -93,14 +93,16 @@ reasons! {
     /// the cluster has a leader, enough servers have returned to elect one, or a later recovery was
     /// run on another server.
     RecoveryVoid => Success,
-    /// Consul 1.22 and later can drop recent intentions when a server starts, and convene cannot
-    /// prevent that with this server's setup. To do: If you use Consul's service mesh, [use
-    /// `convene run`](../limits.md#entries-that-consul-drops-at-a-start).
+    /// Consul 1.22 and later can drop recent intentions when a server starts. convene can prevent
+    /// that only if `convene run` starts the agent without `--exec`, a wrapper script, watches,
+    /// script checks or `consul exec`. To do: If you use Consul's service mesh, [use `convene
+    /// run`](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Success,
     /// The ServiceAccount lacks the RBAC permission named in the message. convene continues without
-    /// the feature that needs it, but discovery by label selector has no fallback. To do: Unless
-    /// you omitted the permission on purpose, apply `deploy/server/access.yaml`, or
-    /// `deploy/sync/access/access.yaml` for `convene sync`: see [permissions](permissions.md).
+    /// the feature that needs it. If that feature is discovery by label selector, convene cannot
+    /// find the servers that way. To do: Unless you omitted the permission on purpose, apply
+    /// `deploy/server/access.yaml`, or `deploy/sync/access/access.yaml` for `convene sync`: see
+    /// [permissions](permissions.md).
     KubernetesForbidden => Success,
 
     // Reasons why convene delays the agent's start.
@@ -139,7 +141,7 @@ reasons! {
     ClusterMarkerRefused => TryAgain,
     /// The volume is empty, but the Raft configuration still lists this server with its previous
     /// node ID. To do: Wait until the leader removes that Raft peer. If this takes more than a
-    /// minute, see [servers that do not run](servers.md#autopilot-and-dead-servers).
+    /// minute, see [Autopilot and dead servers](servers.md#autopilot-and-dead-servers).
     PredecessorListed => TryAgain,
     /// The servers report different leaders. To do: If they still disagree after a minute, check
     /// the network between them.
@@ -283,9 +285,9 @@ reasons! {
     /// one. To do: Give convene [a token](../security.md#tokens).
     TokenMissing => Usage,
     /// An environment variable such as `CONSUL_LOCAL_CONFIG` has no effect, because only the
-    /// entrypoint of Consul's image reads it. To do: Remove the variable, or use a flag or a config
-    /// file. In a running cluster, first check that servers with and without these settings are
-    /// compatible.
+    /// entrypoint of Consul's image reads it. To do: Remove the variable, or move its settings to a
+    /// flag or a config file. Before you move them in a running cluster, check that servers that
+    /// apply these settings can work with servers that do not apply them yet.
     VariableIgnored => Usage,
     /// A flag, an environment variable or the agent's command is invalid. To do: Correct the value.
     /// The message lists the valid ones.
@@ -375,10 +377,10 @@ reasons! {
     /// this server. To do: Follow the instructions in the message. After the recovery, [restore the
     /// dropped entries](../runbook.md#intentions-are-missing-after-a-recovery).
     RecoveryDropsEntries => NeedsOperator,
-    /// Consul would crash on every start with `peers.json`, because a chunked log entry (a large
-    /// value) is not in a snapshot yet. To do: Follow the instructions in the message, or [recover
-    /// by election](../recovery.md#recover-by-election), in which servers with empty volumes vote
-    /// for the server that still has the data.
+    /// A `peers.json` recovery would crash Consul on every start, because it would replay a chunked
+    /// log entry (a large value) that no snapshot covers yet. To do: Follow the instructions in the
+    /// message, or [recover by election](../recovery.md#recover-by-election), in which servers with
+    /// empty volumes vote for the server that still has the data.
     RecoveryWouldCrash => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
     /// permission. A server with data starts anyway.
@@ -400,8 +402,8 @@ reasons! {
 }
 
 impl Reason {
-    /// Whether creating the file `convene/start-now` starts a server with an empty volume that is
-    /// waiting for this reason. A wait cannot be skipped if the volume is stale or in use.
+    /// Whether the file `convene/start-now` ends a wait that has this reason, on a server whose
+    /// volume is empty. A wait cannot be skipped if the volume is stale or in use.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,

@@ -16,7 +16,8 @@ use tokio::time::timeout;
 /// How long to wait for the greeting once a connection is established.
 const GREETING_TIMEOUT: Duration = Duration::from_millis(300);
 /// The line that convene sends on the server RPC port before the agent starts. It is unambiguous,
-/// because Consul never sends first on that port.
+/// because Consul never sends first on that port. The text means "convene has not started the agent
+/// yet", and must not change, because other versions of convene parse it.
 pub const GREETING: &str = "convene prepares\n";
 /// The greeting of a server without data. An optional third line contains its node name.
 pub const EMPTY_GREETING: &str = "convene prepares\nwithout data\n";
@@ -149,9 +150,9 @@ async fn correct_names_from_catalog(connection: &mut Connection, servers: &mut [
 ///
 /// If the Serf port accepts connections but the server port does not, the address belongs to a
 /// Service that lacks the server port. Such an address counts as not running, so that the startup
-/// does not wait for it. That is safe, because the servers behind the Service have their own
-/// addresses too. Even if convene does not discover those servers, Consul queries them before it
-/// bootstraps.
+/// does not wait for it. This cannot bootstrap a second cluster: convene normally discovers the
+/// servers behind the Service at their own addresses, and otherwise Consul queries them for an
+/// existing cluster before it bootstraps.
 async fn diagnose_failure(
     config: &Config,
     server: SocketAddr,
@@ -179,7 +180,7 @@ async fn diagnose_failure(
              config and certificates into convene's container too"
         ),
         // A service mesh sidecar accepts and closes connections even if no server is listening.
-        // Check twice, because a server that is starting or stopping does that only once.
+        // A starting or stopping server may also close one connection, so require two in a row.
         Some("") if greeting(server).await == Ok(Some(String::new())) => format!(
             "accepts connections, but closes them immediately. Either rpc_max_conns_per_client is \
              exceeded, or a service mesh intercepts them. \
@@ -242,8 +243,10 @@ impl fmt::Display for PeerStatus {
                 )
             }
             Self::Uninitialized => f.write_str("is running, but was never part of a cluster"),
-            Self::Empty => f.write_str("is being prepared, and has no data"),
-            Self::Starting => f.write_str("is being prepared"),
+            Self::Empty => {
+                f.write_str("is waiting for convene to start its agent, and has no data")
+            }
+            Self::Starting => f.write_str("is waiting for convene to start its agent"),
             Self::NotRunning(reason) | Self::Unknown(reason) | Self::Foreign(reason) => {
                 f.write_str(reason)
             }

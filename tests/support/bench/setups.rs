@@ -86,7 +86,7 @@ impl BenchSetup {
         servers.allow_root();
         servers.poll_interval = Duration::from_millis(200);
         if self.resource.starts_with("deploy/examples/") {
-            servers.name = "consul".to_owned();
+            servers.stateful_set = "consul".to_owned();
         }
         servers
     }

@@ -15,18 +15,24 @@ pub const NODES: [usize; 3] = [1, 2, 3];
 impl TestNamespace {
     /// Returns the name of a server's Pod.
     pub fn pod(&self, ordinal: usize) -> String {
-        format!("{}-{ordinal}", self.name)
+        format!("{}-{ordinal}", self.stateful_set)
     }
 
     /// Starts a rolling restart.
     pub fn restart(&self) {
-        self.kubectl(&format!("rollout restart statefulset/{}", self.name));
+        self.kubectl(&format!(
+            "rollout restart statefulset/{}",
+            self.stateful_set
+        ));
     }
 
     /// Patches the StatefulSet's spec.
     pub fn patch(&self, spec: Value) {
         let change = json!({ "spec": spec });
-        self.kubectl(&format!("patch statefulset/{} -p {change}", self.name));
+        self.kubectl(&format!(
+            "patch statefulset/{} -p {change}",
+            self.stateful_set
+        ));
     }
 
     pub fn scale(&self, count: usize) {

@@ -61,7 +61,7 @@ impl<'a> ServerSet<'a> {
                 form,
                 placement,
             };
-            match agent.role() {
+            match agent.agent_role() {
                 AgentRole::Server | AgentRole::AssumedServer => servers.push(agent),
                 AgentRole::Client => {}
                 AgentRole::Unclear => {

@@ -20,7 +20,7 @@ pub enum AgentRole {
 }
 
 impl ServerSet<'_> {
-    pub fn role(&self) -> AgentRole {
+    pub fn agent_role(&self) -> AgentRole {
         if self.flags().any(|flag| flag == "server=false") {
             return AgentRole::Client;
         }

@@ -15,7 +15,7 @@ impl ServerSet<'_> {
     /// Returns the notes, warnings and next steps, one per line.
     pub fn notes(&self, changes: &Changes) -> Vec<String> {
         let warnings = [
-            self.assumed_role_warning(),
+            self.assumed_server_warning(),
             self.missing_token_warning(),
             self.lost_pull_secrets_warning(changes),
             self.lost_permissions_warning(),
@@ -45,7 +45,8 @@ impl ServerSet<'_> {
         })
     }
 
-    /// Explains up to how many replicas the Role and the Services allow, and how to scale further.
+    /// States the maximum number of replicas that the Role and the Services cover, and how to scale
+    /// further.
     fn coverage_note(&self) -> String {
         let (replicas, custom_role) = self.covered_replicas();
         let objects = if self.needs_services() {
@@ -118,8 +119,8 @@ impl ServerSet<'_> {
         })
     }
 
-    fn assumed_role_warning(&self) -> Option<String> {
-        (self.role() == AgentRole::AssumedServer).then(|| {
+    fn assumed_server_warning(&self) -> Option<String> {
+        (self.agent_role() == AgentRole::AssumedServer).then(|| {
             "assuming that these are servers, since their configuration is not in this manifest: \
              if they are clients, add the flag -server=false to Consul's command"
                 .to_owned()
@@ -185,7 +186,7 @@ impl ServerSet<'_> {
         if !self.advertises_lan_address_to_wan() || self.uses_host_network() {
             return None;
         }
-        let Some(service) = self.first_per_pod_service() else {
+        let Some(service) = self.existing_per_pod_service() else {
             return Some(
                 "retry_join_wan is set and other datacenters cannot reach a ClusterIP, so no \
                  per-Pod Services were added, and each server leaves the cluster when it \
@@ -195,8 +196,8 @@ impl ServerSet<'_> {
         };
         (service["spec"]["type"] != "LoadBalancer").then(|| {
             format!(
-                "with retry_join_wan, other datacenters get the ClusterIP of the Service {}, \
-                 which they cannot reach: set advertise_addr_wan",
+                "with retry_join_wan, the server advertises the ClusterIP of the Service {} to \
+                 other datacenters, which cannot reach it: set advertise_addr_wan",
                 name(service)
             )
         })
@@ -205,7 +206,7 @@ impl ServerSet<'_> {
     /// Warns if there may be agents outside Kubernetes, which cannot reach the ClusterIPs that the
     /// servers will advertise.
     fn external_agents_warning(&self) -> Option<String> {
-        if !self.needs_services() || self.first_per_pod_service().is_some() {
+        if !self.needs_services() || self.existing_per_pod_service().is_some() {
             return None;
         }
         let labels = &self.set["spec"]["template"]["metadata"]["labels"];

@@ -17,11 +17,11 @@ impl ServerSet<'_> {
             return false;
         }
         // Other datacenters cannot reach a ClusterIP, but existing per-Pod Services are kept.
-        !self.advertises_lan_address_to_wan() || self.first_per_pod_service().is_some()
+        !self.advertises_lan_address_to_wan() || self.existing_per_pod_service().is_some()
     }
 
     /// Returns the first server's per-Pod Service if the manifest already has it.
-    pub(super) fn first_per_pod_service(&self) -> Option<&Value> {
+    pub(super) fn existing_per_pod_service(&self) -> Option<&Value> {
         let first_pod_name = self.pod_names().next()?;
         self.input
             .iter()

@@ -1,4 +1,8 @@
-//! The rules for an empty server that has no cluster marker.
+//! The rules for an empty server that has no cluster marker. The server under test is number 2.
+//!
+//! In the test names, "vote" means to start under `Rule::Vote`: the empty server takes its
+//! predecessor's place as a voter, so that a cluster without a leader can elect one. Under
+//! `Rule::Join`, it becomes a voter only after an existing leader adds it.
 
 use super::*;
 
@@ -107,7 +111,7 @@ fn at_new_addresses_the_voters_are_found_by_their_names() {
 }
 
 #[test]
-fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
+fn outside_a_stateful_set_voters_with_obsolete_names_are_matched_by_address() {
     let peer_with_old_names = |listed| {
         with_view(peer_with_names(0, None, listed), |view| {
             for server in view.servers.iter_mut().flatten() {
@@ -169,15 +173,15 @@ fn three_empty_servers_vote_only_if_both_survivors_have_the_same_log() {
 /// Server 1 is no longer a voter, and its log is older.
 #[test]
 fn removed_server_is_ignored_if_aware_of_its_removal() {
-    let with_former_voter_listing = |listed| {
+    let when_former_voter_lists = |listed| {
         let former_voter = with_view(peer_with_names(1, None, listed), |view| {
             view.last_log = Some((1, 5))
         });
         scenario_with_peers(vec![peer_with_names(0, None, &[0, 2]), former_voter])
     };
-    with_former_voter_listing(&[0, 2]).starts(Rule::Vote, None);
-    with_former_voter_listing(&[0, 1, 2]).waits(Reason::NoLeader);
-    // This server was the only voter.
+    when_former_voter_lists(&[0, 2]).starts(Rule::Vote, None);
+    when_former_voter_lists(&[0, 1, 2]).waits(Reason::NoLeader);
+    // The empty server under test (2) was the only voter.
     scenario_with_peers(vec![
         peer_with_names(0, None, &[2]),
         peer_with_names(1, None, &[2]),
