@@ -19,7 +19,7 @@ const IMAGES: [&str; 4] = [
     "rclone/rclone:1.75.2",
 ];
 /// Top-level keys that identify an example as Helm values, for HashiCorp's chart or convene's.
-const HELM_VALUE_KEYS: [&str; 3] = ["server", "replicaCount", "ingress"];
+const HELM_VALUE_KEYS: [&str; 4] = ["server", "replicaCount", "ingress", "extraConfig"];
 /// The bases that example patches are applied to.
 const PATCH_BASES: [&str; 2] = ["server", "sync"];
 /// The components that are enabled on those bases.
