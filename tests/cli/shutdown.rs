@@ -188,6 +188,23 @@ fn unauthorized_means_uninstall_only_if_the_service_is_gone() {
 }
 
 #[test]
+fn unauthorized_request_is_retried_only_with_a_per_pod_service() {
+    for (has_service, expected) in [(true, "PodDeleted"), (false, "Unknown")] {
+        let mut pod = TerminatingLeader::new(&SIBLINGS, 9);
+        pod.advertise(pod.server.ip, has_service);
+        pod.kubernetes.fail("GET", "", 401);
+        pod.start_hook();
+        pod.server.until("a retry or the cause", || {
+            let log = pod.server.log();
+            let has_cause = log.iter().any(|line| line["cause"].is_string());
+            (has_cause || pod.polls.load(SeqCst) > 1).then_some(())
+        });
+        pod.kubernetes.clear_failures();
+        assert_eq!(pod.cause_and_plan(), [expected, "Restart"]);
+    }
+}
+
+#[test]
 fn unauthorized_server_still_waits_for_the_other_voters() {
     let mut pod = TerminatingLeader::new(&SIBLINGS, 5);
     pod.kubernetes.fail("GET", "", 401);

@@ -168,6 +168,10 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
             {
                 Cause::TornDown
             }
+            // Without a per-Pod Service, don't retry a 401. An uninstall deletes the ServiceAccount
+            // and the Role together, so other servers may get a 403 instead. They then watch the
+            // first ordinal for only 5 s, and leave the cluster if it is still running.
+            Err(_) if is_unauthorized && !context.state().has_stable_address => Cause::Unknown,
             Err(_) if failing_since.elapsed() >= KUBERNETES_TIMEOUT => Cause::Unknown,
             Err(_) => {
                 sleep(RETRY_INTERVAL).await;
