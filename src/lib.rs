@@ -8,8 +8,8 @@
 //! `settings` parses the arguments and the agent's config. `lifecycle` starts, supervises and stops
 //! the agent, and is all you need to read to understand startup and shutdown.
 //!
-//! The commands that operators run are in the `convene-tools` crate, and the long-running
-//! controllers are in `convene-controllers`. Both are optional Cargo features.
+//! The commands that operators run are in the crates `doctor`, `rescue` and `inject`, and the
+//! long-running controllers are in `controllers`. Both groups are optional Cargo features.
 //!
 //! Four invariants hold throughout:
 //! - A response from this server is never mistaken for a response from a peer.

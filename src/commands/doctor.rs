@@ -3,10 +3,10 @@
 
 use crate::cli::Output;
 use crate::cli::tools::{ClusterArgs, DoctorArgs};
+use convene_doctor::checks::examine;
+use convene_doctor::collect::{Collector, Target};
+use convene_doctor::show;
 use convene_report::{Code, Failure};
-use convene_tools::collect::{Collector, Target};
-use convene_tools::problems::examine;
-use convene_tools::show;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -4,7 +4,6 @@
 
 use crate::cli::tools::InjectArgs;
 use convene_report::{Failure, Reason};
-use convene_tools::inject;
 use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
 use std::path::Path;
 use std::process::ExitCode;
@@ -15,7 +14,7 @@ pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
         Failure::new(reason, format!("{}: {message}", file.display()))
     };
     let text = read(file).map_err(|error| with_path(Reason::InvalidConfiguration, &error))?;
-    let injected = inject::inject(&text, &args.image)
+    let injected = convene_inject::inject(&text, &args.image)
         .map_err(|failure| with_path(failure.reason, &failure))?;
     match stdout().write_all(injected.manifest.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {

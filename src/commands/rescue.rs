@@ -6,7 +6,7 @@ use super::doctor::collector;
 use crate::cli::tools::RescueArgs;
 use convene_consul::env_var;
 use convene_report::{Failure, Reason};
-use convene_tools::rescue::{Consent, RescueRequest, rescue as rescue_cluster};
+use convene_rescue::{Consent, RescueRequest, rescue as rescue_cluster};
 use std::process::ExitCode;
 
 pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {

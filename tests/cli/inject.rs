@@ -5,8 +5,8 @@ mod ports;
 mod wired;
 
 use crate::common::manifests::{check_grace_period, without_lists};
+use convene_inject::{Injected, inject as inject_with};
 use convene_report::Reason;
-use convene_tools::inject::{Injected, inject as inject_with};
 use json_patch::merge;
 use serde_json::{Value, json};
 use std::io::Write;

@@ -2,7 +2,7 @@
 //! strict validation. Server-side apply, Flux and Helm 4 reject unknown fields, even null ones.
 
 use crate::existing::MANIFEST;
-use convene_tools::inject::inject;
+use convene_inject::inject;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,11 +1,15 @@
 //! The Raft model shared by all searches, based on hashicorp/raft. This file holds the state of a
-//! single server. [`cluster`] holds the interactions between servers: voting, replication and
+//! single server. [`RaftCluster`] holds the interactions between servers: voting, replication and
 //! configuration changes.
 //!
 //! Each search only supplies the connectivity, the order of the steps, and its definition of data
 //! loss.
 
+// Clippy allows panics only in `#[test]` functions, but test helpers need them too.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+
 mod cluster;
+pub mod search;
 
 pub use cluster::RaftCluster;
 use convene_consul::RaftServer;

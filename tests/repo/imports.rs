@@ -218,7 +218,7 @@ fn no_crate_has_an_import_cycle() {
     let crates = fs::read_dir(repository().join("crates")).unwrap();
     let directories = crates
         .map(|entry| entry.unwrap().path().join("src"))
-        .chain(["src", "tests/support"].map(|directory| repository().join(directory)));
+        .chain(["src", "tests/raft", "tests/support"].map(|path| repository().join(path)));
     let (mut cycles, mut dependencies) = (BTreeMap::new(), 0);
     for directory in directories {
         let graph = Crate::read(&directory).graph();

@@ -4,9 +4,9 @@
 use clap::{Arg, Command, CommandFactory};
 use convene::cli::{Cli, example};
 use convene::volume::RENDERED_CONFIG;
+use convene_doctor::checks::CHECKS;
 use convene_report::Reason;
 use convene_report::metrics::Metrics;
-use convene_tools::problems::CHECKS;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,10 +1,10 @@
 //! Runs a schedule in the [`DiskWorld`] and checks the resulting cluster.
 
-use crate::raft::RaftCluster;
 use crate::rules::StartRules;
 use crate::schedule::{draws, elected, events, replicated};
-use crate::search::search;
 use crate::world::{DiskEvent, DiskWorld};
+use raft::RaftCluster;
+use raft::search::search;
 
 /// Plays a schedule with no limit on the number of lost servers, and returns the resulting cluster.
 pub fn run(

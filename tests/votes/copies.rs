@@ -1,10 +1,10 @@
 //! Schedules in which the operator copies, restores or moves volumes.
 
 use crate::checks::{assert_loses_write_only_under, assert_waits_for_data, heal_cluster, run};
-use crate::raft::ALL_ENTRIES;
 use crate::rules::StartRules;
 use crate::schedule::{elected, replicated, started, written};
 use crate::world::DiskEvent;
+use raft::ALL_ENTRIES;
 
 #[test]
 fn copy_on_new_pvc_does_not_vote() {

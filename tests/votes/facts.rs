@@ -1,12 +1,12 @@
 //! Builds the inputs of convene's rules from the state of a model.
 
-use crate::raft::{self, Raft, ip};
 use convene::lifecycle::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
 use convene::lifecycle::cluster::marker::MarkerStatus;
 use convene::lifecycle::peers::{Discovery, Peer, PeerStatus};
 use convene::lifecycle::start::decide::{Expect, Identity, Rule, StartFacts, StartPlan};
 use convene::lifecycle::view::{ClusterView, ServerStatus};
 use convene::volume::PersistedState;
+use raft::{Raft, ip};
 use std::time::Duration;
 
 /// Returns the name of a server's Pod, which is also its name in Consul and in the marker.

@@ -27,11 +27,11 @@
 //! Kubernetes API outage ends before a server with data stops waiting for the API.
 //!
 //! Two more searches use the same Raft model, with pre-vote. [`pods`] models servers without RBAC
-//! permissions whose addresses change. [`rescue`] models Pods, PVCs and time.
+//! permissions whose addresses change. `crates/rescue/tests/model` adds Pods, PVCs and time.
 //!
 //! All searches use a fixed seed, and shrink a failing schedule before printing it. Set
 //! `CONVENE_SCHEDULES=200000` to change the number of schedules per search. Run long searches with
-//! `cargo test --test votes --config profile.test.package.consul-convene.opt-level=2`.
+//! `cargo test --test votes --config profile.test.opt-level=2`.
 
 // Clippy allows panics only in `#[test]` functions, but test helpers need them too.
 #![allow(
@@ -46,11 +46,8 @@ mod copies;
 mod facts;
 mod plain;
 mod pods;
-mod raft;
-mod rescue;
 mod rules;
 mod schedule;
-mod search;
 mod stops;
 mod world;
 

@@ -4,8 +4,8 @@
 use crate::checks::regains_leader;
 use crate::rules::StartRules;
 use crate::schedule::{draws, events};
-use crate::search::{Draw, search};
 use crate::world::DiskWorld;
+use raft::search::{Draw, search};
 
 /// Runs the same schedule with convene and with plain Consul. Returns an error if only plain Consul
 /// has a leader at the end, or if convene loses a write.

@@ -21,8 +21,8 @@ mod decisions;
 mod restarts;
 mod world;
 
-use crate::raft::RaftCluster;
-use crate::search::{Draw, DrawBounds, search};
+use raft::RaftCluster;
+use raft::search::{Draw, DrawBounds, search};
 use std::collections::BTreeSet;
 use world::{PodEvent, PodRules, PodWorld};
 

@@ -2,12 +2,12 @@
 //! other variants are deliberately weakened, to prove that the tests detect the resulting failures.
 
 use crate::facts::{name, peer, start_facts};
-use crate::raft::{self, socket};
 use crate::world::ModelServer;
 use convene::lifecycle::cluster::marker::{Marker, MarkerStatus};
 use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
 use convene::lifecycle::start::decide::{Decision, Rule, StartFacts, StartPlan, decide};
 use convene_consul::RaftServer;
+use raft::socket;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Builds schedules from random draws, and provides named helpers for common event sequences.
 
-use crate::raft::{ALL_ENTRIES, RaftCluster};
-use crate::search::{Draw, DrawBounds};
 use crate::world::{DiskEvent, DiskWorld};
+use raft::search::{Draw, DrawBounds};
+use raft::{ALL_ENTRIES, RaftCluster};
 
 /// Returns the bounds of the draws for [`events`].
 pub fn draws(size: usize) -> DrawBounds {

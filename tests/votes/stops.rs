@@ -1,10 +1,10 @@
 //! Schedules in which servers stop, leave or come back. Each one fails under a weakened rule.
 
 use crate::checks::{assert_loses_write_only_under, heal_cluster, regains_leader, run};
-use crate::raft::{ALL_ENTRIES, socket};
 use crate::rules::StartRules;
 use crate::schedule::{elected, replicated, scaled_down, started, written};
 use crate::world::{DiskEvent, DiskWorld};
+use raft::{ALL_ENTRIES, socket};
 
 /// Asserts that the cluster becomes healthy after a schedule under convene's rules, but not under
 /// the weakened `rules`.

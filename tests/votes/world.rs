@@ -6,12 +6,12 @@ mod disks;
 mod records;
 
 use crate::facts::name;
-use crate::raft::{ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 use crate::rules::{StartRules, status};
 use convene::lifecycle::cluster::ledger::VolumeRecord;
 use convene::lifecycle::cluster::marker::{LatestData, Marker};
 use convene::lifecycle::peers::PeerStatus;
 use convene::volume::PersistedState;
+use raft::{ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 use records::{is_stale, owner};
 use std::collections::{BTreeMap, BTreeSet};
 

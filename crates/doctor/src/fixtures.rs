@@ -1,6 +1,6 @@
-//! Test helpers shared by the doctor checks and the rescue rules.
+//! Test helpers shared by the doctor checks and the rescue rules. Both crates compile this file.
 
-use crate::cluster::{AgentState, ClusterState, DiskState, Known};
+use super::cluster::{AgentState, ClusterState, DiskState, Known};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -1,17 +1,13 @@
-//! The command-line tools: `doctor`, `rescue` and `inject`. Servers do not depend on them to start
-//! or stop.
+//! `convene doctor`: collects the state of a Consul cluster from outside its Pods, and checks it.
 //!
-//! `collect` builds a [`cluster::ClusterState`], which is the only input to `problems`, `rescue`
-//! and `show`. Variables and comments call that state the view.
+//! [`collect`] builds a [`cluster::ClusterState`], which is the only input to [`checks`], [`show`]
+//! and the rules of `convene rescue`. Variables and comments call that state the view.
 
-mod agent;
+pub mod agent;
+pub mod checks;
 pub mod cluster;
 pub mod collect;
 #[cfg(test)]
 mod fixtures;
-pub mod inject;
 pub mod kubectl;
-pub mod problems;
-pub mod rescue;
 pub mod show;
-mod zones;

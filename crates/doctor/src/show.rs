@@ -1,9 +1,9 @@
 //! Formats the cluster status and the findings as text or JSON. Colors are stripped later if the
 //! output is not a terminal.
 
+use crate::checks::{Check, DoctorReport, Finding, Problem, Severity};
 use crate::cluster::objects::image;
 use crate::cluster::{ClusterState, Server, WriteAvailability};
-use crate::problems::{Check, DoctorReport, Finding, Problem, Severity};
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -13,6 +13,7 @@ pub mod stateful_set;
 pub mod this_pod;
 mod transport;
 mod watched_pod;
+pub mod zones;
 
 use convene_report::{Failure, Reason};
 use futures_util::{Stream, TryStreamExt};

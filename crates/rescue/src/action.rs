@@ -1,8 +1,8 @@
 //! The vocabulary of a plan: actions, the data that they can lose, and the blockers that prevent
 //! them.
 
-use crate::cluster::Server;
-use crate::cluster::slow::SLOW_POD_TIMEOUT;
+use convene_doctor::cluster::Server;
+use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_report::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;

@@ -2,8 +2,8 @@
 //! lets a later run resume it.
 
 use super::action::Milestone;
-use crate::cluster::{ClusterState, RescueRecord};
-use crate::collect::view_of;
+use convene_doctor::cluster::{ClusterState, RescueRecord};
+use convene_doctor::collect::view_of;
 use convene_kubernetes::{Error, Kube};
 use convene_report::Failure;
 use k8s_openapi::api::apps::v1::StatefulSet;

@@ -3,11 +3,11 @@
 use super::archive::{ArchiveContent, content};
 use super::commands::{Archive, StepCommand};
 use super::history::{ActionError, ActionErrorKind};
-use crate::agent::remote::{AclBootstrap, Remote};
-use crate::cluster::slow::SLOW_POD_TIMEOUT;
-use crate::collect::Collector;
-use crate::kubectl;
 use convene_consul as consul;
+use convene_doctor::agent::remote::{AclBootstrap, Remote};
+use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
+use convene_doctor::collect::Collector;
+use convene_doctor::kubectl;
 use futures_util::future::join_all;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};

@@ -1,18 +1,22 @@
 //! Cluster views and failure scenarios for the rule tests. Each rule is tested on a cluster that
-//! needs it, and often on a similar one where it must not fire. `tests/votes` searches for cases
+//! needs it, and often on a similar one where it must not fire. `tests/model` searches for cases
 //! that these tests miss.
+
+#[path = "../../doctor/src/fixtures.rs"]
+mod shared;
 
 pub use super::commands::{CommandBuilder, StepCommand};
 pub use super::*;
-pub use crate::cluster::{
+use convene_doctor::cluster;
+pub use convene_doctor::cluster::{
     AgentState, Claim, ClusterState, DataCounts, DiskState, Known, PodState, RaftServer, Server,
     Storage,
 };
-use crate::collect::view_of;
-pub use crate::fixtures::*;
+use convene_doctor::collect::view_of;
 use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 pub use serde_json::{Value, json};
+pub use shared::*;
 use std::net::{IpAddr, SocketAddr};
 
 /// One day in seconds.

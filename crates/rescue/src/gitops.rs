@@ -1,7 +1,7 @@
 //! Detects and pauses the GitOps controller that would revert a rescue's changes to the
 //! StatefulSet.
 
-use crate::cluster::ClusterState;
+use convene_doctor::cluster::ClusterState;
 
 /// The annotation that, when set to `disabled`, stops Flux from reconciling an object.
 const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";

@@ -11,7 +11,7 @@
 //! operator.
 //!
 //! A *view* is the cluster's state as collected at one moment. [`plan`] and [`next`] are pure
-//! functions of a view, so the model in `tests/votes` can exercise them too. `commands.rs`
+//! functions of a view, so the model in `tests/model` can exercise them too. `commands.rs`
 //! translates actions into commands, and `run.rs` collects views and executes steps.
 
 mod action;

@@ -18,7 +18,7 @@ pub use rollout::template_with_corrected_expect;
 
 use super::action::{Action, Blocker, RescueStep};
 use super::history::{MAX_ATTEMPTS, RescueHistory, RescueRequest};
-use crate::cluster::{ClusterState, names};
+use convene_doctor::cluster::{ClusterState, names};
 use situation::{RuleResult, Situation};
 
 /// Ordered from least to most invasive, except that a split cluster must be resolved before

@@ -2,8 +2,8 @@
 
 use super::fixtures::*;
 use super::text;
-use crate::cluster::WriteAvailability;
-use crate::show;
+use convene_doctor::cluster::WriteAvailability;
+use convene_doctor::show;
 
 #[test]
 fn healthy_cluster_needs_no_steps() {

@@ -4,10 +4,10 @@ use super::action::{Blocker, Consent, Loss, Milestone, RescueStep};
 use super::commands::{CommandBuilder, StepCommand};
 use super::gitops::GitOpsController;
 use super::history::RescueHistory;
-use crate::cluster::{ClusterState, PodState, names};
-use crate::kubectl::quoted;
-use crate::problems::causes;
-use crate::show::{self, COLUMNS, wrapped};
+use convene_doctor::checks::causes;
+use convene_doctor::cluster::{ClusterState, PodState, names};
+use convene_doctor::kubectl::quoted;
+use convene_doctor::show::{self, COLUMNS, wrapped};
 use std::path::Path;
 
 /// Points to the instructions for restoring from saved data.

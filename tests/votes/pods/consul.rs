@@ -1,7 +1,7 @@
 //! Models Raft and autopilot as far as they depend on node IDs and addresses. Elections are atomic.
 
 use super::world::{Pod, PodPhase, PodWorld};
-use crate::raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
+use raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 
 /// Seconds of downtime after which autopilot may remove a server.
 const FAILED_AFTER: u64 = 6;

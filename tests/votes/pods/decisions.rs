@@ -3,7 +3,6 @@
 
 use super::world::{GRACE_PERIOD, PodPhase, PodRules, PodShutdown, PodWorld, ShutdownStage};
 use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
-use crate::raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
 use convene::lifecycle::cluster::ledger::{Ledger, VolumeRecord};
 use convene::lifecycle::cluster::marker::MarkerStatus;
 use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
@@ -17,6 +16,7 @@ use convene::lifecycle::stop::rules::{NextLeader, ShutdownStep, StayReason, Verd
 use convene::lifecycle::view::ServerStatus;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
+use raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
 use std::time::Duration;
 
 /// Seconds that an agent spends leaving the WAN pool before it leaves the LAN pool.

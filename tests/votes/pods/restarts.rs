@@ -6,8 +6,8 @@
 //! lock during that second.
 
 use super::world::{PodEvent, PodRules, PodWorld};
-use crate::raft::RaftCluster;
-use crate::search::{Draw, DrawBounds, search};
+use raft::RaftCluster;
+use raft::search::{Draw, DrawBounds, search};
 
 fn event(world: &PodWorld, draw: &Draw) -> PodEvent {
     match draw.kind {

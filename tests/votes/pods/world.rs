@@ -1,7 +1,7 @@
 //! The Pods and their events. A [`PodEvent`] whose preconditions do not hold is a no-op.
 
-use crate::raft::{ConfigPeer, Raft, RaftCluster, RaftNode};
 use convene::lifecycle::stop::progress::ShutdownProgress;
+use raft::{ConfigPeer, Raft, RaftCluster, RaftNode};
 use std::collections::BTreeSet;
 
 /// Seconds from a Pod's deletion until Kubernetes kills it.

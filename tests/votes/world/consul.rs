@@ -3,7 +3,7 @@
 
 use super::records::is_stale;
 use super::{DiskWorld, ModelServer, name};
-use crate::raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Raft, RaftCluster, RaftNode};
+use raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Raft, RaftCluster, RaftNode};
 
 impl RaftCluster for DiskWorld {
     fn size(&self) -> usize {

@@ -2,8 +2,8 @@
 
 use super::records::{is_stale, owner};
 use super::{Backup, DiskWorld, ModelDisk, ModelServer};
-use crate::raft::RaftCluster;
 use convene::lifecycle::cluster::ledger::VolumeRecord;
+use raft::RaftCluster;
 use std::collections::BTreeSet;
 
 impl DiskWorld {

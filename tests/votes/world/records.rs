@@ -3,7 +3,6 @@
 
 use super::{DiskWorld, ModelDisk};
 use crate::facts::{agent_start, cluster_view, name};
-use crate::raft::{ConfigPeer, RaftCluster, socket};
 use crate::rules::{StartRules, peers};
 use convene::lifecycle::cluster::ledger::{Ledger, ReadyView, VolumeRecord, WriteFirst};
 use convene::lifecycle::cluster::marker::{Marker, MarkerStatus};
@@ -13,6 +12,7 @@ use convene::lifecycle::start::decide::StartPlan;
 use convene::lifecycle::view::{ClusterView, ServerStatus};
 use convene::volume::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use raft::{ConfigPeer, RaftCluster, socket};
 use std::collections::BTreeSet;
 
 /// Returns a server's PVC as an owner reference of the marker.

@@ -63,7 +63,7 @@ fn runs_sync(pod: &Pod) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
     use k8s_openapi::api::core::v1::Pod;
 
     pub const CASES: &[CheckCase] = &[(

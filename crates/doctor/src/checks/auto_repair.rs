@@ -36,7 +36,7 @@ pub fn disabled(view: &ClusterState) -> Option<Finding> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[
         (

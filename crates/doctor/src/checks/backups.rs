@@ -61,7 +61,7 @@ pub fn backups_prunable(view: &ClusterState) -> Option<Finding> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
     use k8s_openapi::api::batch::v1::CronJob;
 
     pub const CASES: &[CheckCase] = &[

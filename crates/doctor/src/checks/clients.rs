@@ -81,7 +81,7 @@ fn is_in_crash_loop(status: &ContainerStatus) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[
         (

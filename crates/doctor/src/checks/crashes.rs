@@ -176,7 +176,7 @@ pub(super) fn exit_message(log: &str) -> String {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[(
         "OutOfMemory",

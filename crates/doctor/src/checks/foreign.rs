@@ -100,7 +100,7 @@ fn is_local_name(name: &str, namespace: &str, service: Option<&str>) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[(
         "ForeignServers",

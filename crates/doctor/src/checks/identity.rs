@@ -101,8 +101,8 @@ fn servers_sharing(view: &ClusterState, setting: fn(&Settings) -> Option<&String
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
-    use crate::problems::known_cause;
+    use crate::checks::fixtures::*;
+    use crate::checks::known_cause;
 
     pub const CASES: &[CheckCase] = &[
         (

@@ -62,7 +62,7 @@ fn lists_resource(role: &Role, resource: &str, name: &str) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
     use std::ops::Range;
 
     pub const CASES: &[CheckCase] = &[

@@ -112,8 +112,8 @@ fn stale_key_finding(view: &ClusterState) -> Option<Finding> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::causes;
-    use crate::problems::fixtures::*;
+    use crate::checks::causes;
+    use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[(
         "SecretUnusable",

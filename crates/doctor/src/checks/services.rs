@@ -302,7 +302,7 @@ pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[
         (

@@ -2,8 +2,8 @@
 
 use super::check::Finding;
 use crate::cluster::{ClusterState, Server};
-use crate::zones::{ZONE, constraint};
 use convene_consul::quorum::is_majority;
+use convene_kubernetes::zones::{ZONE, constraint};
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use kube::ResourceExt;
 use serde_json::json;
@@ -116,7 +116,7 @@ fn is_eligible_node(view: &ClusterState, node: &Node) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::problems::fixtures::*;
+    use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[
         (

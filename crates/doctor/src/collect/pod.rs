@@ -1,8 +1,8 @@
 //! Derives a server's state from its Pod.
 
 use crate::cluster::{PodState, Server};
-use crate::zones::ZONE;
 use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet_condition};
+use convene_kubernetes::zones::ZONE;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};

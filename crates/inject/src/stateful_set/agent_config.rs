@@ -2,9 +2,9 @@
 //! and ConfigMaps.
 
 use super::ServerSet;
-use crate::inject::placement::{PROBE_PORT_VAR, Placement};
-use crate::inject::values::{items, name, strings};
-use crate::inject::version;
+use crate::placement::{PROBE_PORT_VAR, Placement};
+use crate::values::{items, name, strings};
+use crate::version;
 use convene_consul::agent_config::{AgentConfig, Format};
 use serde_json::Value;
 

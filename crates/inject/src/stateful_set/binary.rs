@@ -1,11 +1,11 @@
 //! Makes the convene binary available in the agent's container.
 
 use super::ServerSet;
-use crate::inject::form::{convene_path, env_value, flag, init_container, pre_stop, runs_init};
-use crate::inject::placement::Placement;
-use crate::inject::programs::CONVENE;
-use crate::inject::values::{add_if_missing, items, items_mut, push};
-use crate::inject::version;
+use crate::form::{convene_path, env_value, flag, init_container, pre_stop, runs_init};
+use crate::placement::Placement;
+use crate::programs::CONVENE;
+use crate::values::{add_if_missing, items, items_mut, push};
+use crate::version;
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -2,9 +2,9 @@
 
 use super::ServerSet;
 use super::permissions::resource_names;
-use crate::inject::objects::{ObjectBuilder, shared_name};
-use crate::inject::ports::service_ports;
-use crate::inject::values::{is_same_object, may_share_namespace, name, selects};
+use crate::objects::{ObjectBuilder, shared_name};
+use crate::ports::service_ports;
+use crate::values::{is_same_object, may_share_namespace, name, selects};
 use convene_kubernetes::pod::REACHABLE;
 use convene_report::{Failure, Reason};
 use serde_json::Value;

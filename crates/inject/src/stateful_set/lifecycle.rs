@@ -2,9 +2,9 @@
 //! runs convene (its [`Form`]).
 
 use super::{ServerSet, liveness};
-use crate::inject::form::{Form, calls_convene, env_value, flag, pre_stop, words};
-use crate::inject::placement::PROBE_PORT_VAR;
-use crate::inject::values::{add_if_missing, items_mut, object_at, remove};
+use crate::form::{Form, calls_convene, env_value, flag, pre_stop, words};
+use crate::placement::PROBE_PORT_VAR;
+use crate::values::{add_if_missing, items_mut, object_at, remove};
 use serde_json::{Map, Value, json};
 
 /// The default port of convene's probes, as in `deploy/server`.

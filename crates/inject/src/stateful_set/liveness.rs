@@ -5,7 +5,7 @@
 //! container without a liveness probe gets none, and a redirected probe never fails sooner than it
 //! did before.
 
-use crate::inject::form::calls_convene;
+use crate::form::calls_convene;
 use serde_json::{Value, json};
 
 /// The timing of the probe that replaces the user's.

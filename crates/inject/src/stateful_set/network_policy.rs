@@ -5,7 +5,7 @@
 //! to allow the traffic.
 
 use super::ServerSet;
-use crate::inject::values::{items, may_share_namespace, name, selects, strings};
+use crate::values::{items, may_share_namespace, name, selects, strings};
 use serde_json::Value;
 
 /// The ports on which the API server usually listens. Policies apply to the target port, so

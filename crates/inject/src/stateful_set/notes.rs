@@ -2,10 +2,10 @@
 //! the input calls for it.
 
 use super::{AgentRole, GRACE_PERIOD_S, ServerSet};
-use crate::inject::changes::Changes;
-use crate::inject::form::{Form, flag, pre_stop, words};
-use crate::inject::placement::AGENT_CONFIG;
-use crate::inject::values::{is_superset, name};
+use crate::changes::Changes;
+use crate::form::{Form, flag, pre_stop, words};
+use crate::placement::AGENT_CONFIG;
+use crate::values::{is_superset, name};
 use serde_json::Value;
 
 /// The LAN gossip port, which an agent connects to in order to join.

@@ -1,8 +1,8 @@
 //! Chooses the Pods' ServiceAccount, and preserves the permissions that they had before.
 
 use super::ServerSet;
-use crate::inject::objects::shared_name;
-use crate::inject::values::{items, may_share_namespace, name, nested_strings, strings};
+use crate::objects::shared_name;
+use crate::values::{items, may_share_namespace, name, nested_strings, strings};
 use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 //! routable, and sidecars that a longer grace period would delay.
 
 use super::{GRACE_PERIOD_S, ServerSet};
-use crate::inject::programs::is_shell;
-use crate::inject::values::{name, strings};
+use crate::programs::is_shell;
+use crate::values::{name, strings};
 use serde_json::Value;
 
 /// Kubernetes' default `terminationGracePeriodSeconds`.

@@ -1,7 +1,7 @@
 //! Finds the servers' PVCs, and checks whether the data directory is persistent.
 
 use super::ServerSet;
-use crate::inject::values::{items, strings};
+use crate::values::{items, strings};
 use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
 use serde_json::Value;
 use std::path::Path;

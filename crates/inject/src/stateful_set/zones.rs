@@ -1,7 +1,7 @@
 //! Spreads the servers across zones.
 
-use crate::inject::values::object_at;
-use crate::zones::constraint;
+use crate::values::object_at;
+use convene_kubernetes::zones::constraint;
 use serde_json::{Value, json};
 
 /// Adds a zone constraint if the Pods have other `topologySpreadConstraints`, since any explicit

@@ -3,14 +3,14 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
-use crate::cluster::{
-    AgentState, ClusterState, DiskState, PodState, Server, Voter, WriteAvailability,
-};
-use crate::problems::{Problem, is_found, servers_not_tracking_leader};
-use crate::rescue::action::{Action, Blocker, Loss, Milestone, Needs};
-use crate::rescue::history::RescueHistory;
+use crate::action::{Action, Blocker, Loss, Milestone, Needs};
+use crate::history::RescueHistory;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::OldVolume;
+use convene_doctor::checks::{Problem, is_found, servers_not_tracking_leader};
+use convene_doctor::cluster::{
+    AgentState, ClusterState, DiskState, PodState, Server, Voter, WriteAvailability,
+};
 
 /// The Serf status of a failed member.
 const SERF_FAILED: u8 = 4;

@@ -12,11 +12,11 @@ use super::situation::{
     AGENT_START_TIMEOUT, ELECTION_TIMEOUT, RuleResult, Situation, server_names,
 };
 use super::start::{can_reach_disk, manual_scale_advice};
-use crate::cluster::loss::ServerData;
-use crate::cluster::{PodState, Server, Storage, Voter, names};
-use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
+use crate::action::{Action, Blocker, Loss, RescueStep};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::{OldVolume, space_for_recovery};
+use convene_doctor::cluster::loss::ServerData;
+use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
 
 /// Makes the server with the newest log the only member, if there is no leader and no quorum.
 pub fn force_leader(situation: &Situation) -> RuleResult {

@@ -2,12 +2,12 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
-use crate::cluster::loss::ServerData;
-use crate::cluster::{ClusterState, Server, names};
-use crate::problems::{KeySplit, Problem, is_found};
-use crate::rescue::action::{Action, Blocker, Loss};
-use crate::rescue::history::ActionErrorKind;
+use crate::action::{Action, Blocker, Loss};
+use crate::history::ActionErrorKind;
 use convene_consul::quorum::is_majority;
+use convene_doctor::checks::{KeySplit, Problem, is_found};
+use convene_doctor::cluster::loss::ServerData;
+use convene_doctor::cluster::{ClusterState, Server, names};
 use std::cmp::Reverse;
 
 /// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after

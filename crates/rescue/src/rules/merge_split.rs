@@ -4,8 +4,8 @@
 //! chooses which, unless the other clusters are empty.
 
 use super::situation::{RuleResult, Situation, server_names};
-use crate::cluster::{DataCounts, RaftRole, Server, Storage, names};
-use crate::rescue::action::{Action, Blocker, Consent, Loss, Needs};
+use crate::action::{Action, Blocker, Consent, Loss, Needs};
+use convene_doctor::cluster::{DataCounts, RaftRole, Server, Storage, names};
 use std::cmp::Reverse;
 
 /// Plans to replace the data of all other clusters with a copy from the cluster that is kept.
@@ -246,8 +246,8 @@ pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Bloc
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::WriteAvailability;
-    use crate::rescue::fixtures::*;
+    use crate::fixtures::*;
+    use convene_doctor::cluster::WriteAvailability;
 
     fn merge_plan(servers: &[usize], to_suspend: &[usize], source: usize) -> PlanOutcome {
         let merge_split = Action::MergeSplit {

@@ -8,13 +8,13 @@
 //! several log entries).
 
 use super::situation::{RuleResult, Situation};
-use crate::cluster::Server;
-use crate::cluster::command_line::is_convenes_init;
-use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
-use crate::rescue::history::{ActionError, ActionErrorKind};
+use crate::action::{Action, Blocker, Loss, RescueStep};
+use crate::history::{ActionError, ActionErrorKind};
 use convene_consul::log::LogPattern;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_consul::survivors::{self, recovery_drops_entries};
+use convene_doctor::cluster::Server;
+use convene_doctor::cluster::command_line::is_convenes_init;
 
 /// What happens to the intentions, proxies and configuration entries in the forced leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

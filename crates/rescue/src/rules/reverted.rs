@@ -3,8 +3,8 @@
 
 use super::rollout::template_with_corrected_expect;
 use super::situation::{RuleResult, Situation};
-use crate::rescue::action::{Action, Blocker};
-use crate::rescue::gitops::GitOpsController;
+use crate::action::{Action, Blocker};
+use crate::gitops::GitOpsController;
 
 pub fn block_on_reverted_change(situation: &Situation) -> RuleResult {
     let Some(change) = reverted_change(situation) else {
@@ -44,7 +44,7 @@ fn reverted_change(situation: &Situation) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::rescue::fixtures::*;
+    use crate::fixtures::*;
 
     #[test]
     fn reverted_change_is_not_reapplied() {

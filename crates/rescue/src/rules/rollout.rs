@@ -1,9 +1,9 @@
 //! Rules that roll back a failed rollout and correct `bootstrap_expect`.
 
 use super::situation::{RuleResult, Situation, server_names};
-use crate::cluster::{ClusterState, PodState, RaftRole, Server, names};
-use crate::rescue::action::{Action, Blocker, Milestone};
+use crate::action::{Action, Blocker, Milestone};
 use convene_consul::log::LogPattern;
+use convene_doctor::cluster::{ClusterState, PodState, RaftRole, Server, names};
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
@@ -192,8 +192,8 @@ fn replace_expect_of_one(template: &Value, replicas: usize) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::replace_expect_of_one;
-    use crate::cluster::RescueRecord;
-    use crate::rescue::fixtures::*;
+    use crate::fixtures::*;
+    use convene_doctor::cluster::RescueRecord;
 
     #[test]
     fn rolls_back_only_a_rollout_in_progress() {

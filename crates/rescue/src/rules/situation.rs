@@ -1,13 +1,13 @@
 //! The input to every rescue rule: the observed cluster state, the operator's options, and what
 //! this rescue has done so far.
 
-use crate::cluster::loss::ServerData;
-use crate::cluster::{ClusterState, PodState, Server, Voter, names};
-use crate::problems::known_cause;
-use crate::rescue::action::{Blocker, Loss, Needs, RescueStep};
-use crate::rescue::history::{RescueHistory, RescueRequest};
+use crate::action::{Blocker, Loss, Needs, RescueStep};
+use crate::history::{RescueHistory, RescueRequest};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
+use convene_doctor::checks::known_cause;
+use convene_doctor::cluster::loss::ServerData;
+use convene_doctor::cluster::{ClusterState, PodState, Server, Voter, names};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 

@@ -2,12 +2,12 @@
 //! started from its PVC only if it is a voter, because stale disks could elect a second leader.
 
 use super::situation::{RuleResult, Situation, server_names};
-use crate::cluster::loss::ServerData;
-use crate::cluster::{ClusterState, Known, PodState, Server, Storage, names};
-use crate::problems::servers_with_sealed_log;
-use crate::rescue::action::{Action, Blocker, RescueStep};
-use crate::rescue::history::ActionErrorKind;
+use crate::action::{Action, Blocker, RescueStep};
+use crate::history::ActionErrorKind;
 use convene_consul::log::LogPattern;
+use convene_doctor::checks::servers_with_sealed_log;
+use convene_doctor::cluster::loss::ServerData;
+use convene_doctor::cluster::{ClusterState, Known, PodState, Server, Storage, names};
 use kube::ResourceExt;
 
 /// The replica count for a new cluster.

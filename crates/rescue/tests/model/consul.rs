@@ -2,7 +2,7 @@
 
 use super::disk::SimDisk;
 use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, SimAgent, Write};
-use crate::raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
+use raft::{ALL_ENTRIES, ConfigChange, ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 
 impl RaftCluster for RescueWorld {
     fn size(&self) -> usize {

@@ -1,6 +1,6 @@
 //! A server's data directory.
 
-use crate::raft::{ConfigPeer, Raft};
+use raft::{ConfigPeer, Raft};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Default)]

@@ -3,8 +3,8 @@
 use super::disk::SimDisk;
 use super::view::ordinal;
 use super::world::{ALL, RescueWorld, SERVERS};
-use crate::raft::{ConfigChange, RaftCluster, ip};
-use convene_tools::rescue::Action;
+use convene_rescue::Action;
+use raft::{ConfigChange, RaftCluster, ip};
 
 /// The archives saved by one rescue.
 pub type Saved = [Option<SimDisk>; SERVERS];

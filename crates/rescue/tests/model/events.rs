@@ -2,7 +2,7 @@
 
 use super::disk::SimDisk;
 use super::world::{RescueWorld, SERVERS, ServerFault, VolumeKind};
-use crate::raft::{ConfigChange, RaftCluster};
+use raft::{ConfigChange, RaftCluster};
 
 /// The duration of an event, in seconds.
 const EVENT_SECONDS: i64 = 10;

@@ -25,8 +25,10 @@
 //! reused by another server. A disk does not come back once its server has joined with an empty
 //! directory. Servers with convene follow a simplified version of its rules, in which the cluster
 //! marker is the fence. The catalog, gossip keys, full disks, snapshot restores and the correction
-//! of `bootstrap_expect=1` are not modeled: the tests in `crates/tools/src/rescue/rules` cover
-//! them.
+//! of `bootstrap_expect=1` are not modeled: the tests in `src/rules` cover them.
+
+// Clippy allows panics only in `#[test]` functions, but test helpers need them too.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 mod consul;
 mod disk;
@@ -39,10 +41,10 @@ mod view;
 mod weakened;
 mod world;
 
-use crate::search::{SEED, schedules, shrink};
 use events::WorldEvent::{self, *};
 use fastrand::Rng;
 use properties::Violation;
+use raft::search::{SEED, schedules, shrink};
 use schedule::{LostServers, Move};
 use std::collections::BTreeMap;
 use trial::{Limitation, Trial, TrialEnd};

@@ -3,7 +3,7 @@
 
 use super::disk::SimDisk;
 use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, VolumeKind};
-use crate::raft::{ConfigPeer, RaftCluster};
+use raft::{ConfigPeer, RaftCluster};
 use std::collections::BTreeSet;
 
 /// A violated property. The numbers refer to the list in the parent module.

@@ -8,11 +8,11 @@ use super::schedule::{LostServers, Move};
 use super::view::{NAMES, ordinal, time};
 use super::weakened::RuleSet;
 use super::world::{ALL, Harm, Installation, RescueWorld, SERVERS, ServerFault};
-use crate::raft::RaftCluster;
-use convene_tools::rescue::{
+use convene_rescue::{
     Action, ActionError, ActionErrorKind, Consent, Loss, RescueDecision, RescueHistory,
     RescueRequest, RescueStep, begin,
 };
+use raft::RaftCluster;
 use std::collections::BTreeSet;
 
 /// A rescue must terminate within this many rounds.

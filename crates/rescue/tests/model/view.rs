@@ -1,13 +1,13 @@
 //! Builds a view containing exactly what `tools::collect` could observe of the model.
 
 use super::world::{self, RescueWorld, SERVERS, ServerFault};
-use crate::raft::{ConfigPeer, RaftCluster, ip, socket};
-use convene_kubernetes::LogLine;
-use convene_tools::cluster::{
+use convene_doctor::cluster::{
     AgentState, Claim, ClusterState, DataCounts, DiskState, Known, Member, PodState, Rollout,
     Server, Storage,
 };
+use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::Timestamp;
+use raft::{ConfigPeer, RaftCluster, ip, socket};
 
 pub const NAMES: [&str; SERVERS] = ["consul-0", "consul-1", "consul-2", "consul-3", "consul-4"];
 

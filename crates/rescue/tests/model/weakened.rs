@@ -4,13 +4,13 @@
 use super::events::WorldEvent;
 use super::schedule::Move;
 use super::world::{RescueWorld, ServerFault};
-use crate::raft::RaftCluster;
-use convene_tools::cluster::{
+use convene_doctor::cluster::{
     ClusterState, DataCounts, Known, PodState, Storage, WriteAvailability,
 };
-use convene_tools::rescue::{
+use convene_rescue::{
     Action, Loss, RescueDecision, RescueHistory, RescueRequest, RescueStep, next, plan,
 };
+use raft::RaftCluster;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum RuleSet {

@@ -1,7 +1,7 @@
 //! Models a StatefulSet with its Pods and PVCs, and how Kubernetes manages them.
 
 use super::disk::SimDisk;
-use crate::raft::{ConfigChange, RaftCluster, RaftNode};
+use raft::{ConfigChange, RaftCluster, RaftNode};
 use std::collections::BTreeMap;
 
 /// The maximum number of servers.

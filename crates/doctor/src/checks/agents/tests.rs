@@ -1,6 +1,6 @@
 //! Tests the checks that are based on agent state.
 
-use crate::problems::fixtures::*;
+use crate::checks::fixtures::*;
 
 /// Serf's member status `failed`.
 const FAILED: u8 = 4;

@@ -1,7 +1,7 @@
 //! Tests the checks for Services and Ingresses that expose Consul.
 
-use crate::problems::Severity::{self, Error, Warning};
-use crate::problems::fixtures::*;
+use crate::checks::Severity::{self, Error, Warning};
+use crate::checks::fixtures::*;
 
 pub const CASES: &[CheckCase] = &[("OpenApi", expose_by_load_balancer, |view| {
     expose_by_load_balancer(view);

@@ -1,6 +1,6 @@
 //! Tests the checks for the root causes of an outage.
 
-use crate::problems::fixtures::*;
+use crate::checks::fixtures::*;
 
 pub const CASES: &[CheckCase] = &[
     (

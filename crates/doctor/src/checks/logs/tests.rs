@@ -1,6 +1,6 @@
 //! Tests the checks that read the servers' logs.
 
-use crate::problems::fixtures::*;
+use crate::checks::fixtures::*;
 
 const UNKNOWN_TOKEN_LINE: &str =
     "agent.anti_entropy: failed to sync remote state: error=\"ACL not found\"";

@@ -1,7 +1,7 @@
 //! Tests the checks of the StatefulSet and its PodDisruptionBudget.
 
-use crate::problems::Severity::{self, Error, Warning};
-use crate::problems::fixtures::*;
+use crate::checks::Severity::{self, Error, Warning};
+use crate::checks::fixtures::*;
 
 pub const CASES: &[CheckCase] = &[
     (

@@ -1,6 +1,6 @@
 //! Tests the checks of the servers' Pods.
 
-use crate::problems::fixtures::*;
+use crate::checks::fixtures::*;
 
 pub const CASES: &[CheckCase] = &[
     (

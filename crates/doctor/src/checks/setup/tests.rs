@@ -1,6 +1,6 @@
 //! Tests the checks against the manifests in `deploy/examples`, and against typical edits to them.
 
-use crate::problems::fixtures::*;
+use crate::checks::fixtures::*;
 
 /// The example manifest that uses `convene run`.
 pub const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");

@@ -1,7 +1,7 @@
 //! Runs all checks on miswired copies of the example manifests.
 
-use crate::problems::fixtures::*;
-use crate::problems::setup::tests::{INIT, RUN, example};
+use crate::checks::fixtures::*;
+use crate::checks::setup::tests::{INIT, RUN, example};
 
 /// The problems that convene diagnoses inside a server's Pod, and that `doctor` only relays. Each
 /// causes an outage, which triggers other checks too, so they are tested here and not in the shared
@@ -126,7 +126,7 @@ fn unavailable_api_is_only_a_warning_in_a_healthy_cluster() {
     let mut view = example(INIT, &[]);
     set_diagnosis(&mut view, "KubernetesUnavailable");
     let severities = severities(&view, "KubernetesUnavailable");
-    assert_eq!(severities, [crate::problems::Severity::Warning]);
+    assert_eq!(severities, [crate::checks::Severity::Warning]);
     assert!(!advises(&view, "delete pod"));
 }
 

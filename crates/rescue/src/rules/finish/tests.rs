@@ -1,7 +1,7 @@
 //! Tests the rules for a cluster that accepts writes again.
 
-use crate::cluster::CatalogNode;
-use crate::rescue::fixtures::*;
+use crate::fixtures::*;
+use convene_doctor::cluster::CatalogNode;
 
 #[test]
 fn cluster_is_unhealthy_while_most_servers_with_data_are_unscheduled() {

@@ -1,7 +1,7 @@
 //! Tests when a leader is forced, and which servers are first fenced, that is, kept from starting
 //! with their old data.
 
-use crate::rescue::fixtures::*;
+use crate::fixtures::*;
 
 #[test]
 fn forces_leader_immediately_if_majority_is_provably_lost() {

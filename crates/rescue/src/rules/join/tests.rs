@@ -1,8 +1,8 @@
 //! Tests the rules that join servers.
 
-use crate::cluster::KeyId;
-use crate::rescue::fixtures::*;
-use crate::show;
+use crate::fixtures::*;
+use convene_doctor::cluster::KeyId;
+use convene_doctor::show;
 
 /// Returns the loss of the plan's last step.
 fn last_step_loss(view: &ClusterState) -> Loss {

@@ -2,7 +2,7 @@
 //! replays its Raft log when it restarts, which can crash it or drop entries that no snapshot
 //! covers.
 
-use crate::rescue::fixtures::*;
+use crate::fixtures::*;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
 use convene_consul::survivors::ContainerMemory;
 

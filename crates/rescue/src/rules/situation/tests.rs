@@ -1,8 +1,8 @@
 //! Tests when data counts as present, lost or unknown.
 
-use crate::cluster::{InitContainer, RaftRole};
-use crate::collect::pod::attribute_exit_to_rescue;
-use crate::rescue::fixtures::*;
+use crate::fixtures::*;
+use convene_doctor::cluster::{InitContainer, RaftRole};
+use convene_doctor::collect::pod::attribute_exit_to_rescue;
 
 /// Records that the server's container terminated `seconds_ago`, after running for `run_seconds`.
 fn record_termination(

@@ -1,6 +1,6 @@
 //! Tests the rules that start servers.
 
-use crate::rescue::fixtures::*;
+use crate::fixtures::*;
 
 #[test]
 fn removes_only_a_file_identified_by_the_agent_log() {
