@@ -16,7 +16,8 @@ pub use snapshot::SnapshotFile;
 pub use space::RecoverySpace;
 pub use state::{PendingRecovery, PersistedState, SavedDiscovery};
 
-use convene_consul::{agent_command, if_exists};
+use convene_consul::config::command;
+use convene_consul::if_exists;
 use convene_report::{Failure, Reason};
 use nix::sys::statvfs::statvfs;
 use no_follow::{PathAt, may_be_symlink};
@@ -33,7 +34,7 @@ const DIRECTORY: &str = "convene";
 pub const NODE_ID: &str = "node-id";
 /// The settings that convene adds to the agent's configuration: see [the agent's
 /// configuration](agent.md#the-agents-configuration).
-pub const RENDERED_CONFIG: &str = agent_command::RENDERED_CONFIG;
+pub const RENDERED_CONFIG: &str = command::RENDERED_CONFIG;
 /// The state that convene persists across restarts.
 pub const STATE: &str = "convene/state.json";
 /// A damaged state file that convene has replaced: see [a damaged state

@@ -10,8 +10,8 @@
 //! [`Process::start`]: crate::lifecycle::run::process::Process::start
 
 use crate::lifecycle::run::process::{AGENT_ARGV0, Launch, PREPARED_ENV_VAR, become_agent, exec};
-use convene_consul::agent_command::AgentCommand;
-use convene_consul::entrypoint::ENTRYPOINT;
+use convene_consul::config::command::AgentCommand;
+use convene_consul::config::entrypoint::ENTRYPOINT;
 use convene_consul::env_var;
 use convene_report::Failure;
 use std::ffi::OsString;

@@ -10,7 +10,7 @@ use crate::lifecycle::run::{stand_in, unless_terminated};
 use crate::lifecycle::start::overrides::add_bootstrap_flag_of_pod;
 use crate::lifecycle::start::prepare;
 use crate::settings::{Config, Container, Role};
-use convene_consul::agent_command::{AgentCommand, RENDERED_CONFIG, check_pod};
+use convene_consul::config::command::{AgentCommand, RENDERED_CONFIG, check_pod};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;

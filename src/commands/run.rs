@@ -15,8 +15,8 @@ use crate::lifecycle::run::{
 };
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
-use convene_consul::agent_command::AgentCommand;
-use convene_consul::agent_config::DEFAULT_DATA_DIR;
+use convene_consul::config::DEFAULT_DATA_DIR;
+use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::Kube;
 use convene_kubernetes::events::{EventType, Events};
 use convene_report::metrics::METRICS;

@@ -5,8 +5,8 @@
 use crate::cli::secrets::SecretsArgs;
 use crate::lifecycle::run::process::SignalReceiver;
 use crate::lifecycle::run::unless_terminated;
-use convene_consul::access::Endpoint;
 use convene_consul::env_var;
+use convene_consul::http::Endpoint;
 use convene_controllers::secrets::{SecretsConfig, SecretsController};
 use convene_kubernetes::Kube;
 use convene_network::dns::Host;

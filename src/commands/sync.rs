@@ -6,8 +6,9 @@ use crate::lifecycle::run::process::SignalReceiver;
 use crate::lifecycle::run::unless_terminated;
 use crate::settings::Config;
 use crate::volume::DataDir;
-use convene_consul::access::{AgentClient, Endpoint};
-use convene_consul::agent_config::DEFAULT_DATA_DIR;
+use convene_consul::AgentClient;
+use convene_consul::config::DEFAULT_DATA_DIR;
+use convene_consul::http::{Endpoint, Route};
 use convene_controllers::sync::SyncController;
 use convene_kubernetes::Kube;
 use convene_report::{Failure, Reason};
@@ -57,7 +58,7 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
 fn warn_if_ca_missing(agent: &AgentClient) {
     let is_https = matches!(agent.endpoint, Endpoint::Tcp { tls: true, .. });
     let has_ca = agent.tls.ca_file.is_some() || agent.tls.ca_path.is_some();
-    if agent.is_remote && is_https && !has_ca && !agent.tls.unverified {
+    if agent.route == Route::Remote && is_https && !has_ca && !agent.tls.unverified {
         warn!(
             reason = %Reason::ConfigurationUnclear,
             "the agent's certificate is not verified, so the ACL token is exposed to any host at \

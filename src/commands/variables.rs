@@ -1,8 +1,8 @@
 //! Warns about environment variables that have no effect because only the entrypoint of Consul's
 //! image reads them.
 
-use convene_consul::agent_command::AgentCommand;
-use convene_consul::entrypoint::ignored_container_variables;
+use convene_consul::config::command::AgentCommand;
+use convene_consul::config::entrypoint::ignored_container_variables;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;

@@ -6,8 +6,9 @@
 use crate::lifecycle::kubernetes::{KubeApi, if_allowed};
 use crate::settings::{Advertise, Config, Role};
 use crate::volume::{DataDir, PersistedState, create};
-use convene_consul::access::{self, AgentClient, TokenSource};
-use convene_consul::agent_command::RunningAgent;
+use convene_consul::AgentClient;
+use convene_consul::config::command::RunningAgent;
+use convene_consul::credentials::{self, TokenSource};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::LogRateLimiter;
@@ -235,7 +236,7 @@ impl Context {
             let token = secret
                 .data
                 .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
-            agent_client.token = token.map(|token| TokenSource::Inline(access::Secret(token)));
+            agent_client.token = token.map(|token| TokenSource::Inline(credentials::Secret(token)));
         }
         agent_client
     }

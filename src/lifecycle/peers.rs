@@ -12,7 +12,7 @@ pub use query::{EMPTY_GREETING, GREETING, PeerStatus, PeerView, greeting};
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::observe::query;
 use crate::settings::Config;
-use convene_consul::source::Source;
+use convene_consul::config::source::Source;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

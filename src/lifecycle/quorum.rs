@@ -13,9 +13,8 @@
 
 use crate::lifecycle::peers::{Discovery, Peer, PeerView};
 use crate::lifecycle::view::{ClusterView, Commits, Replicas, ReplicationStatus, ServerAddrs};
-use convene_consul::RaftPeer;
 use convene_consul::quorum::{is_majority, quorum_size};
-use convene_consul::rpc::LogPosition;
+use convene_consul::{LogPosition, RaftPeer};
 use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
 

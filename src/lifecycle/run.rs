@@ -22,7 +22,7 @@ use crate::lifecycle::stop::{ShutdownOutcome, Trigger, shut_down};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::AgentClient;
-use convene_consul::agent_command::AgentCommand;
+use convene_consul::config::command::AgentCommand;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;

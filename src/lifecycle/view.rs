@@ -3,7 +3,7 @@
 //!
 //! `None` means unknown unless documented otherwise, and is never evidence of a fault.
 
-use convene_consul::rpc::LogPosition;
+use convene_consul::LogPosition;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,11 +8,11 @@
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{Discovery, Peer, PeerStatus};
 use crate::settings::{Config, Role};
-use convene_consul::access::{HTTP_PORT, HTTPS_PORT};
-use convene_consul::agent_config::SERVER_PORT;
+use convene_consul::config::SERVER_PORT;
+use convene_consul::config::source::Source;
+use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
 use convene_consul::quorum::bootstrap_expect;
 use convene_consul::rpc::connect;
-use convene_consul::source::Source;
 use convene_kubernetes::Error;
 use convene_report::{Failure, Reason};
 use futures_util::future::join_all;

@@ -9,7 +9,7 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::run::process::STAND_IN_ENV_VAR;
 use crate::volume::RecoverySpace;
 use convene_consul as consul;
-use convene_consul::agent_command::RunningAgent;
+use convene_consul::config::command::RunningAgent;
 use convene_consul::raft_files::Replay;
 use convene_report::error_chain;
 use std::error::Error;

@@ -2,7 +2,7 @@
 
 use super::preconditions::PreconditionResult;
 use crate::settings::{Config, is_on_volume};
-use convene_consul::agent_command::RunningAgent;
+use convene_consul::config::command::RunningAgent;
 use convene_kubernetes::this_pod::is_in_pod;
 use nix::sys::signal::{Signal, kill};
 

@@ -4,9 +4,9 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::vote::check_agent_is_local;
 use crate::lifecycle::peers::PeerView;
 use convene_consul::raft_files::RaftFiles;
-use convene_consul::rpc::{Connection, LogPosition};
+use convene_consul::rpc::Connection;
 use convene_consul::survivors::Membership;
-use convene_consul::{AgentClient, AgentSelf, Error, RaftPeer};
+use convene_consul::{AgentClient, AgentSelf, Error, LogPosition, RaftPeer};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 

@@ -2,9 +2,10 @@
 //! environment variables that override it.
 
 use super::address::{interfaces, parse_address};
-use convene_consul::access::{AgentClient, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, TokenSource};
-use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
-use convene_consul::env_var;
+use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
+use convene_consul::credentials::{Secret, TokenSource};
+use convene_consul::http::{Endpoint, HTTP_PORT, HTTPS_PORT, Route};
+use convene_consul::{AgentClient, env_var};
 use convene_network::dns::Host;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -42,7 +43,7 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
     let agent_client = AgentClient {
         endpoint,
         data_dir_for_lookup,
-        is_remote: false,
+        route: Route::Local,
         tls: agent.tls("https"),
         token: None,
         basic_auth: None,
@@ -111,7 +112,7 @@ fn is_own_address(ip: IpAddr) -> bool {
 mod tests {
     use super::super::tests::agent_with_flags;
     use super::*;
-    use convene_consul::agent_command::AgentCommand;
+    use convene_consul::config::command::AgentCommand;
     use std::ffi::OsString;
 
     #[test]

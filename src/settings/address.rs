@@ -2,7 +2,7 @@
 
 use super::{Config, Role};
 use crate::volume::{DataDir, RENDERED_CONFIG};
-use convene_consul::agent_config::AgentConfig;
+use convene_consul::config::AgentConfig;
 use convene_consul::env_var;
 use convene_consul::sockets::Listeners;
 use std::collections::BTreeSet;

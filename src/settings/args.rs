@@ -1,7 +1,7 @@
 //! Flags shared by several commands, and their value parsers.
 
 use clap::{Args, ValueEnum};
-use convene_consul::source::Source;
+use convene_consul::config::source::Source;
 use std::net::{AddrParseError, IpAddr, SocketAddr};
 use std::time::Duration;
 

@@ -4,9 +4,10 @@ use super::Config;
 use super::access::{apply_env_overrides, http_addr, is_on_this_host};
 use super::args::DiscoveryArgs;
 use crate::volume::PersistedState;
-use convene_consul::access::Tls;
-use convene_consul::agent_command::AgentCommand;
-use convene_consul::agent_config::AgentConfig;
+use convene_consul::config::AgentConfig;
+use convene_consul::config::command::AgentCommand;
+use convene_consul::credentials::Tls;
+use convene_consul::http::Route;
 use convene_network::dns::Dns;
 use std::path::Path;
 
@@ -101,7 +102,9 @@ impl Config {
             config.agent_client.endpoint = endpoint;
             config.agent_client.data_dir_for_lookup = None;
         }
-        config.agent_client.is_remote = !is_on_this_host(&config.agent_client.endpoint);
+        if !is_on_this_host(&config.agent_client.endpoint) {
+            config.agent_client.route = Route::Remote;
+        }
         Ok(config)
     }
 

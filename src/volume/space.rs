@@ -2,7 +2,7 @@
 //! recovery snapshot crashes on every start.
 
 use super::DataDir;
-use convene_consul::survivors::{has_room_for_copy, space_for_recovery};
+use convene_consul::recovery::{has_room_for_copy, space_for_recovery};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -65,7 +65,7 @@ fn size(path: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use convene_consul::survivors::WAL_SEGMENT_SIZE;
+    use convene_consul::recovery::WAL_SEGMENT_SIZE;
 
     #[test]
     fn copy_needs_room_beyond_the_log_and_one_snapshot() {

@@ -297,10 +297,7 @@ fn files() -> String {
         "\n\n",
     );
     let files = constants.into_iter().map(|(item, comment)| {
-        let item = item.replace(
-            "agent_command::RENDERED_CONFIG",
-            &format!("{RENDERED_CONFIG:?}"),
-        );
+        let item = item.replace("command::RENDERED_CONFIG", &format!("{RENDERED_CONFIG:?}"));
         vec![code(item.split('"').nth(1).unwrap()), comment]
     });
     format!(

@@ -3,8 +3,13 @@
 //! Later files override earlier ones, flags override files, and `-hcl` overrides flags. Lists are
 //! concatenated.
 
-use crate::access::Tls;
-use crate::{hcl, is_uuid};
+pub mod command;
+pub mod entrypoint;
+mod hcl;
+pub mod source;
+
+use crate::credentials::Tls;
+use crate::is_uuid;
 use clap::ValueEnum;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value, json};

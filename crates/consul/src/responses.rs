@@ -1,9 +1,26 @@
-//! Response types of Consul's HTTP API, limited to the fields that convene uses.
+//! Response types of Consul's HTTP API and RPC methods, limited to the fields that convene uses.
 
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{AddrParseError, IpAddr, SocketAddr};
+
+/// The term and index of the last entry in a Raft log. The log with the greater pair is more up to
+/// date.
+pub type LogPosition = (u64, u64);
+/// The indexes of the last KV change and the last health check change in a server's state store.
+/// They lag while the server is still applying its log.
+pub type DataIndexes = [u64; 2];
+
+/// The leader that an agent reports, if any (`/v1/status/leader` and `Status.Leader`).
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+pub struct Leader(pub Option<SocketAddr>);
+
+/// A server's Raft peers (`/v1/status/peers` and `Status.Peers`).
+#[derive(Deserialize)]
+#[serde(try_from = "Vec<String>")]
+pub struct Peers(pub Vec<SocketAddr>);
 
 /// A member of the gossip pool (`/v1/agent/members`).
 #[derive(Debug, Clone, Deserialize)]
@@ -91,7 +108,67 @@ pub struct RaftConfiguration {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct CaRoots {
-    pub trust_domain: String,
+    trust_domain: String,
+}
+
+/// The response to `Status.RaftStats`. The default value means that nothing is known.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RaftStats {
+    pub(crate) last_term: u64,
+    pub(crate) last_index: u64,
+    /// A Go duration such as `12.5ms` or `1m3s`, or `never`. `0` on the leader.
+    last_contact: String,
+}
+
+impl RaftStats {
+    /// The term and index of the last log entry. `None` (unknown) if the log is empty. After a
+    /// `peers.json` recovery, a server has data, but only in a snapshot.
+    pub fn last_log_position(&self) -> Option<LogPosition> {
+        known_position((self.last_term, self.last_index))
+    }
+
+    /// Whether the server has had no contact with a peer since it started. Until it does, even
+    /// stale reads block waiting for a leader (`canServeReadRequest` in Consul 1.22.6).
+    pub fn has_had_no_contact(&self) -> bool {
+        self.last_contact == "never"
+    }
+
+    /// Whether the server is a follower that heard from a leader or voted within the last second.
+    pub fn has_fresh_contact(&self) -> bool {
+        // Go only formats a duration with these units if it is under a second.
+        ["ms", "µs", "ns"]
+            .iter()
+            .any(|unit| self.last_contact.ends_with(unit))
+    }
+}
+
+fn known_position(position: LogPosition) -> Option<LogPosition> {
+    (position.1 > 0).then_some(position)
+}
+
+impl TryFrom<String> for Leader {
+    type Error = AddrParseError;
+
+    fn try_from(text: String) -> Result<Self, AddrParseError> {
+        Ok(Self((!text.is_empty()).then(|| text.parse()).transpose()?))
+    }
+}
+
+impl TryFrom<Vec<String>> for Peers {
+    type Error = AddrParseError;
+
+    fn try_from(peers: Vec<String>) -> Result<Self, AddrParseError> {
+        let addresses = peers.iter().map(|peer| peer.parse());
+        addresses.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl CaRoots {
+    /// The cluster ID, which is the first label of the trust domain.
+    pub fn cluster_id(&self) -> String {
+        self.trust_domain.split('.').take(1).collect()
+    }
 }
 
 impl Member {
@@ -149,6 +226,12 @@ impl AgentSelf {
         self.raft_stat(key)?.parse().ok()
     }
 
+    /// Like [`RaftStats::last_log_position`].
+    pub fn last_log_position(&self) -> Option<LogPosition> {
+        let term = self.numeric_raft_stat("last_log_term")?;
+        known_position((term, self.numeric_raft_stat("last_log_index")?))
+    }
+
     fn raft_stat(&self, key: &str) -> Option<&str> {
         self.stats.get("raft")?.get(key).map(String::as_str)
     }
@@ -188,6 +271,12 @@ fn parse_raft_peer(server: &str) -> Option<RaftPeer> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zero_log_position_is_unknown() {
+        assert_eq!(known_position((0, 0)), None);
+        assert_eq!(known_position((2, 7)), Some((2, 7)));
+    }
 
     #[test]
     fn parses_raft_configuration_from_stats() {

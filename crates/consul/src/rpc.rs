@@ -5,10 +5,12 @@
 //! header and the arguments, and a response is a header and the result (Consul 1.22.6). Most
 //! methods require no token.
 
-use crate::access::{AgentClient, Secret, Tls};
-use crate::certificates::{CertificateCache, Certificates};
-use crate::server_tls::{PeerVerifier, client_config, tls_config, tls_error};
-use crate::{CaRoots, Error, RaftConfiguration, RaftServer, client};
+mod tls;
+
+use crate::credentials::certificates::{CertificateCache, Certificates};
+use crate::credentials::{Secret, Tls, load_token};
+use crate::responses::{Leader, Peers, RaftConfiguration};
+use crate::{AgentClient, CaRoots, DataIndexes, Error, LogPosition, RaftServer, RaftStats};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
@@ -18,6 +20,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::{PeerVerifier, client_config, tls_config, tls_error};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -36,12 +39,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
-/// The term and index of the last entry in a Raft log. The log with the greater pair is more up to
-/// date.
-pub type LogPosition = (u64, u64);
-/// The indexes of the last KV change and the last health check change in a server's state store.
-/// They lag while the server is still applying its log.
-pub type DataIndexes = [u64; 2];
 /// A name that exists neither as a KV key nor as a node. Querying it returns the index of the last
 /// change to any KV entry or health check.
 const NONEXISTENT_NAME: &str = "convene/nothing";
@@ -92,37 +89,6 @@ struct Arguments {
     service_name: String,
 }
 
-/// The response to `Status.RaftStats`. The default value means that nothing is known.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct RaftStats {
-    last_term: u64,
-    last_index: u64,
-    /// A Go duration such as `12.5ms` or `1m3s`, or `never`. `0` on the leader.
-    last_contact: String,
-}
-
-impl RaftStats {
-    /// The term and index of the last log entry. `None` if the log is empty.
-    pub fn last_log_position(&self) -> Option<LogPosition> {
-        known_position((self.last_term, self.last_index))
-    }
-
-    /// Whether the server has had no contact with a peer since it started. Until it does, even
-    /// stale reads block waiting for a leader (`canServeReadRequest` in Consul 1.22.6).
-    pub fn has_had_no_contact(&self) -> bool {
-        self.last_contact == "never"
-    }
-
-    /// Whether the server is a follower that heard from a leader or voted within the last second.
-    pub fn has_fresh_contact(&self) -> bool {
-        // Go only formats a duration with these units if it is under a second.
-        ["ms", "µs", "ns"]
-            .iter()
-            .any(|unit| self.last_contact.ends_with(unit))
-    }
-}
-
 /// The metadata common to all query responses.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -158,12 +124,6 @@ struct ServiceNode {
     #[serde(rename = "ID")]
     id: String,
     node: String,
-}
-
-/// Returns `position`, or `None` (unknown) if its index is 0. After a `peers.json` recovery, a
-/// server has a snapshot and an empty log, so index 0 does not mean that the server has no data.
-pub fn known_position(position: LogPosition) -> Option<LogPosition> {
-    (position.1 > 0).then_some(position)
 }
 
 /// Opens a TCP connection, retrying once on timeout. Returns [`ErrorKind::TimedOut`] if both
@@ -230,7 +190,7 @@ impl Connection {
         }
         if let Some(token) = agent.token.as_ref().filter(|_| !tls.unverified) {
             // Most methods require no token, so an unreadable token file is not fatal.
-            connection.token = client::load_token(token).ok().flatten();
+            connection.token = load_token(token).ok().flatten();
         }
         Ok(connection)
     }
@@ -290,26 +250,18 @@ impl Connection {
 
     /// Returns the leader's address, or `None` if the server reports no leader.
     pub async fn leader(&mut self) -> Result<Option<SocketAddr>, Error> {
-        let leader: String = self.call("Status.Leader", &Arguments::default()).await?;
-        if leader.is_empty() {
-            Ok(None)
-        } else {
-            self.parse_address(&leader).map(Some)
-        }
+        let Leader(leader) = self.call("Status.Leader", &Arguments::default()).await?;
+        Ok(leader)
     }
 
     /// Returns the server's Raft peers, like [`super::AgentClient::raft_peers`].
     pub async fn raft_peers(&mut self) -> Result<Vec<SocketAddr>, Error> {
-        let peers: Option<Vec<String>> = self.call("Status.Peers", &Arguments::default()).await?;
-        peers
-            .iter()
-            .flatten()
-            .map(|peer| self.parse_address(peer))
-            .collect()
+        let peers: Option<Peers> = self.call("Status.Peers", &Arguments::default()).await?;
+        Ok(peers.map(|Peers(peers)| peers).unwrap_or_default())
     }
 
     /// Returns the term and index of the server's last log entry. The index is 0 if the log is
-    /// empty: see [`known_position`].
+    /// empty: see [`RaftStats::last_log_position`].
     pub async fn last_log_position(&mut self) -> Result<LogPosition, Error> {
         let stats = self.stats().await?;
         Ok((stats.last_term, stats.last_index))
@@ -363,9 +315,8 @@ impl Connection {
             allow_stale: true,
             ..Arguments::default()
         };
-        let CaRoots { trust_domain } = self.call("ConnectCA.Roots", &arguments).await?;
-        // The cluster ID is the first label of the trust domain.
-        Ok(trust_domain.split('.').take(1).collect())
+        let roots: CaRoots = self.call("ConnectCA.Roots", &arguments).await?;
+        Ok(roots.cluster_id())
     }
 
     /// Returns the server's local copy of the Raft configuration. Requires `operator:read`.
@@ -431,11 +382,6 @@ impl Connection {
             token,
             ..Arguments::default()
         }
-    }
-
-    fn parse_address(&self, text: &str) -> Result<SocketAddr, Error> {
-        text.parse()
-            .map_err(|_| self.unexpected("invalid server address"))
     }
 
     fn unexpected(&self, reason: impl ToString) -> Error {

@@ -23,9 +23,9 @@ mod objects;
 mod tokens;
 
 use acls::Policies;
-use convene_consul as consul;
-use convene_consul::acl::{Acl, Grant};
-use convene_consul::agent_command::AgentCommand;
+use convene_consul::config::command::AgentCommand;
+use convene_consul::http::acl::Grant;
+use convene_consul::{self as consul, AgentClient};
 use convene_kubernetes::{self as kubernetes, Kube};
 use convene_network::certificate;
 use convene_network::dns::{Dns, Host};
@@ -110,7 +110,7 @@ struct Credentials {
     server_hostname: String,
     ca_bundle: String,
     /// The server certificate and key, used as the client certificate if the API requires one.
-    identity: consul::access::Secret,
+    identity: consul::credentials::Secret,
     policies: Policies,
     tokens: Tokens,
 }
@@ -200,7 +200,7 @@ impl SecretsController {
         self.write_file(IDENTITY_FILE, &identity)?;
         self.write_file(TOKEN_FILE, &active_token.0)?;
         Ok(Credentials {
-            identity: consul::access::Secret(identity),
+            identity: consul::credentials::Secret(identity),
             server_hostname,
             ca_bundle,
             policies,
@@ -257,7 +257,7 @@ impl SecretsController {
         retry_interval: Duration,
     ) -> Result<bool, Error> {
         let service = &self.config.consul;
-        let acl = Acl::new(
+        let api = AgentClient::through_service(
             service,
             &credentials.server_hostname,
             &credentials.ca_bundle,
@@ -265,16 +265,16 @@ impl SecretsController {
         )
         .await?;
         if !self
-            .wait_for_management_token(&acl, &credentials.tokens, retry_interval)
+            .wait_for_management_token(&api, &credentials.tokens, retry_interval)
             .await?
         {
             return Ok(false);
         }
         if let Some(old) = &credentials.tokens.previous_management {
-            self.finish_rotation(&acl, old, &credentials.tokens.management)
+            self.finish_rotation(&api, old, &credentials.tokens.management)
                 .await?;
         }
-        acls::ensure(&acl, &credentials.policies, &credentials.tokens).await?;
+        acls::ensure(&api, &credentials.policies, &credentials.tokens).await?;
         self.write_file(COMPLETE_FILE, "")?;
         self.info_deduplicated("Consul has all policies and tokens".to_owned());
         Ok(true)
@@ -285,13 +285,13 @@ impl SecretsController {
     /// new token in Consul, authenticating with the old one.
     async fn wait_for_management_token(
         &mut self,
-        acl: &Acl,
+        api: &AgentClient,
         tokens: &Tokens,
         retry_interval: Duration,
     ) -> Result<bool, Error> {
         let mut denial = None;
         for _ in 0..MAX_TOKEN_ATTEMPTS {
-            let Err(error) = acl.verify_management_token(&tokens.management).await else {
+            let Err(error) = api.verify_management_token(&tokens.management).await else {
                 return Ok(true);
             };
             denial = error.is_denied().then(|| error.to_string());
@@ -311,7 +311,7 @@ impl SecretsController {
                     return Ok(false);
                 }
             } else if let Some(old) = &tokens.previous_management {
-                self.create_management_token(acl, old, tokens).await;
+                self.create_management_token(api, old, tokens).await;
             }
             sleep(retry_interval).await;
         }
@@ -350,12 +350,12 @@ impl SecretsController {
     /// Creates the new management token in Consul, authenticating with the old one.
     async fn create_management_token(
         &mut self,
-        acl: &Acl,
-        old: &consul::access::Secret,
+        api: &AgentClient,
+        old: &consul::credentials::Secret,
         tokens: &Tokens,
     ) {
         let description = format!("Secret {}", tokens::MANAGEMENT_ACL_SECRET);
-        let result = acl
+        let result = api
             .create_token(old, &tokens.management, Grant::Management, &description)
             .await;
         match result {
@@ -376,12 +376,12 @@ impl SecretsController {
     /// Running servers keep the old token until they restart.
     async fn finish_rotation(
         &mut self,
-        acl: &Acl,
-        old: &consul::access::Secret,
-        new: &consul::access::Secret,
+        api: &AgentClient,
+        old: &consul::credentials::Secret,
+        new: &consul::credentials::Secret,
     ) -> Result<(), Error> {
         self.write_file(TOKEN_FILE, &new.0)?;
-        let id = acl.accessor_id(old).await?;
+        let id = api.accessor_id(old).await?;
         let id = id.map(|id| format!(" (accessor ID {id})"));
         tokens::replace_management_token(&self.objects, &old.0, &new.0).await?;
         self.warn_deduplicated(

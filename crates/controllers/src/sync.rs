@@ -10,7 +10,7 @@ pub mod changes;
 
 use annotations::{PodServices, closed_gates, is_managed_by_sync, parse_services};
 use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes};
-use convene_consul::access::Secret;
+use convene_consul::credentials::Secret;
 use convene_consul::{AgentClient, Error, Health, RegisteredService, Service};
 use convene_kubernetes::Kube;
 use convene_kubernetes::events::{EventType, Events};

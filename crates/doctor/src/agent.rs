@@ -1,23 +1,19 @@
 //! Queries a server's agent, from outside its Pod, for its view of the cluster.
 
 pub mod data_counts;
-pub mod remote;
 pub mod settings;
 
-use crate::agent::remote::Remote;
+use convene_consul::http::Route;
 use convene_consul::log::LogPattern;
-use convene_consul::rpc::{Connection, LogPosition, known_position};
-use convene_consul::{AgentSelf, CaRoots, Error, Member, RaftConfiguration, RaftServer};
+use convene_consul::rpc::Connection;
+use convene_consul::{AgentClient, AgentSelf, CaRoots, Error, LogPosition, Member, RaftServer};
 use reqwest::Method;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The default request timeout. Without a leader, Consul blocks some requests for 7 s and then
-/// fails them.
-const TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for [`test_write`], and for the first request, which may have to start the tunnel.
 const LONG_TIMEOUT: Duration = Duration::from_secs(8);
 /// Deleting this nonexistent KV entry changes nothing, but requires a leader with a quorum.
@@ -115,17 +111,16 @@ impl AgentState {
             leader,
             peers: server.raft_peers().await?,
             commits_writes: Some(leader.is_some()),
-            last_log: known_position(server.last_log_position().await?),
+            last_log: server.stats().await?.last_log_position(),
             why_incomplete: Some("Consul's HTTP API is unreachable".to_owned()),
             ..Self::default()
         })
     }
 
     /// Queries the HTTP API. Fails only if the leader or the peers cannot be read.
-    pub async fn query(api: &Remote) -> Result<Self, Error> {
-        let leader: String = api.get("/v1/status/leader", LONG_TIMEOUT).await?;
-        let peers: Vec<SocketAddr> = api.get("/v1/status/peers", TIMEOUT).await?;
-        let leader = leader.parse().ok();
+    pub async fn query(api: &AgentClient) -> Result<Self, Error> {
+        let leader = api.leader_with_timeout(LONG_TIMEOUT).await?;
+        let peers = api.raft_peers().await?;
         let (has_data, has_leader) = (!peers.is_empty(), leader.is_some());
         let (
             agent_self,
@@ -138,23 +133,30 @@ impl AgentState {
             autopilot_state,
             autopilot_config,
         ) = tokio::join!(
-            api.get::<Value>("/v1/agent/self", TIMEOUT),
-            api.get::<Vec<Member>>("/v1/agent/members?filter=Tags.role==consul", TIMEOUT),
+            api.get::<Value>("/v1/agent/self"),
+            api.servers(),
             test_write(api, has_leader),
-            get_if::<RaftConfiguration>(has_data, api, "/v1/operator/raft/configuration?stale"),
-            get_if::<CaRoots>(has_data, api, "/v1/connect/ca/roots?stale"),
+            send_if(has_data, api.stale_raft_configuration()),
+            send_if(has_data, api.get::<CaRoots>("/v1/connect/ca/roots?stale")),
             count_keys(api, has_data),
-            get_if::<Vec<CatalogNode>>(has_data, api, "/v1/catalog/service/consul?stale"),
-            get_if::<AutopilotState>(has_leader, api, "/v1/operator/autopilot/state"),
-            get_if::<AutopilotConfig>(has_leader, api, "/v1/operator/autopilot/configuration"),
+            send_if(
+                has_data,
+                api.get::<Vec<CatalogNode>>("/v1/catalog/service/consul?stale")
+            ),
+            send_if(
+                has_leader,
+                api.get::<AutopilotState>("/v1/operator/autopilot/state")
+            ),
+            send_if(
+                has_leader,
+                api.get::<AutopilotConfig>("/v1/operator/autopilot/configuration")
+            ),
         );
         let parsed_self = agent_self
             .as_ref()
             .ok()
             .and_then(|agent_self| AgentSelf::deserialize(agent_self).ok());
-        let raft = raft
-            .map(|raft| raft.servers)
-            .or_else(|| local_raft_config(parsed_self.as_ref()?));
+        let raft = raft.or_else(|| local_raft_config(parsed_self.as_ref()?));
         // After a restart, a server does not apply its log until a leader has contacted it. Its
         // count of KV entries is too low until then, and is reported as unknown.
         let commit_index = parsed_self
@@ -174,15 +176,9 @@ impl AgentState {
             commits_writes,
             is_leader_untracked: is_leader_untracked(&write_result),
             is_write_denied: write_result.is_err_and(|error| error.is_denied()),
-            last_log: parsed_self.as_ref().and_then(|agent| {
-                known_position((
-                    agent.numeric_raft_stat("last_log_term")?,
-                    agent.numeric_raft_stat("last_log_index")?,
-                ))
-            }),
-            // The cluster ID is the first label of the trust domain.
+            last_log: parsed_self.as_ref().and_then(AgentSelf::last_log_position),
             cluster_id: roots
-                .and_then(|roots| Some(roots.trust_domain.split('.').next()?.to_owned()))
+                .map(|roots| roots.cluster_id())
                 .filter(|id| !id.is_empty()),
             // A server always lists itself, so an empty list means that ACLs filtered it.
             members: members.ok().map(only_servers).filter(|all| !all.is_empty()),
@@ -272,25 +268,20 @@ fn exposed_port(listener: &Value) -> Option<u16> {
     (!address.ip().is_loopback()).then_some(address.port())
 }
 
-/// Sends a GET request only if `condition` holds. `None` if it does not, or if the request fails.
-async fn get_if<T: DeserializeOwned>(condition: bool, api: &Remote, path: &str) -> Option<T> {
+/// Sends a request only if `condition` holds. `None` if it does not, or if the request fails.
+async fn send_if<T>(condition: bool, request: impl Future<Output = Result<T, Error>>) -> Option<T> {
     if !condition {
         return None;
     }
-    api.get(path, TIMEOUT).await.ok()
+    request.await.ok()
 }
 
 /// Attempts a no-op write and returns whether it was committed. No write is possible through the
 /// Kubernetes API server's Pod proxy, so with that transport a reported leader counts as success.
-async fn test_write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
-    if has_leader && matches!(api, Remote::Tunnel(_)) {
-        api.send(
-            Method::DELETE,
-            NONEXISTENT_KEY_PATH,
-            Vec::new(),
-            LONG_TIMEOUT,
-        )
-        .await?;
+async fn test_write(api: &AgentClient, has_leader: bool) -> Result<bool, Error> {
+    if has_leader && matches!(api.route, Route::Tunnel(_)) {
+        api.call(Method::DELETE, NONEXISTENT_KEY_PATH, LONG_TIMEOUT)
+            .await?;
     }
     Ok(has_leader)
 }
@@ -310,14 +301,11 @@ fn is_leader_untracked(write_result: &Result<bool, Error>) -> bool {
     matches!(write_result, Err(Error::Status { message, .. }) if LogPattern::LeaderNotTracked.matches(message))
 }
 
-async fn count_keys(api: &Remote, has_data: bool) -> Option<usize> {
+async fn count_keys(api: &AgentClient, has_data: bool) -> Option<usize> {
     if !has_data {
         return None;
     }
-    match api
-        .get::<Vec<IgnoredAny>>("/v1/kv/?keys&stale", TIMEOUT)
-        .await
-    {
+    match api.get::<Vec<IgnoredAny>>("/v1/kv/?keys&stale").await {
         Ok(keys) => Some(keys.len()),
         Err(Error::Status { status: 404, .. }) => Some(0),
         Err(_) => None,
@@ -416,11 +404,5 @@ mod tests {
             }}));
             assert_eq!(runtime_config.ports_without_certificate, expected, "{http}");
         }
-    }
-
-    #[test]
-    fn zero_log_position_is_unknown() {
-        assert_eq!(known_position((0, 0)), None);
-        assert_eq!(known_position((2, 7)), Some((2, 7)));
     }
 }

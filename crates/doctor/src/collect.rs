@@ -6,12 +6,11 @@ mod inspector;
 mod kubernetes;
 pub mod pod;
 
-use crate::agent::remote::Remote;
 use crate::cluster::objects::{Objects, joined_command, runs_consul};
 use crate::cluster::{ClusterState, DataCounts, RaftRole, Server, WriteAvailability};
 use crate::kubectl::{Kubectl, connect, supports_interactive};
-use convene_consul::access::Secret;
-use convene_consul::env_var;
+use convene_consul::credentials::Secret;
+use convene_consul::{AgentClient, env_var};
 use convene_kubernetes::Kube;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_report::{Failure, Reason};
@@ -246,7 +245,7 @@ impl Collector {
     }
 
     /// Returns the transport to a server's HTTP API that worked for the last view.
-    pub fn api(&self, server: &str) -> Option<Remote> {
+    pub fn api(&self, server: &str) -> Option<AgentClient> {
         self.sessions
             .get(server)?
             .api(self.inspector.token.as_ref())

@@ -3,7 +3,7 @@
 //! [`collect`] builds a [`cluster::ClusterState`], which is the only input to [`checks`], [`show`]
 //! and the rules of `convene rescue`. Variables and comments call that state the view.
 
-pub mod agent;
+mod agent;
 pub mod checks;
 pub mod cluster;
 pub mod collect;

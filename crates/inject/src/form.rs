@@ -2,7 +2,7 @@
 
 use super::programs::is_convene;
 use super::values::{items, strings};
-use convene_consul::agent_config::parse_bool;
+use convene_consul::config::parse_bool;
 use serde_json::Value;
 
 /// The way in which convene starts and stops the agent.

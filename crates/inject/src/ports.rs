@@ -3,7 +3,7 @@
 //! Ports are only ever added. The manifest may not show which setting takes precedence, and an
 //! unused port on a ClusterIP Service is harmless, whereas a missing one cuts a server off.
 
-use convene_consul::agent_config::{AgentConfig, SERF_PORT, SERVER_PORT};
+use convene_consul::config::{AgentConfig, SERF_PORT, SERVER_PORT};
 use serde_json::{Value, json};
 
 /// Each port's name in the Service, its key under `ports` in Consul's config, and its default.

@@ -5,7 +5,7 @@ use super::gitops::GitOpsController;
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::template_with_corrected_expect;
 use convene_consul::percent_encoded;
-use convene_consul::survivors::RECOVERY_SNAPSHOT_FLAG_FILE;
+use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
 use convene_doctor::checks::SIDECARS;
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::cluster::{ClusterState, Server};

@@ -3,12 +3,13 @@
 use super::archive::{ArchiveContent, content};
 use super::commands::{Archive, StepCommand};
 use super::history::{ActionError, ActionErrorKind};
-use convene_consul as consul;
-use convene_doctor::agent::remote::{AclBootstrap, Remote};
+use convene_consul::http::acl::AclBootstrap;
+use convene_consul::{self as consul, AgentClient};
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::collect::Collector;
 use convene_doctor::kubectl;
 use futures_util::future::join_all;
+use reqwest::Method;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -22,6 +23,8 @@ use tokio::time::sleep;
 const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The timeout for all other commands. It must outlast a `kubectl wait` for a slow Pod.
 const TIMEOUT: Duration = Duration::from_secs(SLOW_POD_TIMEOUT.unsigned_abs().as_secs() + 60);
+/// The timeout for mutating requests. A join can take as long as Serf's 10 s timeout.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of attempts to download an archive that arrives truncated.
 const MAX_ATTEMPTS: usize = 5;
 /// The exit code of `kubectl exec` when the container terminates, which is expected after a command
@@ -88,7 +91,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             body,
         } => {
             api(collector, server)?
-                .send_write(method.clone(), path, body)
+                .send(method.clone(), path, body.as_str(), WRITE_TIMEOUT)
                 .await?;
         }
         StepCommand::Snapshot { server, path, file } => {
@@ -96,12 +99,12 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         }
         StepCommand::Restore { server, file } => {
             api(collector, server)?
-                .restore(fs::read(file)?, DATA_TIMEOUT)
+                .send(Method::PUT, "/v1/snapshot", fs::read(file)?, DATA_TIMEOUT)
                 .await?;
         }
         StepCommand::CopyKeys { from, to } => {
             api(collector, from)?
-                .copy_gossip_keys_to(&api(collector, to)?)
+                .copy_gossip_keys_to(&api(collector, to)?, WRITE_TIMEOUT)
                 .await?
         }
         StepCommand::NewToken {
@@ -110,10 +113,10 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             file,
         } => {
             let api = api(collector, server)?;
-            let mut response = api.bootstrap_acls().await?;
+            let mut response = api.bootstrap_acls(WRITE_TIMEOUT).await?;
             if let AclBootstrap::ResetIndex(index) = response {
                 run_kubectl(&[reset.as_slice(), &[index.to_string()]].concat(), None).await?;
-                response = api.bootstrap_acls().await?;
+                response = api.bootstrap_acls(WRITE_TIMEOUT).await?;
             }
             let AclBootstrap::Token(token) = response else {
                 return Err(io::Error::other("Consul rejected the ACL bootstrap reset").into());
@@ -125,7 +128,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
     Ok(())
 }
 
-fn api(collector: &Collector, server: &str) -> io::Result<Remote> {
+fn api(collector: &Collector, server: &str) -> io::Result<AgentClient> {
     let api = collector.api(server);
     api.ok_or_else(|| {
         io::Error::other(format!(
@@ -255,8 +258,8 @@ async fn save(archive: &Archive) -> io::Result<()> {
     )))
 }
 
-async fn download_snapshot(api: &Remote, path: &str, file: &Path) -> Result<(), ActionError> {
-    let snapshot = api.snapshot(path, DATA_TIMEOUT).await?;
+async fn download_snapshot(api: &AgentClient, path: &str, file: &Path) -> Result<(), ActionError> {
+    let snapshot = api.call(Method::GET, path, DATA_TIMEOUT).await?;
     let partial_file = PartialFile(file.with_added_extension("incomplete"));
     create_private(&partial_file.0)?.write_all(&snapshot)?;
     match content_of(&partial_file.0).await {

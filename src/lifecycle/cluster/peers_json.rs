@@ -6,7 +6,7 @@
 
 use crate::settings::Config;
 use crate::volume::{DataDir, Error, PEERS_INFO, PEERS_JSON, RaftPeer};
-use convene_consul::survivors::RECOVERY_SNAPSHOT_FLAG_FILE;
+use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -30,7 +30,7 @@ use super::schedule::{Query, Task};
 use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, log_stalled_failure};
 use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
 use crate::lifecycle::view::{DiskView, LeaderStatus, ReplicationStatus, ServerAddrs};
-use convene_consul::rpc::LogPosition;
+use convene_consul::LogPosition;
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 use std::time::Duration;

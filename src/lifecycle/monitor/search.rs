@@ -15,7 +15,7 @@ use crate::lifecycle::rejoin::join;
 use crate::lifecycle::wiring;
 use crate::settings::Role;
 use convene_consul::Error;
-use convene_consul::agent_config::AgentConfig;
+use convene_consul::config::AgentConfig;
 use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::start_and_replicas;
 use convene_report::Reason;
@@ -153,7 +153,7 @@ async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use convene_consul::agent_config::Format;
+    use convene_consul::config::Format;
 
     #[test]
     fn rejected_certificate_leads_to_a_restart_only_if_that_renews_it() {

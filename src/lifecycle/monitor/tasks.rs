@@ -15,7 +15,7 @@ use crate::lifecycle::stop::leadership::{NextLeader, transfer};
 use crate::lifecycle::view::ServerAddrs;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
-use convene_consul::survivors::WAL_SEGMENT_SIZE;
+use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_kubernetes::auto_repair::{self, ANNOTATION};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, pod};

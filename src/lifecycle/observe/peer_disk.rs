@@ -2,9 +2,8 @@
 //! it queries this endpoint on the peers' probe ports to make sure that they could take over.
 
 use crate::lifecycle::view::ServerAddrs;
-use convene_consul::api::Api;
-use convene_consul::rpc::LogPosition;
-use hyper::Method;
+use convene_consul::http::Route;
+use convene_consul::{AgentClient, LogPosition};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -36,9 +35,9 @@ pub struct PeerDiskStatus {
 /// Queries the probe port at `address`. `None` for any failure: a disk counts as healthy only if
 /// its server confirms that.
 pub async fn fetch(address: SocketAddr) -> Option<PeerDiskStatus> {
-    let api = Api::plain(address).ok()?;
-    let body = api.send(Method::GET, "/disk", Vec::new(), REQUEST_TIMEOUT);
-    serde_json::from_slice(&body.await.ok()?).ok()
+    let ip = address.ip().to_string();
+    let peer = AgentClient::new(Route::Remote, false, &ip, address.port());
+    peer.get_with_timeout("/disk", REQUEST_TIMEOUT).await.ok()
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //! calls the *server port*. These RPCs need no ACL token unless noted otherwise.
 
 use crate::lifecycle::view::{ServerAddrs, ServerStatus};
-use convene_consul::rpc::{Connection, DataIndexes, connect, connect_with_timeout};
-use convene_consul::{AgentClient, Error, RaftServer};
+use convene_consul::rpc::{Connection, connect, connect_with_timeout};
+use convene_consul::{AgentClient, DataIndexes, Error, RaftServer};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

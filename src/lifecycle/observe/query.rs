@@ -2,9 +2,9 @@
 //! convene responds in the agent's place with a [greeting](GREETING).
 
 use crate::settings::Config;
-use convene_consul::rpc::{Connection, LogPosition, connect};
+use convene_consul::rpc::{Connection, connect};
 use convene_consul::survivors::Membership;
-use convene_consul::{Error, RaftServer};
+use convene_consul::{Error, LogPosition, RaftServer};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::ErrorKind;

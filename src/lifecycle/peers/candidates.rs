@@ -3,7 +3,7 @@
 use super::{Discovery, Peer};
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::settings::Config;
-use convene_consul::source::{Host, Selector, Source};
+use convene_consul::config::source::{Host, Selector, Source};
 use convene_kubernetes as kubernetes;
 use convene_kubernetes::pod::{addresses, annotation, has_terminated, is_terminating};
 use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};

@@ -10,7 +10,7 @@ use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::context::Context;
 use crate::settings::Config;
 use crate::volume::DataDir;
-use convene_consul::agent_command::AgentCommand;
+use convene_consul::config::command::AgentCommand;
 use convene_report::{Failure, Reason};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};

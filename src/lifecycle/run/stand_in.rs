@@ -2,14 +2,14 @@
 //!
 //! When Consul 1.22 or later applies a log entry that needs a virtual IP, it queries its own API at
 //! `CONSUL_HTTP_ADDR`, and drops the entry if the request fails. This happens in every recovery
-//! (see [`convene_consul::survivors::recovery_drops_entries`]). It also happens on an ordinary
+//! (see [`convene_consul::recovery::recovery_drops_entries`]). It also happens on an ordinary
 //! start if the leader's entries arrive just before the API is listening. The server's state then
 //! diverges from its peers' permanently.
 
 use super::http::serve;
 use super::process::Launch;
 use crate::settings::{Config, Role};
-use convene_consul::agent_command::AgentCommand;
+use convene_consul::config::command::AgentCommand;
 use convene_report::{Failure, Reason};
 use hyper::{Response, StatusCode, http};
 use serde_json::json;

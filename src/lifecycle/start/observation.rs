@@ -12,7 +12,7 @@ use crate::lifecycle::peers::{
 };
 use crate::settings::Config;
 use crate::volume::StateFile;
-use convene_consul::source::Source;
+use convene_consul::config::source::Source;
 use convene_report::Failure;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;

@@ -4,8 +4,8 @@
 use crate::lifecycle::context::Context;
 use crate::settings::Role;
 use crate::volume::RENDERED_CONFIG;
-use convene_consul::agent_command::with_flags;
-use convene_consul::agent_config::AgentConfig;
+use convene_consul::config::AgentConfig;
+use convene_consul::config::command::with_flags;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;

@@ -4,8 +4,7 @@
 pub use super::rules::NextLeader;
 use crate::lifecycle::observe::{LocalAgent, port};
 use crate::lifecycle::view::ServerAddrs;
-use convene_consul::rpc::DataIndexes;
-use convene_consul::{AgentClient, Error, RaftServer};
+use convene_consul::{AgentClient, DataIndexes, Error, RaftServer};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::{Kube, pod};
 use futures_util::future::join_all;

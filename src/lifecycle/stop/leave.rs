@@ -11,7 +11,7 @@ use crate::lifecycle::gossip;
 use crate::lifecycle::observe::vote::check_agent_is_local;
 use crate::lifecycle::observe::{agent_self_with_retries, port, unavailable_failure};
 use crate::lifecycle::view::ServerAddrs;
-use convene_consul::agent_command::RunningAgent;
+use convene_consul::config::command::RunningAgent;
 use convene_consul::{AgentSelf, Error};
 use convene_report::{Failure, Reason, error_chain};
 use futures_util::future::join_all;

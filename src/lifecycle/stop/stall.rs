@@ -11,7 +11,7 @@
 
 use super::observation::Observation;
 use crate::lifecycle::view::Commits;
-use convene_consul::rpc::LogPosition;
+use convene_consul::LogPosition;
 use std::time::Duration;
 
 /// How long commits must be stalled before the leader stops waiting.

@@ -4,7 +4,7 @@ use super::*;
 use crate::lifecycle::peers::PeerView;
 use crate::settings::Container;
 use crate::settings::args::StartArgs;
-use convene_consul::agent_command::AgentCommand;
+use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::stateful_set::Ordinal;
 use std::ffi::OsString;
 use std::net::{IpAddr, TcpListener};

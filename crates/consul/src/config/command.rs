@@ -6,8 +6,10 @@ mod running;
 pub use init_container::check_pod;
 pub use running::{RunningAgent, running_agent};
 
-use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute_path, parse_bool};
-use crate::entrypoint::{self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint};
+use crate::config::entrypoint::{
+    self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint,
+};
+use crate::config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute_path, parse_bool};
 use crate::env_var;
 use clap::ValueEnum;
 use convene_report::{Failure, Reason};

@@ -3,22 +3,22 @@
 //! Consul only reads its TLS files on startup and reload, so it keeps serving if they later become
 //! unusable. convene reads them on every request, and needs the fallback to be equally tolerant.
 
-use crate::access::Tls;
-use crate::{Error, client};
+use super::{Tls, ca_files, read};
+use crate::Error;
 use convene_report::Reason;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::warn;
 
 /// The PEM contents of the TLS files. The default value has no certificates.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Certificates {
+pub(crate) struct Certificates {
     pub ca_bundle: Vec<u8>,
     /// The client certificate and its private key.
     pub identity: Option<Vec<u8>>,
 }
 
 /// Caches the last certificates that worked for one kind of connection.
-pub(super) struct CertificateCache(Mutex<CacheState>);
+pub(crate) struct CertificateCache(Mutex<CacheState>);
 
 struct CacheState {
     certificates: Option<Certificates>,
@@ -29,8 +29,8 @@ struct CacheState {
 impl Certificates {
     pub fn read(tls: &Tls) -> Result<Self, Error> {
         let mut certificates = Self::read_identity(tls)?;
-        for file in client::ca_files(tls)? {
-            certificates.ca_bundle.extend(client::read(&file)?);
+        for file in ca_files(tls)? {
+            certificates.ca_bundle.extend(read(&file)?);
             certificates.ca_bundle.push(b'\n');
         }
         Ok(certificates)
@@ -44,7 +44,7 @@ impl Certificates {
         };
         Ok(Self {
             ca_bundle: Vec::new(),
-            identity: Some([client::read(cert)?, client::read(key)?].join(&b'\n')),
+            identity: Some([read(cert)?, read(key)?].join(&b'\n')),
         })
     }
 }

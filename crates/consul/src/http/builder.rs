@@ -1,15 +1,11 @@
-//! Builds the HTTP clients behind [`super::AgentClient`], and classifies their errors.
+//! Builds the HTTP clients behind [`super::AgentClient`].
 
 use crate::Error;
-use crate::access::{Secret, Tls, TokenSource};
+use crate::credentials::{Tls, ca_files, file_error, read};
 use convene_network::dns::Dns;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::header::HeaderValue;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, redirect};
-use std::error::Error as _;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -35,7 +31,7 @@ impl Resolve for Resolver {
 /// Returns a builder for a client that follows no redirects, uses no proxy, and trusts no CA until
 /// the caller adds one. `identity` is a PEM client certificate and key, for agents that require
 /// mutual TLS.
-pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
+pub(super) fn base_builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
     convene_network::tls::install_provider();
     let builder = Client::builder()
         .redirect(redirect::Policy::none())
@@ -55,7 +51,7 @@ pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
 pub(super) fn local_builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
     // Verification is unnecessary, because the agent runs in the same Pod. It may also be
     // impossible: with auto-encrypt, only Consul has the CA certificate.
-    Ok(builder(identity)?.tls_danger_accept_invalid_certs(true))
+    Ok(base_builder(identity)?.tls_danger_accept_invalid_certs(true))
 }
 
 /// Returns the cached TLS client for the local agent, rebuilding it if `identity` has changed. It
@@ -85,7 +81,7 @@ pub(super) fn remote_client(tls: &Tls, identity: Option<&[u8]>) -> Result<Client
         let certificates = Certificate::from_pem_bundle(&read(&file)?);
         roots.extend(certificates.map_err(|error| file_error(&file, root_cause(&error)))?);
     }
-    let builder = builder(identity)?;
+    let builder = base_builder(identity)?;
     if roots.is_empty() || tls.unverified {
         // The user configured no CA, or disabled verification.
         return build(builder.tls_danger_accept_invalid_certs(true));
@@ -106,103 +102,7 @@ fn tls_setup_error(error: reqwest::Error) -> Error {
     }
 }
 
-/// Lists the CA certificate files. As in Consul, `ca_file` takes precedence over `ca_path`, and
-/// `ca_path` is searched recursively.
-pub(super) fn ca_files(tls: &Tls) -> Result<Vec<PathBuf>, Error> {
-    let mut files: Vec<PathBuf> = tls.ca_file.iter().cloned().collect();
-    let mut directories: Vec<PathBuf> = tls.ca_path.iter().cloned().collect();
-    if !files.is_empty() {
-        return Ok(files);
-    }
-    while let Some(directory) = directories.pop() {
-        let entries = std::fs::read_dir(&directory)
-            .map_err(|error| file_error(&directory, error.to_string()))?;
-        for entry in entries.flatten() {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                directories.push(entry.path());
-            } else if entry.path().is_file() {
-                files.push(entry.path());
-            }
-        }
-    }
-    Ok(files)
-}
-
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|error| file_error(path, error.to_string()))
-}
-
-pub(super) fn file_error(path: &Path, reason: String) -> Error {
-    Error::File {
-        path: path.to_owned(),
-        reason,
-    }
-}
-
-/// Loads the ACL token. Returns `None` if it is empty or its file is missing, because the token may
-/// not be created until the first leader is elected.
-pub(super) fn load_token(token: &TokenSource) -> Result<Option<Secret>, Error> {
-    let text = match token {
-        TokenSource::Inline(secret) => secret.0.clone(),
-        TokenSource::File(path) => match std::fs::read_to_string(path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(file_error(path, error.to_string())),
-        },
-    };
-    Ok(Some(text.trim().to_owned())
-        .filter(|text| !text.is_empty())
-        .map(Secret))
-}
-
-pub(super) fn token_header(token: &TokenSource) -> Result<Option<HeaderValue>, Error> {
-    let Some(text) = load_token(token)? else {
-        return Ok(None);
-    };
-    let path = if let TokenSource::File(path) = token {
-        path.as_path()
-    } else {
-        Path::new("CONSUL_HTTP_TOKEN")
-    };
-    let mut value = HeaderValue::from_str(&text.0)
-        .map_err(|_| file_error(path, "the content is not a valid token".to_owned()))?;
-    value.set_sensitive(true);
-    Ok(Some(value))
-}
-
-/// Converts a reqwest error into the most specific [`Error`] variant.
-pub(super) fn request_error(url: String, waited: Duration, error: &reqwest::Error) -> Error {
-    if error.is_timeout() {
-        return Error::Timeout { url, waited };
-    }
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let io_kind = cause
-            .downcast_ref::<std::io::Error>()
-            .map(std::io::Error::kind);
-        if io_kind == Some(ErrorKind::ConnectionRefused) {
-            return Error::Refused { url };
-        }
-        let is_incomplete = cause
-            .downcast_ref::<hyper::Error>()
-            .is_some_and(hyper::Error::is_incomplete_message);
-        if is_incomplete
-            || matches!(
-                io_kind,
-                Some(ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
-            )
-        {
-            return Error::Closed { url };
-        }
-        source = cause.source();
-    }
-    Error::Unreachable {
-        url,
-        reason: root_cause(error),
-    }
-}
-
-fn root_cause(error: &dyn std::error::Error) -> String {
+pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {
         cause = next;
@@ -213,6 +113,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::request::request_error;
     use rustls::ServerConfig;
     use rustls::pki_types::PrivateKeyDer;
     use tokio::net::TcpListener;
@@ -220,7 +121,7 @@ mod tests {
 
     #[tokio::test]
     async fn default_client_rejects_untrusted_certificate() {
-        let client = build(builder(None).unwrap()).unwrap();
+        let client = build(base_builder(None).unwrap()).unwrap();
         let self_signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(self_signed.signing_key.serialize_der()).unwrap();
         let config = ServerConfig::builder_with_provider(convene_network::tls::provider().into())
@@ -237,25 +138,5 @@ mod tests {
         let error = client.get(&url).send().await.unwrap_err();
         let error = request_error(url, Duration::ZERO, &error);
         assert!(error.is_certificate_rejected(), "{error}");
-    }
-
-    #[test]
-    fn ca_path_is_recursive_and_ca_file_takes_precedence() {
-        let directory = tempfile::tempdir().unwrap();
-        let nested = directory.path().join("below");
-        std::fs::create_dir(&nested).unwrap();
-        let files = [directory.path().join("a.pem"), nested.join("b.pem")];
-        files
-            .iter()
-            .for_each(|file| std::fs::write(file, "").unwrap());
-        let mut tls = Tls {
-            ca_path: Some(directory.path().to_owned()),
-            ..Tls::default()
-        };
-        let mut listed_files = ca_files(&tls).unwrap();
-        listed_files.sort();
-        assert_eq!(listed_files, files);
-        tls.ca_file = Some("other.pem".into());
-        assert_eq!(ca_files(&tls).unwrap(), [Path::new("other.pem")]);
     }
 }

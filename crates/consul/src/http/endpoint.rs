@@ -1,6 +1,4 @@
-//! Connection settings for an agent's HTTP API. The `CONSUL_HTTP_*` environment variables have the
-//! same meaning as in Consul's CLI
-//! (<https://developer.hashicorp.com/consul/commands#environment-variables>).
+//! The address of an agent's HTTP API.
 
 use convene_network::dns::Host;
 use serde::{Deserialize, Serialize};
@@ -10,39 +8,6 @@ use std::path::PathBuf;
 
 pub const HTTP_PORT: u16 = 8500;
 pub const HTTPS_PORT: u16 = 8501;
-
-/// A sensitive string, such as an ACL token or a private key. Its `Debug` output is redacted.
-/// Unrelated to the Kubernetes resource of the same name.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(pub String);
-
-/// The source of an ACL token.
-#[derive(Debug, Clone, PartialEq)]
-pub enum TokenSource {
-    /// The token itself, from `CONSUL_HTTP_TOKEN`.
-    Inline(Secret),
-    /// `CONSUL_HTTP_TOKEN_FILE`. The file is read on every request, because it may be created or
-    /// replaced at any time.
-    File(PathBuf),
-}
-
-/// TLS client settings. The files are read on every request, because they may be rotated at any
-/// time.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Tls {
-    pub ca_file: Option<PathBuf>,
-    pub ca_path: Option<PathBuf>,
-    pub cert_file: Option<PathBuf>,
-    pub key_file: Option<PathBuf>,
-    /// Whether to relax verification of the other side's certificate:
-    ///
-    /// - For RPC to a peer (`verify_server_hostname` is off), the CA is still verified but the
-    ///   hostname is not, and the ACL token is not sent.
-    /// - For HTTPS to a remote agent (`CONSUL_HTTP_SSL_VERIFY=false`), nothing is verified, and the
-    ///   ACL token is still sent.
-    pub unverified: bool,
-}
 
 /// The address of an agent's HTTP API. Serialized in convene's state file as a URL, such as
 /// `http://127.0.0.1:8500` or `unix:///run/consul.sock`.
@@ -56,51 +21,6 @@ pub enum Endpoint {
         /// The path before `/v1`. Either empty or starts with a slash.
         prefix: String,
     },
-}
-
-/// A client for the local agent's HTTP API, plus the settings for RPC connections to peers.
-/// Persisted in convene's state file on the volume, except for the fields that serde skips. The
-/// serialized names must not change, because other versions read that file.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct AgentClient {
-    /// The address of the agent's HTTP API.
-    #[serde(rename = "local")]
-    pub endpoint: Endpoint,
-    /// The agent's data directory, set only if the listen address cannot be derived from the
-    /// config. In that case only the port in `endpoint` is valid. Each request then finds the
-    /// agent's process by this directory, and looks up the address among that process's sockets.
-    #[serde(default, rename = "listener_of")]
-    pub data_dir_for_lookup: Option<PathBuf>,
-    /// Whether the agent runs on another host, as it may for `convene sync`. A remote agent's
-    /// certificate is verified if the user configured a CA.
-    #[serde(skip)]
-    pub is_remote: bool,
-    /// The TLS files for requests to the local agent.
-    pub tls: Tls,
-    #[serde(skip)]
-    pub token: Option<TokenSource>,
-    /// `CONSUL_HTTP_AUTH`: user and password for a proxy in front of the agent.
-    #[serde(skip)]
-    pub basic_auth: Option<Secret>,
-    /// The hostname in every server's certificate: `server.DATACENTER.DOMAIN`.
-    #[serde(rename = "servers_name")]
-    pub rpc_server_name: String,
-    /// The TLS files for RPC connections to peers. `None` if RPC does not use TLS.
-    #[serde(default, rename = "servers_tls")]
-    pub rpc_tls: Option<Tls>,
-}
-
-impl AgentClient {
-    /// The agent's datacenter, taken from `rpc_server_name`.
-    pub fn datacenter(&self) -> &str {
-        self.rpc_server_name.split('.').nth(1).unwrap_or_default()
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("(secret)")
-    }
 }
 
 impl Endpoint {
@@ -185,6 +105,7 @@ impl From<Endpoint> for String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::credentials::Secret;
 
     #[test]
     fn parses_addresses_like_consul_cli() {

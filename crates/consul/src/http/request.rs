@@ -1,105 +1,60 @@
-//! Low-level requests to Consul's HTTP API, with timeouts and authentication.
+//! Sends one authenticated HTTP request, and classifies its errors.
 
-use super::access::{Secret, TokenSource};
-use super::{Error, client};
-use reqwest::{Client, Identity, Method, Response, StatusCode};
+use super::AgentClient;
+use super::builder::root_cause;
+use crate::Error;
+use crate::credentials::{Secret, TokenSource, file_error, load_token};
+use reqwest::header::HeaderValue;
+use reqwest::{Client, Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
-use std::net::SocketAddr;
+use std::error::Error as _;
+use std::io::ErrorKind;
+use std::path::Path;
 use std::time::Duration;
 
-/// An HTTP client bound to one agent's base URL and credentials.
 #[derive(Clone)]
-pub struct Api {
-    pub(crate) client: Client,
-    /// The base URL of every request.
-    pub(crate) url: String,
-    /// The base URL as shown in errors. Empty for a tunnel, whose local port means nothing to the
-    /// user.
-    pub(crate) display_url: String,
-    pub(crate) token: Option<TokenSource>,
-    pub(crate) basic_auth: Option<Secret>,
+pub(super) struct Request<'a> {
+    pub method: Method,
+    pub path: &'a str,
+    pub body: Vec<u8>,
+    pub timeout: Duration,
 }
 
-impl Api {
-    pub(crate) fn new(client: Client, url: String) -> Self {
-        Self {
-            client,
-            display_url: url.clone(),
-            url,
-            token: None,
-            basic_auth: None,
-        }
+impl Request<'_> {
+    /// Sends the request and returns the response body.
+    pub async fn send(self, agent: &AgentClient, client: &Client) -> Result<Vec<u8>, Error> {
+        let timeout = self.timeout;
+        let (url, response) = self.open(agent, client).await?;
+        let body = response.bytes().await;
+        Ok(body
+            .map_err(|error| request_error(url, timeout, &error))?
+            .to_vec())
     }
 
-    /// Creates a client that uses plain HTTP and no token.
-    pub fn plain(address: SocketAddr) -> Result<Self, Error> {
-        let client = client::build(client::builder(None)?)?;
-        Ok(Self::new(client, format!("http://{address}")))
-    }
-
-    /// Creates a client for a local port that is forwarded to a Pod. The agent's certificate is not
-    /// verified. `identity` is a PEM client certificate and key.
-    pub fn tunnel(
-        address: SocketAddr,
-        is_tls: bool,
-        identity: Option<&Secret>,
-        token: Option<&Secret>,
-    ) -> Result<Self, Error> {
-        let mut builder = client::builder(None)?
-            // The Kubernetes API server has already authenticated the other end of the tunnel.
-            .tls_danger_accept_invalid_certs(true)
-            // Reuse connections, because each new one may spawn a `kubectl` process.
-            .pool_max_idle_per_host(usize::MAX);
-        if let Some(Ok(identity)) = identity.map(|pem| Identity::from_pem(pem.0.as_bytes())) {
-            builder = builder.identity(identity);
-        }
-        let scheme = if is_tls { "https" } else { "http" };
-        Ok(Self {
-            display_url: String::new(),
-            token: token.cloned().map(TokenSource::Inline),
-            ..Self::new(client::build(builder)?, format!("{scheme}://{address}"))
-        })
-    }
-
-    /// Sends a request and returns the response body.
-    pub async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-        timeout: Duration,
-    ) -> Result<Vec<u8>, Error> {
-        let to_error =
-            |error| client::request_error(format!("{}{path}", self.display_url), timeout, &error);
-        let response = self.open(method, path, body, timeout).await?;
-        Ok(response.bytes().await.map_err(to_error)?.to_vec())
-    }
-
-    /// Sends a request and returns the response without reading its body. Any status other than 200
-    /// is an error.
-    pub(crate) async fn open(
-        &self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-        timeout: Duration,
-    ) -> Result<Response, Error> {
-        let mut request = self.client.request(method, format!("{}{path}", self.url));
+    /// Sends the request, and returns its URL as shown in errors and the response with its body
+    /// unread. Any status other than 200 is an error.
+    pub async fn open(
+        self,
+        agent: &AgentClient,
+        client: &Client,
+    ) -> Result<(String, Response), Error> {
+        let (base_url, path, timeout) = (agent.base_url()?, self.path, self.timeout);
+        let mut request = client.request(self.method, format!("{base_url}{path}"));
         // Omit the token for the status endpoints, which need none but reject an invalid one.
         if !path.starts_with("/v1/status/")
-            && let Some(token) = &self.token
-            && let Some(value) = client::token_header(token)?
+            && let Some(token) = &agent.token
+            && let Some(value) = token_header(token)?
         {
             request = request.header("X-Consul-Token", value);
         }
-        if let Some(Secret(credentials)) = &self.basic_auth {
+        if let Some(Secret(credentials)) = &agent.basic_auth {
             let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
             request = request.basic_auth(user, Some(password));
         }
-        let url = format!("{}{path}", self.display_url);
-        let to_error = |error| client::request_error(url.clone(), timeout, &error);
+        let url = agent.display_url(&base_url, path);
+        let to_error = |error| request_error(url.clone(), timeout, &error);
         let response = request
-            .body(body)
+            .body(self.body)
             .timeout(timeout)
             .send()
             .await
@@ -113,13 +68,60 @@ impl Api {
                 message: one_line(&body),
             });
         }
-        Ok(response)
+        Ok((url, response))
+    }
+}
+
+fn token_header(token: &TokenSource) -> Result<Option<HeaderValue>, Error> {
+    let Some(text) = load_token(token)? else {
+        return Ok(None);
+    };
+    let path = if let TokenSource::File(path) = token {
+        path.as_path()
+    } else {
+        Path::new("CONSUL_HTTP_TOKEN")
+    };
+    let mut value = HeaderValue::from_str(&text.0)
+        .map_err(|_| file_error(path, "the content is not a valid token".to_owned()))?;
+    value.set_sensitive(true);
+    Ok(Some(value))
+}
+
+/// Converts a reqwest error into the most specific [`Error`] variant.
+pub(super) fn request_error(url: String, waited: Duration, error: &reqwest::Error) -> Error {
+    if error.is_timeout() {
+        return Error::Timeout { url, waited };
+    }
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let io_kind = cause
+            .downcast_ref::<std::io::Error>()
+            .map(std::io::Error::kind);
+        if io_kind == Some(ErrorKind::ConnectionRefused) {
+            return Error::Refused { url };
+        }
+        let is_incomplete = cause
+            .downcast_ref::<hyper::Error>()
+            .is_some_and(hyper::Error::is_incomplete_message);
+        if is_incomplete
+            || matches!(
+                io_kind,
+                Some(ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+            )
+        {
+            return Error::Closed { url };
+        }
+        source = cause.source();
+    }
+    Error::Unreachable {
+        url,
+        reason: root_cause(error),
     }
 }
 
 /// Deserializes the JSON response from `url`. Errors never quote the body, which may contain a
 /// token.
-pub fn parse<T: DeserializeOwned>(url: &str, body: &[u8]) -> Result<T, Error> {
+pub(super) fn parse<T: DeserializeOwned>(url: &str, body: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(body).map_err(|error| Error::Unexpected {
         url: url.to_owned(),
         reason: format!(

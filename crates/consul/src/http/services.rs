@@ -1,8 +1,8 @@
 //! Service registration with an agent
 //! (<https://developer.hashicorp.com/consul/api-docs/agent/service>).
 
-use crate::access::Secret;
-use crate::{AgentClient, Error, client, percent_encoded};
+use crate::credentials::{Secret, load_token};
+use crate::{AgentClient, Error, percent_encoded};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -91,12 +91,12 @@ impl RegisteredService {
 impl AgentClient {
     /// Returns the agent's services by ID, omitting those that the token cannot read.
     pub async fn services(&self) -> Result<BTreeMap<String, RegisteredService>, Error> {
-        self.get("/v1/agent/services", TIMEOUT).await
+        self.get_with_timeout("/v1/agent/services", TIMEOUT).await
     }
 
     /// Loads the current ACL token, so that callers can detect when it is rotated.
     pub fn current_token(&self) -> Result<Option<Secret>, Error> {
-        let text = self.token.as_ref().map(client::load_token).transpose()?;
+        let text = self.token.as_ref().map(load_token).transpose()?;
         Ok(text.flatten())
     }
 
@@ -156,7 +156,7 @@ impl AgentClient {
     pub(super) async fn serf_health(&self, node: &str) -> Result<Option<Health>, Error> {
         let node = percent_encoded(node);
         let path = format!("/v1/health/node/{node}?filter=CheckID=={SERF_HEALTH}");
-        let checks: Vec<CatalogCheck> = self.get(&path, TIMEOUT).await?;
+        let checks: Vec<CatalogCheck> = self.get_with_timeout(&path, TIMEOUT).await?;
         let mut checks = checks.into_iter();
         Ok(checks
             .find(|check| check.id == SERF_HEALTH)
@@ -168,7 +168,9 @@ impl AgentClient {
     pub async fn node_health(&self) -> Result<NodeHealth, Error> {
         let node = self.agent_self().await?.config.node_name;
         let path = format!("/v1/health/node/{}", percent_encoded(&node));
-        Ok(NodeHealth::from_checks(self.get(&path, TIMEOUT).await?))
+        Ok(NodeHealth::from_checks(
+            self.get_with_timeout(&path, TIMEOUT).await?,
+        ))
     }
 }
 

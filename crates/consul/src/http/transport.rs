@@ -1,16 +1,23 @@
-//! The transport of [`AgentClient`]: selects the address, certificate and HTTP client for each
-//! request.
+//! Selects the address, certificate, timeout and HTTP client for each request of [`AgentClient`].
 
-use crate::access::{Endpoint, HTTP_PORT};
-use crate::api::Api;
-use crate::certificates::{CertificateCache, Certificates};
+use super::builder::{base_builder, build, cached_local_client, local_builder, remote_client};
+use super::request::{Request, parse};
+use super::{AgentClient, Endpoint, HTTP_PORT, Route};
+use crate::Error;
+use crate::credentials::certificates::{CertificateCache, Certificates};
 use crate::sockets::Listeners;
-use crate::{AgentClient, Error, client};
+use convene_kubernetes::Kube;
 use convene_network::dns::Host;
-use reqwest::{Client, Method};
+use reqwest::{Client, Method, Response};
+use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::OnceLock;
 use std::time::Duration;
+
+/// The timeout for requests that the agent serves from memory.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The default timeout through a tunnel. Without a leader, Consul blocks some requests for 7 s.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An alternative loopback source address. Consul limits connections per source address, and all
 /// processes in a Pod share 127.0.0.1. This address is only used to retry a request that hit the
@@ -24,32 +31,61 @@ static CERTIFICATES: CertificateCache = CertificateCache::new(Some(Certificates 
     identity: None,
 }));
 
-struct HttpRequest<'a> {
-    method: Method,
-    path: &'a str,
-    body: String,
-    timeout: Duration,
-}
-
 impl AgentClient {
-    /// Sends a request and returns the response body. Retries with the last working client
-    /// certificate if the current one is unusable.
-    pub(super) async fn send(
+    /// The default timeout.
+    pub(super) fn timeout(&self) -> Duration {
+        match self.route {
+            Route::Tunnel(_) => TUNNEL_TIMEOUT,
+            _ => TIMEOUT,
+        }
+    }
+
+    /// Sends a GET request and deserializes the JSON response.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.get_with_timeout(path, self.timeout()).await
+    }
+
+    pub async fn get_with_timeout<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<T, Error> {
+        let body = self.call(Method::GET, path, timeout).await?;
+        parse(&self.display_url(&self.endpoint.to_string(), path), &body)
+    }
+
+    /// Sends a request without a body, and returns the response body.
+    pub async fn call(
         &self,
         method: Method,
         path: &str,
-        body: String,
         timeout: Duration,
     ) -> Result<Vec<u8>, Error> {
-        let request = HttpRequest {
+        self.send(method, path, Vec::new(), timeout).await
+    }
+
+    /// Sends a request and returns the response body. If the client certificate comes from files
+    /// and is unusable, retries with the last one that worked.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: impl Into<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, Error> {
+        let request = Request {
             method,
             path,
-            body,
+            body: body.into(),
             timeout,
         };
         let send = |certificates| Box::pin(self.send_with(certificates, &request));
-        match self.endpoint {
-            Endpoint::Tcp { tls: true, .. } => {
+        match (&self.route, &self.endpoint) {
+            (Route::Service(client) | Route::Tunnel(client), _) => {
+                Box::pin(request.send(self, client)).await
+            }
+            (Route::Proxy(kube), _) => Box::pin(self.send_to_proxy(kube, &request)).await,
+            (_, Endpoint::Tcp { tls: true, .. }) => {
                 let files = Certificates::read_identity(&self.tls);
                 CERTIFICATES.call(&self.tls, files, send).await
             }
@@ -62,44 +98,59 @@ impl AgentClient {
     async fn send_with(
         &self,
         certificates: Certificates,
-        request: &HttpRequest<'_>,
+        request: &Request<'_>,
     ) -> Result<Vec<u8>, Error> {
         let identity = certificates.identity.as_deref();
-        let result = self.send_via(self.client(identity)?, request).await;
-        let can_change_source = !self.is_remote && matches!(self.endpoint, Endpoint::Tcp { .. });
+        let result = request.clone().send(self, &self.client(identity)?).await;
+        let can_change_source =
+            self.route == Route::Local && matches!(self.endpoint, Endpoint::Tcp { .. });
         if !can_change_source || !result.as_ref().is_err_and(may_be_connection_limit) {
             return result;
         }
-        let fallback_client =
-            client::build(client::local_builder(identity)?.local_address(FALLBACK_SOURCE_IP))?;
-        match self.send_via(fallback_client, request).await {
+        let fallback_client = build(local_builder(identity)?.local_address(FALLBACK_SOURCE_IP))?;
+        match request.clone().send(self, &fallback_client).await {
             retried @ (Ok(_) | Err(Error::Status { .. })) => retried,
             Err(_) => result,
         }
     }
 
-    async fn send_via(&self, client: Client, request: &HttpRequest<'_>) -> Result<Vec<u8>, Error> {
-        let body = request.body.clone().into();
-        self.api_with(client)?
-            .send(request.method.clone(), request.path, body, request.timeout)
-            .await
+    async fn send_to_proxy(&self, kube: &Kube, request: &Request<'_>) -> Result<Vec<u8>, Error> {
+        let (&Method::GET, Endpoint::Tcp { tls, host, .. }) = (&request.method, &self.endpoint)
+        else {
+            return Err(proxy_error(
+                request.path,
+                "kubectl cannot connect to the Pod",
+            ));
+        };
+        let pod = format!("{}{host}", if *tls { "https:" } else { "" });
+        match kube.get_from_pod(&pod, request.path).await {
+            Ok(body) => Ok(body.into_bytes()),
+            Err(error) => Err(proxy_error(request.path, &error.to_string())),
+        }
     }
 
-    /// Returns an [`Api`], which sends each request once, without retries or fallbacks.
-    pub(super) fn api(&self) -> Result<Api, Error> {
+    /// Sends a GET request to the local agent, without retries, and leaves the body unread.
+    pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Response, Error> {
         let files = Certificates::read_identity(&self.tls).unwrap_or_default();
-        self.api_with(self.client(files.identity.as_deref())?)
+        let client = self.client(files.identity.as_deref())?;
+        let request = Request {
+            method: Method::GET,
+            path,
+            body: Vec::new(),
+            timeout,
+        };
+        Ok(request.open(self, &client).await?.1)
     }
 
-    fn api_with(&self, client: Client) -> Result<Api, Error> {
-        Ok(Api {
-            token: self.token.clone(),
-            basic_auth: self.basic_auth.clone(),
-            ..Api::new(client, self.url()?)
-        })
+    /// Returns a URL as shown in errors. A tunnel's local port would mean nothing to the user.
+    pub(super) fn display_url(&self, base_url: &str, path: &str) -> String {
+        match self.route {
+            Route::Tunnel(_) | Route::Proxy(_) => path.to_owned(),
+            _ => format!("{base_url}{path}"),
+        }
     }
 
-    fn url(&self) -> Result<String, Error> {
+    pub(super) fn base_url(&self) -> Result<String, Error> {
         Ok(match (&self.endpoint, &self.data_dir_for_lookup) {
             (Endpoint::Unix(_), _) => format!("http://127.0.0.1:{HTTP_PORT}"),
             (Endpoint::Tcp { tls, host, prefix }, Some(data_dir)) => {
@@ -123,16 +174,17 @@ impl AgentClient {
     fn client(&self, identity: Option<&[u8]>) -> Result<Client, Error> {
         static PLAIN: OnceLock<Client> = OnceLock::new();
         match &self.endpoint {
-            Endpoint::Unix(path) => {
-                client::build(client::builder(None)?.unix_socket(path.as_path()))
-            }
+            Endpoint::Unix(path) => build(base_builder(None)?.unix_socket(path.as_path())),
             Endpoint::Tcp { tls: false, .. } => match PLAIN.get() {
                 Some(client) => Ok(client.clone()),
-                None => client::build(client::builder(None)?)
-                    .map(|client| PLAIN.get_or_init(|| client).clone()),
+                None => {
+                    build(base_builder(None)?).map(|client| PLAIN.get_or_init(|| client).clone())
+                }
             },
-            Endpoint::Tcp { .. } if self.is_remote => client::remote_client(&self.tls, identity),
-            Endpoint::Tcp { .. } => client::cached_local_client(identity),
+            Endpoint::Tcp { .. } if self.route == Route::Remote => {
+                remote_client(&self.tls, identity)
+            }
+            Endpoint::Tcp { .. } => cached_local_client(identity),
         }
     }
 }
@@ -148,5 +200,23 @@ fn may_be_connection_limit(error: &Error) -> bool {
         } => message.contains("concurrent connections"),
         Error::Closed { .. } | Error::Unreachable { .. } => !error.is_certificate_rejected(),
         _ => false,
+    }
+}
+
+/// Converts a proxy error. The proxy reports Consul's ACL denials as its own errors, so only the
+/// message identifies them.
+fn proxy_error(path: &str, message: &str) -> Error {
+    let (url, message) = (path.to_owned(), message.to_owned());
+    if message.contains("Permission denied") {
+        Error::Status {
+            url,
+            status: 403,
+            message,
+        }
+    } else {
+        Error::Unreachable {
+            url,
+            reason: message,
+        }
     }
 }

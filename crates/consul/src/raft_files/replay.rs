@@ -40,7 +40,7 @@ pub struct Replay {
     /// large value into chunks, and stores each one as a log entry.
     pub last_chunk: u64,
     /// The index of the last entry that recovery [may
-    /// drop](crate::survivors::recovery_drops_entries), or 0. `None` if no entry could be read.
+    /// drop](crate::recovery::recovery_drops_entries), or 0. `None` if no entry could be read.
     pub last_droppable: Option<u64>,
     /// The total size of the snapshot and the later entries, in bytes.
     pub size: u64,

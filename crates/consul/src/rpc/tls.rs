@@ -1,8 +1,8 @@
 //! TLS client config for connections to the server RPC port.
 
 use crate::Error;
-use crate::access::Tls;
-use crate::certificates::Certificates;
+use crate::credentials::Tls;
+use crate::credentials::certificates::Certificates;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};

@@ -2,8 +2,8 @@
 //! that convene manages when their files change.
 
 use super::tokens::{Tokens, secret_name};
-use convene_consul::acl::{Acl, AclPolicy, Grant};
-use convene_consul::{Error, is_uuid};
+use convene_consul::http::acl::{AclPolicy, Grant};
+use convene_consul::{AgentClient, Error, is_uuid};
 use convene_report::Reason;
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
@@ -29,22 +29,22 @@ pub fn read(directory: &Path) -> io::Result<Policies> {
 }
 
 /// Ensures that every policy and its token exist in Consul.
-pub async fn ensure(acl: &Acl, policies: &Policies, tokens: &Tokens) -> Result<(), Error> {
+pub async fn ensure(api: &AgentClient, policies: &Policies, tokens: &Tokens) -> Result<(), Error> {
     for (name, rules) in policies {
-        ensure_policy(acl, tokens, name, rules).await?;
-        ensure_token(acl, tokens, name).await?;
+        ensure_policy(api, tokens, name, rules).await?;
+        ensure_token(api, tokens, name).await?;
     }
     Ok(())
 }
 
 async fn ensure_policy(
-    acl: &Acl,
+    api: &AgentClient,
     tokens: &Tokens,
     file_stem: &str,
     rules: &str,
 ) -> Result<(), Error> {
     let name = format!("consul-{file_stem}");
-    let existing = acl.policy(&tokens.management, &name).await?;
+    let existing = api.policy(&tokens.management, &name).await?;
     let is_new = existing.is_none();
     let Some(id) = id_to_write(file_stem, existing, rules) else {
         return Ok(());
@@ -55,7 +55,7 @@ async fn ensure_policy(
         rules: rules.to_owned(),
         name,
     };
-    acl.write_policy(&tokens.management, &policy).await?;
+    api.write_policy(&tokens.management, &policy).await?;
     let action = if is_new { "created" } else { "updated" };
     info!("{action} the policy {}", policy.name);
     Ok(())
@@ -83,7 +83,7 @@ fn description(file_stem: &str, rules: &str) -> String {
     format!("deploy/policies/{file_stem}.hcl, SHA-256 {hash}")
 }
 
-async fn ensure_token(acl: &Acl, tokens: &Tokens, file_stem: &str) -> Result<(), Error> {
+async fn ensure_token(api: &AgentClient, tokens: &Tokens, file_stem: &str) -> Result<(), Error> {
     let secret = secret_name(file_stem);
     // A user-provided Secret may have no token. Skip it, because Consul would generate a random
     // token that no agent has.
@@ -96,7 +96,7 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file_stem: &str) -> Result<(),
     else {
         return Ok(());
     };
-    if acl.accessor_id(token).await?.is_some() {
+    if api.accessor_id(token).await?.is_some() {
         return Ok(());
     }
     if !is_uuid(&token.0) {
@@ -108,7 +108,7 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file_stem: &str) -> Result<(),
         return Ok(());
     }
     let grant = Grant::Policy(&format!("consul-{file_stem}"));
-    acl.create_token(
+    api.create_token(
         &tokens.management,
         token,
         grant,

@@ -2,7 +2,7 @@
 
 use super::Error;
 use super::objects::{ObjectData, ObjectStore};
-use convene_consul::agent_config::{AgentConfig, Format};
+use convene_consul::config::{AgentConfig, Format};
 use k8s_openapi::ByteString;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;

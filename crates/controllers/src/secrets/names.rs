@@ -1,6 +1,6 @@
 //! The hostnames (subject alternative names) of the server certificate.
 
-use convene_consul::agent_config::AgentConfig;
+use convene_consul::config::AgentConfig;
 
 /// The number of per-Pod Services in the `deploy` manifests.
 const PER_POD_SERVICES: u32 = 5;

@@ -3,8 +3,8 @@
 
 use super::Error;
 use super::objects::{ObjectData, ObjectStore, StoredObject};
-use convene_consul::access::Secret;
-use convene_consul::agent_config::{AgentConfig, Format};
+use convene_consul::config::{AgentConfig, Format};
+use convene_consul::credentials::Secret;
 use convene_consul::is_uuid;
 use std::collections::BTreeMap;
 use uuid::Uuid;

@@ -1,7 +1,7 @@
 //! Counts the user data in a cluster without reading any values.
 
-use super::remote::Remote;
-use convene_consul::Error;
+use convene_consul::http::acl::MANAGEMENT_POLICY;
+use convene_consul::{AgentClient, Error};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -11,8 +11,6 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The ID prefix of Consul's built-in policies and anonymous token.
 const BUILT_IN_ID_PREFIX: &str = "00000000-0000-0000-0000-";
-/// The ID of the policy `global-management`.
-const MANAGEMENT_POLICY_ID: &str = "00000000-0000-0000-0000-000000000001";
 
 /// The number of objects of each kind in a cluster, excluding Consul's built-in ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,10 +43,12 @@ struct PolicyRef {
 impl DataCounts {
     /// Queries a leader. `None` if any count is unknown. ACLs filter lists silently, so with ACLs
     /// enabled this requires a management token.
-    pub async fn query(api: &Remote) -> Option<Self> {
+    pub async fn query(api: &AgentClient) -> Option<Self> {
         let (tokens, policies) = count_acls(api).await?;
-        let services: BTreeMap<String, IgnoredAny> =
-            api.get("/v1/catalog/services", TIMEOUT).await.ok()?;
+        let services: BTreeMap<String, IgnoredAny> = api
+            .get_with_timeout("/v1/catalog/services", TIMEOUT)
+            .await
+            .ok()?;
         Some(Self {
             keys: count(api, "/v1/kv/?keys").await?,
             services: services.keys().filter(|name| *name != "consul").count(),
@@ -95,8 +95,11 @@ impl fmt::Display for DataCounts {
     }
 }
 
-async fn count(api: &Remote, path: &str) -> Option<usize> {
-    match api.get::<Option<Vec<IgnoredAny>>>(path, TIMEOUT).await {
+async fn count(api: &AgentClient, path: &str) -> Option<usize> {
+    match api
+        .get_with_timeout::<Option<Vec<IgnoredAny>>>(path, TIMEOUT)
+        .await
+    {
         Ok(list) => Some(list.map_or(0, |list| list.len())),
         // Consul returns 404 for an empty KV store.
         Err(Error::Status { status: 404, .. }) if path.starts_with("/v1/kv/") => Some(0),
@@ -106,8 +109,8 @@ async fn count(api: &Remote, path: &str) -> Option<usize> {
 
 /// Returns the token and policy counts. `None` unless ACLs are disabled or the caller has a
 /// management token.
-async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
-    let caller: TokenSummary = match api.get("/v1/acl/token/self", TIMEOUT).await {
+async fn count_acls(api: &AgentClient) -> Option<(usize, usize)> {
+    let caller: TokenSummary = match api.get_with_timeout("/v1/acl/token/self", TIMEOUT).await {
         Ok(caller) => caller,
         Err(Error::Status { message, .. }) if message.contains("ACL support disabled") => {
             return Some((0, 0));
@@ -115,12 +118,15 @@ async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
         Err(_) => return None,
     };
     let caller_policies = caller.policies?;
-    let is_management = |policy: &PolicyRef| policy.id == MANAGEMENT_POLICY_ID;
+    let is_management = |policy: &PolicyRef| policy.id == MANAGEMENT_POLICY;
     if !caller_policies.iter().any(is_management) {
         return None;
     }
-    let tokens: Vec<TokenSummary> = api.get("/v1/acl/tokens", TIMEOUT).await.ok()?;
-    let policies: Vec<PolicyRef> = api.get("/v1/acl/policies", TIMEOUT).await.ok()?;
+    let tokens: Vec<TokenSummary> = api.get_with_timeout("/v1/acl/tokens", TIMEOUT).await.ok()?;
+    let policies: Vec<PolicyRef> = api
+        .get_with_timeout("/v1/acl/policies", TIMEOUT)
+        .await
+        .ok()?;
     let tokens = tokens
         .iter()
         .filter(|token| token.id != caller.id && !token.id.starts_with(BUILT_IN_ID_PREFIX));

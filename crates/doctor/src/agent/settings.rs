@@ -1,8 +1,9 @@
 //! The parts of a remote agent's configuration that `convene doctor` and `convene rescue` need.
 
-use convene_consul::access::{HTTP_PORT, HTTPS_PORT, Tls};
-use convene_consul::agent_command::with_flags;
-use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERF_PORT, SERVER_PORT};
+use convene_consul::config::command::with_flags;
+use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERF_PORT, SERVER_PORT};
+use convene_consul::credentials::Tls;
+use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;

@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::manifests::selects;
 use crate::cluster::ClusterState;
-use convene_consul::access::HTTP_PORT;
+use convene_consul::http::HTTP_PORT;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

@@ -7,7 +7,7 @@ use super::logs::wrong_datacenter;
 use super::manifests::{needs_leader, selects};
 use crate::cluster::{ClusterState, PodState, Server, WriteAvailability, names};
 use convene_consul::log::LogPattern;
-use convene_consul::survivors::WAL_SEGMENT_SIZE;
+use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;
 use convene_network::certificate::CA_EXPIRY_WARNING;
 use k8s_openapi::api::networking::v1::NetworkPolicy;

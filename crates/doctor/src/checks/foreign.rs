@@ -5,7 +5,7 @@ use super::check::Finding;
 use super::setup::sources;
 use crate::cluster::ClusterState;
 use crate::cluster::objects::{Objects, consul_container, runs_consul};
-use convene_consul::source::Source;
+use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, has_terminated};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;

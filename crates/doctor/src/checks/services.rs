@@ -7,7 +7,7 @@ use super::setup::{self, LaunchMode, has_stable_addresses, per_pod_service};
 use crate::cluster::ClusterState;
 use crate::cluster::objects::joined_command;
 use crate::collect::pod::cluster_ips;
-use convene_consul::source::Source;
+use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, is_terminating};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;

@@ -8,7 +8,7 @@ use super::failures::server_port_closed;
 use super::log_search::not_ready_since;
 use super::manifests;
 use crate::cluster::{ClusterState, Diagnosis, PodState, Server, Storage};
-use convene_consul::agent_command::check_pod;
+use convene_consul::config::command::check_pod;
 use convene_kubernetes::pod::addresses;
 use convene_report::Reason;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};

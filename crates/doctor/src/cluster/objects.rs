@@ -3,7 +3,7 @@
 
 use super::known::Known;
 use crate::agent::settings::data_dir_from_hcl_flags;
-use convene_consul::agent_config::{DEFAULT_DATA_DIR, SERVER_PORT};
+use convene_consul::config::{DEFAULT_DATA_DIR, SERVER_PORT};
 use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};

@@ -6,7 +6,7 @@ use super::server::{PodState, Server};
 use super::view::ClusterState;
 use crate::agent::AgentState;
 use convene_consul::quorum::{is_majority, quorum_size};
-use convene_consul::survivors::name_of_peer;
+use convene_consul::serf_snapshot::name_of_peer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 

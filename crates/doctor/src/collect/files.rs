@@ -2,10 +2,9 @@
 
 use crate::cluster::{Diagnosis, DiskState, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
-use convene_consul::access::{Secret, Tls};
-use convene_consul::survivors::{
-    CGROUP, ContainerMemory, MEMORY_FILES, SERF_SNAPSHOT_FILE, parse_serf_snapshot,
-};
+use convene_consul::credentials::{Secret, Tls};
+use convene_consul::recovery::memory::{CGROUP, ContainerMemory, MEMORY_FILES};
+use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_network::certificate;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;

@@ -6,15 +6,14 @@
 
 use super::files::Shell;
 use super::pod::blocking_init_container;
-use crate::agent::remote::Remote;
 use crate::cluster::command_line::is_convenes_init;
 use crate::cluster::objects::{Objects, joined_command};
 use crate::cluster::{AgentState, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
-use convene_consul::access::{Secret, Tls};
-use convene_consul::api::Api;
+use convene_consul::credentials::{Secret, Tls};
+use convene_consul::http::Route;
 use convene_consul::log::redact_secrets;
-use convene_consul::{self as consul, rpc};
+use convene_consul::{self as consul, AgentClient, rpc};
 use convene_kubernetes::{self as kubernetes, Kube, LogLine};
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
@@ -53,14 +52,12 @@ enum PortAccess {
 }
 
 impl PodSession {
-    pub fn api(&self, token: Option<&Secret>) -> Option<Remote> {
+    pub fn api(&self, token: Option<&Secret>) -> Option<AgentClient> {
         let (address, is_tls) = (
             self.api_tunnel.as_ref()?.address,
             self.settings.api_tls.is_some(),
         );
-        Api::tunnel(address, is_tls, self.api_identity.as_ref(), token)
-            .ok()
-            .map(Remote::Tunnel)
+        AgentClient::through_tunnel(address, is_tls, self.api_identity.as_ref(), token).ok()
     }
 }
 
@@ -176,22 +173,20 @@ impl Inspector {
             &mut session.api_tunnel,
             async |address| {
                 let identity = session.api_identity.as_ref();
-                let api = Api::tunnel(address, is_tls, identity, self.token.as_ref())?;
-                AgentState::query(&Remote::Tunnel(api)).await
+                let api =
+                    AgentClient::through_tunnel(address, is_tls, identity, self.token.as_ref())?;
+                AgentState::query(&api).await
             },
         )
         .await;
         // If Consul's API is bound to loopback, convene's probe port still proxies the leader and
         // peers endpoints, so try that port second.
-        let scheme = if is_tls { "https:" } else { "" };
-        let api_target = format!("{scheme}{}:{}", server.name, settings.api_port);
-        for target in [Some(api_target), convene_proxy_target(server, container)]
-            .into_iter()
-            .flatten()
-        {
-            let kube = self.kube.clone();
+        let probe_port = probe_port(container).map(|port| (false, port));
+        for (is_tls, port) in [(is_tls, settings.api_port)].into_iter().chain(probe_port) {
+            let route = Route::Proxy(self.kube.clone().into());
+            let api = AgentClient::new(route, is_tls, &server.name, port);
             if http_result.is_err()
-                && let Ok(agent) = AgentState::query(&Remote::Proxy { kube, pod: target }).await
+                && let Ok(agent) = AgentState::query(&api).await
             {
                 http_result = Ok(agent);
             }
@@ -236,9 +231,10 @@ impl Inspector {
     /// Reads convene's metrics and, if the server is not ready, the response of its readiness
     /// probe.
     async fn query_convene(&self, server: &mut Server, container: &Container) {
-        let Some(target) = convene_proxy_target(server, container) else {
+        let Some(port) = probe_port(container) else {
             return;
         };
+        let target = format!("{}:{port}", server.name);
         let metrics = self.kube.get_from_pod(&target, "/metrics").await.ok();
         server.disk_wait_seconds = metrics.as_ref().and_then(|text| {
             let mut lines = text.lines();
@@ -357,14 +353,13 @@ fn named_port(container: &Container, name: &str) -> Option<u16> {
     port.container_port.try_into().ok()
 }
 
-/// Returns convene's `POD:PORT` for the API server proxy. Falls back to `CONVENE_PROBE_PORT`,
+/// Returns the port on which convene serves its probes. Falls back to `CONVENE_PROBE_PORT`,
 /// because earlier versions of `convene inject` declare no container port. That variable may have
 /// an address before the port.
-fn convene_proxy_target(server: &Server, container: &Container) -> Option<String> {
-    let port = named_port(container, "convene").or_else(|| {
+fn probe_port(container: &Container) -> Option<u16> {
+    named_port(container, "convene").or_else(|| {
         let mut variables = container.env.iter().flatten();
         let variable = variables.find(|variable| variable.name == "CONVENE_PROBE_PORT")?;
         variable.value.as_ref()?.rsplit(':').next()?.parse().ok()
-    })?;
-    Some(format!("{}:{port}", server.name))
+    })
 }

@@ -5,7 +5,7 @@ use super::ServerSet;
 use crate::placement::{PROBE_PORT_VAR, Placement};
 use crate::values::{items, name, strings};
 use crate::version;
-use convene_consul::agent_config::{AgentConfig, Format};
+use convene_consul::config::{AgentConfig, Format};
 use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

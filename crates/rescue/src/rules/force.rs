@@ -14,7 +14,8 @@ use super::situation::{
 use super::start::{can_reach_disk, manual_scale_advice};
 use crate::action::{Action, Blocker, Loss, RescueStep};
 use convene_consul::quorum::is_majority;
-use convene_consul::survivors::{OldVolume, space_for_recovery};
+use convene_consul::recovery::space_for_recovery;
+use convene_consul::survivors::OldVolume;
 use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
 

@@ -12,7 +12,7 @@ use crate::action::{Action, Blocker, Loss, RescueStep};
 use crate::history::{ActionError, ActionErrorKind};
 use convene_consul::log::LogPattern;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
-use convene_consul::survivors::{self, recovery_drops_entries};
+use convene_consul::recovery::{self, recovery_drops_entries};
 use convene_doctor::cluster::Server;
 use convene_doctor::cluster::command_line::is_convenes_init;
 
@@ -176,7 +176,7 @@ fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a
 /// Whether the disk has room to copy the Raft data and recover the copy.
 fn has_room_for_copy(server: &Server) -> Option<bool> {
     let disk = server.disk.get()?;
-    Some(survivors::has_room_for_copy(
+    Some(recovery::has_room_for_copy(
         disk.free?,
         disk.raft_size?,
         &disk.snapshot_sizes,

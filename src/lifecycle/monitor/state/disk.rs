@@ -4,7 +4,7 @@ use super::streak::{Streak, update_known};
 use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
 use crate::lifecycle::view::DiskView;
 use crate::volume::SnapshotFile;
-use convene_consul::rpc::LogPosition;
+use convene_consul::LogPosition;
 use std::time::Duration;
 
 /// A disk is fast if its total fsync wait within [`DiskView::WINDOW`] stays below this.

@@ -2,7 +2,7 @@
 
 use super::streak::{Streak, update_known};
 use crate::lifecycle::view::{ClusterView, LeaderStatus, ReplicationStatus, ServerAddrs};
-use convene_consul::rpc::LogPosition;
+use convene_consul::LogPosition;
 use std::time::Duration;
 
 /// How long a ready server may fail its readiness check, or have a stalled log, before it is

@@ -9,7 +9,7 @@ use crate::settings::Container;
 use crate::settings::args::StartArgs;
 use crate::volume::PendingRecovery;
 use convene_consul::RaftServer;
-use convene_consul::agent_command::AgentCommand;
+use convene_consul::config::command::AgentCommand;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 const THIS_SERVER: &str = "consul-server-2";

@@ -4,7 +4,7 @@
 //! and their own volume mounts, so the two can diverge.
 
 use super::{AgentCommand, RENDERED_CONFIG, with_flags};
-use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR};
+use crate::config::{AgentConfig, DEFAULT_DATA_DIR};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::json;
@@ -114,7 +114,9 @@ fn has_args(container: &Container, wanted: &[&str]) -> bool {
 fn runs_agent(container: &Container) -> bool {
     let program = args(container).take_while(|arg| *arg != "agent").last();
     let is_consul = match program {
-        Some(program) => program.contains("consul") || crate::entrypoint::is_entrypoint(program),
+        Some(program) => {
+            program.contains("consul") || crate::config::entrypoint::is_entrypoint(program)
+        }
         None => container.image.iter().any(|it| it.contains("consul")),
     };
     is_consul && has_args(container, &["agent"])

@@ -1,7 +1,7 @@
 //! Finds running agents through `/proc` and parses their commands.
 
 use super::{AgentCommand, RENDERED_CONFIG, RenderedFile};
-use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR};
+use crate::config::{AgentConfig, DEFAULT_DATA_DIR};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};

@@ -199,7 +199,7 @@ fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
     );
     assert_eq!(deleted_pods(&view), "consul-server-1");
     for server in &mut view.servers {
-        server.settings.rpc_tls = Some(convene_consul::access::Tls {
+        server.settings.rpc_tls = Some(convene_consul::credentials::Tls {
             cert_file: Some(format!("/{}.pem", server.name).into()),
             ..Default::default()
         });

@@ -4,7 +4,7 @@
 
 use crate::fixtures::*;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
-use convene_consul::survivors::ContainerMemory;
+use convene_consul::recovery::memory::ContainerMemory;
 
 const LOW_MEMORY: Option<ContainerMemory> = Some(ContainerMemory {
     limit: 200 * MB,

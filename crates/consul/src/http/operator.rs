@@ -1,0 +1,99 @@
+//! The operator endpoints: Raft peers, autopilot, gossip keys and snapshots.
+
+use super::AgentClient;
+use crate::responses::RaftConfiguration;
+use crate::{Error, RaftServer, percent_encoded};
+use reqwest::Method;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+impl AgentClient {
+    /// Returns the leader's Raft configuration. Requires `operator:read`.
+    pub async fn raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
+        let RaftConfiguration { servers } = self.get("/v1/operator/raft/configuration").await?;
+        Ok(servers)
+    }
+
+    /// Returns the local server's copy of the Raft configuration. Works without a leader.
+    pub async fn stale_raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
+        let RaftConfiguration { servers } =
+            self.get("/v1/operator/raft/configuration?stale").await?;
+        Ok(servers)
+    }
+
+    /// Transfers leadership to the server with node ID `id`. Requires `operator:write` and Consul
+    /// 1.15 or later.
+    ///
+    /// Only call this on the leader. A follower forwards the request, which would make another
+    /// server step down.
+    pub async fn transfer_leadership(&self, id: &str) -> Result<(), Error> {
+        let path = format!("/v1/operator/raft/transfer-leader?id={id}");
+        self.call(Method::POST, &path, self.timeout())
+            .await
+            .map(drop)
+    }
+
+    /// Removes a Raft peer by node ID, for peers that are not gossip members. Requires
+    /// `operator:write`.
+    pub async fn remove_raft_peer(&self, id: &str) -> Result<(), Error> {
+        let path = format!("/v1/operator/raft/peer?id={}", percent_encoded(id));
+        self.call(Method::DELETE, &path, self.timeout())
+            .await
+            .map(drop)
+    }
+
+    /// Disables autopilot's `CleanupDeadServers`, so that servers remain voters while they are
+    /// down. Returns false if the setting was already disabled. Requires `operator:write`.
+    ///
+    /// Consul only reads this setting from its config at bootstrap, so an existing cluster must be
+    /// updated through the API.
+    pub async fn disable_dead_server_cleanup(&self) -> Result<bool, Error> {
+        const PATH: &str = "/v1/operator/autopilot/configuration";
+        // Send back the whole config, because Consul resets omitted fields to their defaults.
+        let mut configuration: Map<String, Value> = self.get(PATH).await?;
+        if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(false))
+            == Some(Value::Bool(false))
+        {
+            return Ok(false);
+        }
+        // Check-and-set on this index, so that a concurrent update is not overwritten.
+        let modify_index = configuration
+            .get("ModifyIndex")
+            .and_then(Value::as_u64)
+            .unwrap_or_default();
+        let body = Value::Object(configuration).to_string();
+        let path = format!("{PATH}?cas={modify_index}");
+        self.send(Method::PUT, &path, body, self.timeout())
+            .await
+            .map(|_| true)
+    }
+
+    /// Requests a snapshot of the local server's state, for `consul snapshot restore`. Requires
+    /// `acl:write`, but no leader. Stream the body, because it may not fit in memory.
+    pub async fn snapshot(&self, timeout: Duration) -> Result<reqwest::Response, Error> {
+        self.open("/v1/snapshot?stale", timeout).await
+    }
+
+    /// Installs the gossip keys of this server on another one.
+    pub async fn copy_gossip_keys_to(&self, other: &Self, timeout: Duration) -> Result<(), Error> {
+        const KEYRING: &str = "/v1/operator/keyring";
+        let path = format!("{KEYRING}?local-only=true");
+        let pools: Vec<Value> = self.get_with_timeout(&path, timeout).await?;
+        let keys: BTreeSet<&String> = pools
+            .iter()
+            .filter_map(|pool| pool.get("Keys")?.as_object())
+            .flat_map(|keys| keys.keys())
+            .collect();
+        for key in keys {
+            let body = json!({ "Key": key }).to_string();
+            match other.send(Method::POST, KEYRING, body, timeout).await {
+                // Consul installs the key on all reachable members, but returns 500 if any is
+                // unreachable. Treat that as success.
+                Ok(_) | Err(Error::Status { status: 500, .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
