@@ -5,6 +5,8 @@
 
 mod finish;
 mod force;
+mod full_disk;
+mod health;
 mod join;
 mod merge_split;
 mod replay;
@@ -13,7 +15,7 @@ mod rollout;
 mod situation;
 mod start;
 
-pub use finish::health_problems;
+pub use health::health_problems;
 pub use rollout::template_with_corrected_expect;
 
 use super::action::{Action, Blocker, RescueStep};
@@ -26,7 +28,7 @@ use situation::{RuleResult, Situation};
 const RULES: [fn(&Situation) -> RuleResult; 22] = [
     reverted::block_on_reverted_change,
     merge_split::merge_split,
-    finish::block_on_full_disk,
+    full_disk::block_on_full_disk,
     start::restart_agents_with_sealed_log,
     start::remove_blocking_file,
     start::create_pods,

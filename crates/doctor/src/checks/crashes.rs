@@ -1,8 +1,8 @@
 //! Explains why a container exited: an OOM kill, or an error in its last log lines.
 
 use super::check::Finding;
-use super::failures::probe_kills_servers;
 use super::fixes::doubled;
+use super::liveness::probe_kills_servers;
 use crate::cluster::slow::missing_object;
 use crate::cluster::{ClusterState, PodState, Server};
 use crate::collect::pod::{is_out_of_memory, last_termination};

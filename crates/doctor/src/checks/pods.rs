@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::crashes::{exit_message, was_oom_killed};
-use super::failures::{conflicting_volume_affinity, data_permission_error};
+use super::disks::{conflicting_volume_affinity, data_permission_error};
 use super::fixes::commented_out;
 use super::log_search::{SETTLE_TIME, not_ready_since};
 use super::zones;

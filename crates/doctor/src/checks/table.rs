@@ -3,9 +3,9 @@
 use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Severity};
 use super::log_search::SETTLE_TIME;
 use super::{
-    Problem, agents, applications, auto_repair, backups, clients, crashes, exposure, failures,
-    foreign, identity, logs, manifests, pods, role_coverage, secrets, services, setup, wiring,
-    zones,
+    Problem, agents, applications, auto_repair, backups, certificates, clients, crashes, disks,
+    exposure, foreign, identity, liveness, logs, manifests, pods, role_coverage, secrets,
+    server_port, services, setup, wiring, zones,
 };
 use crate::cluster::ClusterState;
 
@@ -32,27 +32,27 @@ checks! {
     ForeignServers Error Related [Agents, AllPods] foreign::foreign_servers,
         "Servers of another cluster are Raft peers of this one, so either cluster can overwrite \
          the other's data.";
-    DiskFull Error Cause [ContainerFiles, Logs] failures::disk_full,
+    DiskFull Error Cause [ContainerFiles, Logs] disks::disk_full,
         "A server's disk is full, so it can neither vote nor persist writes.";
-    LogSealed Error Cause [Logs] failures::log_sealed,
+    LogSealed Error Cause [Logs] disks::log_sealed,
         "A server's disk was full, and its Raft log rejects all writes until the agent restarts.";
-    NotStoring Error Related [Agents] failures::log_stalled,
+    NotStoring Error Related [Agents] disks::log_stalled,
         "A server is not persisting writes, so it does not count toward the quorum. If it is the \
          leader, Consul accepts no writes.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "A server ran out of memory and was killed by the kernel.";
-    CertificateRejected Error Cause [Logs] failures::certificate_rejected,
+    CertificateRejected Error Cause [Logs] certificates::certificate_rejected,
         "The servers reject each other's TLS certificates.";
-    ServerPortClosed Error Cause [Logs] failures::server_port_closed,
+    ServerPortClosed Error Cause [Logs] server_port::server_port_closed,
         "The servers are running, but cannot connect to each other's RPC port.";
-    DataNotReadable Error Cause [Logs] failures::data_not_readable,
+    DataNotReadable Error Cause [Logs] disks::data_not_readable,
         "The agent cannot start, because it lacks permission to open its data directory.";
-    ProbeKillsServers Error Cause [Events] failures::probe_kills_servers,
+    ProbeKillsServers Error Cause [Events] liveness::probe_kills_servers,
         "Kubernetes restarts healthy servers, because their liveness probe fails.";
-    VolumesOnOneNode Error Cause [VolumeNodeAffinity] failures::volumes_on_one_node,
+    VolumesOnOneNode Error Cause [VolumeNodeAffinity] disks::volumes_on_one_node,
         "The volumes of several servers are bound to the same node, but Pod anti-affinity \
          forbids the servers from sharing it.";
-    DataDiverged Error Cause [Agents] failures::data_diverged,
+    DataDiverged Error Cause [Agents] disks::data_diverged,
         "A server has data that the leader lacks. This happens when a stale disk returns after a \
          recovery.";
     LeaderNotTracked Error Cause [Agents] agents::leader_not_tracked,
@@ -135,12 +135,12 @@ checks! {
          when their Pods are deleted.";
     OpenApi Error NotUrgent [Token, Services, Ingresses] exposure::open_api,
         "Consul's API is reachable from outside the Kubernetes cluster without an ACL token.";
-    DiskNearlyFull Warning Related [ContainerFiles] failures::disk_nearly_full,
+    DiskNearlyFull Warning Related [ContainerFiles] disks::disk_nearly_full,
         "A server's disk is nearly full. The server stops working when it fills up.";
-    AuthorityEnds Warning NotUrgent [ContainerFiles] failures::ca_expiring,
+    AuthorityEnds Warning NotUrgent [ContainerFiles] certificates::ca_expiring,
         "The CA certificate expires within 90 days. After that, the servers reject each other's \
          connections.";
-    CertificateEnds Warning NotUrgent [ContainerFiles] failures::certificate_expiring,
+    CertificateEnds Warning NotUrgent [ContainerFiles] certificates::certificate_expiring,
         "A server's certificate expires soon and has not been renewed.";
     NodeIdChanged Warning Related [Logs] identity::started_with_new_id,
         "`-node-id` has changed. If all node IDs change at the same time, the cluster may be \

@@ -13,7 +13,9 @@ const CASES: &[&[CheckCase]] = &[
     clients::tests::CASES,
     role_coverage::tests::CASES,
     crashes::tests::CASES,
-    failures::tests::CASES,
+    certificates::tests::CASES,
+    disks::tests::CASES,
+    liveness::tests::CASES,
     exposure::tests::CASES,
     foreign::tests::CASES,
     identity::tests::CASES,
@@ -27,7 +29,7 @@ const CASES: &[&[CheckCase]] = &[
 ];
 const FIXES: &[&[FixCase]] = &[
     agents::tests::FIXES,
-    failures::tests::FIXES,
+    disks::tests::FIXES,
     logs::tests::FIXES,
     manifests::tests::FIXES,
     pods::tests::FIXES,

@@ -4,9 +4,9 @@
 //! [`Diagnosis`] that convene made there, with the same reason and message as in the Pod's log.
 
 use super::check::Finding;
-use super::failures::server_port_closed;
 use super::log_search::not_ready_since;
 use super::manifests;
+use super::server_port::server_port_closed;
 use crate::cluster::{ClusterState, Diagnosis, PodState, Server, Storage};
 use convene_consul::config::command::check_pod;
 use convene_kubernetes::pod::addresses;

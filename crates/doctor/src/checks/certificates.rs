@@ -1,0 +1,239 @@
+//! Checks for TLS certificates that are rejected or about to expire.
+
+use super::check::Finding;
+use super::logs::wrong_datacenter;
+use crate::cluster::{ClusterState, Server, WriteAvailability, names};
+use convene_consul::log::LogPattern;
+use convene_network::certificate::CA_EXPIRY_WARNING;
+use k8s_openapi::jiff::SignedDuration;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Bounds on how long before expiry a server certificate is reported. The
+/// `ConsulCertificateExpires` alert uses the upper bound.
+const MIN_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_mins(15);
+const MAX_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_hours(14 * 24);
+
+pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
+    // Certificates contain the datacenter's name, so a wrong datacenter causes certificate errors
+    // too. Report only that root cause.
+    if wrong_datacenter(view).is_some() {
+        return None;
+    }
+    // A healthy cluster can log certificate errors briefly during a rotation. So while writes
+    // succeed, require the error to repeat.
+    let line = match view.writes() {
+        WriteAvailability::Accepted => {
+            view.repeated_log_line(|line| LogPattern::CertificateRejected.matches(line))
+        }
+        _ => view.servers.iter().find_map(|server| {
+            Some(
+                view.recent_log_line(server, LogPattern::CertificateRejected)?
+                    .text
+                    .as_str(),
+            )
+        }),
+    };
+    let expiry_message = view.servers.iter().find_map(|server| {
+        let expiry = server
+            .disk
+            .get()?
+            .certificate_expiry
+            .filter(|expiry| *expiry < view.now)?;
+        Some(format!(
+            "the certificate of {} expired at {expiry}",
+            server.name
+        ))
+    });
+    let details: Vec<_> = expiry_message.as_deref().into_iter().chain(line).collect();
+    details.first()?;
+    let fix = if view.objects.consul_secure_pod.is_some() {
+        let delete_command = view.kubectl(
+            "delete secret -l app.kubernetes.io/managed-by=consul-secure \
+             --field-selector metadata.name=consul-server-tls",
+        );
+        format!(
+            "# if you manage the Secret consul-server-tls yourself, put a valid certificate into \
+             it\n\
+             # otherwise consul-secure issues a new certificate within a minute, and the servers \
+             reload it\n\
+             {delete_command}\n\
+             # if this does not help, check what consul-secure is waiting for\n{}",
+            view.consul_secure_log_command()
+        )
+    } else {
+        let suspects = servers_with_suspect_certificate(view);
+        format!(
+            "# put a valid certificate into {}, signed by a CA that all servers trust. If you \
+             have the CA files, create one with: consul tls cert create -server\n\
+             # then restart the servers that use it\n{}",
+            certificate_locations(view, &suspects),
+            view.delete_pods_command(&suspects)
+        )
+    };
+    Some(view.finding(details.join("\n"), fix))
+}
+
+/// Returns the servers whose certificates may be invalid: those with an expired certificate or
+/// without a leader, or else all servers.
+fn servers_with_suspect_certificate(view: &ClusterState) -> Vec<&Server> {
+    let suspects: Vec<_> = view
+        .servers
+        .iter()
+        .filter(|server| {
+            let expiry = server.disk.get().and_then(|disk| disk.certificate_expiry);
+            !server.reports_leader() || expiry.is_some_and(|expiry| expiry < view.now)
+        })
+        .collect();
+    if suspects.is_empty() {
+        return view.servers.iter().collect();
+    }
+    suspects
+}
+
+fn certificate_locations(view: &ClusterState, servers: &[&Server]) -> String {
+    let locations: BTreeSet<_> = servers
+        .iter()
+        .filter_map(|server| certificate_location(view, server))
+        .collect();
+    if locations.is_empty() {
+        return format!("the files of {}", names(servers.iter().copied()));
+    }
+    Vec::from_iter(locations).join(", ")
+}
+
+/// Describes where a server's certificate is stored: its file, and its Secret if any.
+fn certificate_location(view: &ClusterState, server: &Server) -> Option<String> {
+    let file = server.settings.rpc_tls.as_ref()?.cert_file.as_deref()?;
+    let secret = view
+        .objects
+        .container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .filter(|mount| file.starts_with(Path::new(&mount.mount_path)))
+        .find_map(|mount| {
+            let mut volumes = view.objects.pod_spec.volumes.iter().flatten();
+            volumes
+                .find(|volume| volume.name == mount.name)?
+                .secret
+                .clone()?
+                .secret_name
+        });
+    let secret = secret.map(|name| format!(" of the Secret {name}"));
+    Some(format!(
+        "the file {}{}",
+        file.display(),
+        secret.unwrap_or_default()
+    ))
+}
+
+/// Finds a certificate in the last quarter of its lifetime. cert-manager renews when a third is
+/// left, so short-lived certificates alone do not trigger this.
+pub fn certificate_expiring(view: &ClusterState) -> Option<Finding> {
+    view.per_server_finding("pod", |server| {
+        let disk = server.disk.get()?;
+        let expiry = disk
+            .certificate_expiry
+            .filter(|expiry| *expiry >= view.now)?;
+        let quarter_lifetime = disk.certificate_lifetime? / 4;
+        let warning_period =
+            quarter_lifetime.clamp(MIN_CERTIFICATE_WARNING, MAX_CERTIFICATE_WARNING);
+        let fix = format!(
+            "renew {}: docs/security.md#a-new-certificate-or-agents-token",
+            certificate_locations(view, &[server])
+        );
+        (expiry.duration_since(view.now) < warning_period)
+            .then(|| (format!("it expires at {expiry}"), fix))
+    })
+}
+
+pub fn ca_expiring(view: &ClusterState) -> Option<Finding> {
+    let expiry = view
+        .servers
+        .iter()
+        .filter_map(|server| server.disk.get()?.ca_expiry)
+        .min()
+        .filter(|expiry| expiry.duration_since(view.now) < CA_EXPIRY_WARNING)?;
+    Some(view.finding(
+        format!("it expires at {expiry}"),
+        "rotate the CA before it expires: docs/security.md#a-new-certificate-authority",
+    ))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::checks::fixtures::*;
+
+    pub const CASES: &[CheckCase] = &[
+        (
+            "CertificateRejected",
+            |view| {
+                log(
+                    view,
+                    "agent: error getting server health from server: error=\"x509: certificate has expired\"",
+                )
+            },
+            |view| {
+                log(
+                    view,
+                    "agent: Failed to check for updates: error=\"x509: certificate signed by unknown authority\"",
+                )
+            },
+        ),
+        (
+            "CertificateRejected",
+            |view| disk(view, 1).certificate_expiry = JUST_NOW.parse().ok(),
+            |view| disk(view, 1).certificate_expiry = "2026-01-02T00:00:00Z".parse().ok(),
+        ),
+        (
+            "CertificateEnds",
+            |view| set_certificate(view, "312h", "8760h"),
+            |view| set_certificate(view, "360h", "8760h"),
+        ),
+        (
+            "CertificateEnds",
+            |view| set_certificate(view, "9m", "10m"),
+            |view| set_certificate(view, "8h", "24h"),
+        ),
+        (
+            "AuthorityEnds",
+            |view| disk(view, 1).ca_expiry = "2026-03-31T00:00:00Z".parse().ok(),
+            |view| disk(view, 1).ca_expiry = "2026-04-02T00:00:00Z".parse().ok(),
+        ),
+    ];
+
+    #[test]
+    fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
+        let deleted_pods = |view: &ClusterState| {
+            let fix = findings(view).remove(0).1.fix;
+            fix.split_once("delete pod ").unwrap().1.to_owned()
+        };
+        let mut view = example_cluster(3);
+        log(
+            &mut view,
+            "error getting server health: x509: unknown authority",
+        );
+        assert_eq!(deleted_pods(&view), "consul-server-1");
+        for server in &mut view.servers {
+            server.settings.rpc_tls = Some(convene_consul::credentials::Tls {
+                cert_file: Some(format!("/{}.pem", server.name).into()),
+                ..Default::default()
+            });
+        }
+        (
+            agent(&mut view, 2).leader,
+            agent(&mut view, 2).commits_writes,
+        ) = (None, Some(false));
+        assert_eq!(deleted_pods(&view), "consul-server-2");
+        let fix = findings(&view).remove(0).1.fix;
+        assert!(fix.contains("/consul-server-2.pem") && !fix.contains("/consul-server-0.pem"));
+    }
+
+    /// Gives server 1 a certificate that expires after `remaining`, out of a total `lifetime`.
+    fn set_certificate(view: &mut ClusterState, remaining: &str, lifetime: &str) {
+        let remaining: k8s_openapi::jiff::SignedDuration = remaining.parse().unwrap();
+        disk(view, 1).certificate_expiry = Some(view.now + remaining);
+        disk(view, 1).certificate_lifetime = lifetime.parse().ok();
+    }
+}
