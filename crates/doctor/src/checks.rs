@@ -2,9 +2,8 @@
 //! data.
 //!
 //! `table.rs` lists all checks with their descriptions, and names the function behind each. Such a
-//! function is pure: it takes the collected `ClusterState`, called `view` throughout, and returns a
-//! [`Finding`] if its problem is present. `doctor` prints every finding, and `rescue` prints only
-//! root causes.
+//! function is pure: it takes the collected `View`, and returns a [`Finding`] if its problem is
+//! present. `doctor` prints every finding, and `rescue` prints only root causes.
 
 mod agents;
 mod applications;

@@ -26,4 +26,4 @@ pub use diagnosis::Diagnosis;
 pub use known::Known;
 pub use raft::{RaftRole, Voter, WriteAvailability};
 pub use server::{Claim, DiskState, InitContainer, PodState, Server, Storage, names};
-pub use view::{ClusterState, RescueRecord, Rollout};
+pub use view::{RescueRecord, Rollout, View};

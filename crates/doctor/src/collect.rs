@@ -1,4 +1,4 @@
-//! Collects the [`ClusterState`]. Collection is read-only, and a failed request yields an unknown
+//! Collects the [`View`]. Collection is read-only, and a failed request yields an unknown
 //! value, never a conclusion.
 
 mod files;
@@ -7,7 +7,7 @@ mod kubernetes;
 pub mod pod;
 
 use crate::cluster::objects::{Objects, joined_command, runs_consul};
-use crate::cluster::{ClusterState, DataCounts, RaftRole, Server, WriteAvailability};
+use crate::cluster::{DataCounts, RaftRole, Server, View, WriteAvailability};
 use crate::kubectl::{Kubectl, connect, supports_interactive};
 use convene_consul::credentials::Secret;
 use convene_consul::{AgentClient, env_var};
@@ -41,7 +41,7 @@ pub struct Target<'a> {
     pub stateful_set: Option<&'a str>,
 }
 
-/// Collects the [`ClusterState`] (a "view") of one StatefulSet, and reuses the connections to its
+/// Collects the [`View`] of one StatefulSet, and reuses the connections to its
 /// Pods for later views.
 pub struct Collector {
     inspector: Inspector,
@@ -90,7 +90,7 @@ impl Collector {
 
     /// Collects what is needed to determine whether Consul is available, and if not, why. Fails if
     /// the StatefulSet or its Pods cannot be read.
-    pub async fn collect(&mut self) -> Result<ClusterState, Failure> {
+    pub async fn collect(&mut self) -> Result<View, Failure> {
         let kube = &self.inspector.kube;
         let Some(stateful_set) = kube.get(&self.name).await? else {
             return Err(not_found(kube, &self.name).await);
@@ -124,7 +124,7 @@ impl Collector {
 
     /// Like [`Self::collect`], plus the objects that only `doctor` examines. This can be expensive
     /// in a large Kubernetes cluster.
-    pub async fn collect_all(&mut self) -> Result<ClusterState, Failure> {
+    pub async fn collect_all(&mut self) -> Result<View, Failure> {
         let kube = self.inspector.kube.clone();
         let (view, doctor_objects) =
             tokio::join!(self.collect(), kubernetes::read_doctor_objects(&kube));
@@ -145,7 +145,7 @@ impl Collector {
     }
 
     /// Collects convene's own diagnosis from each Pod with a running agent.
-    async fn read_diagnoses(&self, view: &mut ClusterState) {
+    async fn read_diagnoses(&self, view: &mut View) {
         let container = &view.objects.container;
         let convene_servers = view.servers.iter_mut().filter(|server| {
             let calls_convene_by_path = convene_program(container) != "convene";
@@ -164,7 +164,7 @@ impl Collector {
     }
 
     /// Re-queries the servers that lag behind the leader, and marks those whose logs are stalled.
-    pub async fn mark_stalled_servers(&mut self, view: &mut ClusterState) {
+    pub async fn mark_stalled_servers(&mut self, view: &mut View) {
         let Some(leader_log) = view.leader().and_then(Server::last_log) else {
             return;
         };
@@ -200,7 +200,7 @@ impl Collector {
     }
 
     /// Updates the selected servers in `view` from their Pods, concurrently.
-    async fn query(&mut self, view: &mut ClusterState, should_query: impl Fn(&Server) -> bool) {
+    async fn query(&mut self, view: &mut View, should_query: impl Fn(&Server) -> bool) {
         let (inspector, objects) = (&self.inspector, &view.objects);
         let servers = view
             .servers
@@ -221,7 +221,7 @@ impl Collector {
 
     /// Counts user data on leaders only, because other servers may not have applied their whole
     /// log.
-    async fn count_user_data(&self, view: &mut ClusterState) {
+    async fn count_user_data(&self, view: &mut View) {
         let leaders: Vec<_> = view
             .all_servers()
             .filter(|server| view.role(server) == RaftRole::Leader)

@@ -1,6 +1,6 @@
 //! Test helpers shared by the doctor checks and the rescue rules. Both crates compile this file.
 
-use super::cluster::{AgentState, ClusterState, DiskState, Known};
+use super::cluster::{AgentState, DiskState, Known, View};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ pub fn merge<T: Serialize + DeserializeOwned>(object: &mut T, change: &Value) {
 }
 
 /// Returns `view` after applying `change` to it.
-pub fn changed(mut view: ClusterState, change: impl FnOnce(&mut ClusterState)) -> ClusterState {
+pub fn changed(mut view: View, change: impl FnOnce(&mut View)) -> View {
     change(&mut view);
     view
 }
@@ -32,12 +32,12 @@ pub fn known<T>(fact: &mut Known<T>) -> &mut T {
 }
 
 /// Returns a server's agent state, for the test to modify.
-pub fn agent(view: &mut ClusterState, server_index: usize) -> &mut AgentState {
+pub fn agent(view: &mut View, server_index: usize) -> &mut AgentState {
     known(&mut view.servers[server_index].agent)
 }
 
 /// Returns a server's disk state, for the test to modify.
-pub fn disk(view: &mut ClusterState, server_index: usize) -> &mut DiskState {
+pub fn disk(view: &mut View, server_index: usize) -> &mut DiskState {
     known(&mut view.servers[server_index].disk)
 }
 

@@ -1,7 +1,7 @@
 //! `convene doctor`: collects the state of a Consul cluster from outside its Pods, and checks it.
 //!
-//! [`collect`] builds a [`cluster::ClusterState`], which is the only input to [`checks`], [`show`]
-//! and the rules of `convene rescue`. Variables and comments call that state the view.
+//! [`collect`] builds a [`cluster::View`], which is the only input to [`checks`], [`show`] and
+//! the rules of `convene rescue`.
 
 mod agent;
 pub mod checks;

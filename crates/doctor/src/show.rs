@@ -3,7 +3,7 @@
 
 use crate::checks::{Check, DoctorReport, Finding, Problem, Severity};
 use crate::cluster::objects::image;
-use crate::cluster::{ClusterState, Server, WriteAvailability};
+use crate::cluster::{Server, View, WriteAvailability};
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const RED: Style = AnsiColor::Red.on_default().bold();
 const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
 
 /// Returns the status summary, headed by the context, namespace and StatefulSet.
-pub fn status_with_header(view: &ClusterState) -> String {
+pub fn status_with_header(view: &View) -> String {
     let context = view.kubectl.context.iter();
     let context: String = context.map(|name| format!("context {name}   ")).collect();
     let (namespace, name) = (&view.kubectl.namespace, &view.name);
@@ -35,7 +35,7 @@ pub fn status_with_header(view: &ClusterState) -> String {
 }
 
 /// Returns the status summary: whether Consul accepts writes, and one line per server.
-pub fn status(view: &ClusterState) -> String {
+pub fn status(view: &View) -> String {
     let (color, headline) = headline(view);
     let rows: Vec<_> = view.all_servers().map(|server| row(view, server)).collect();
     let mut text = format!("{color}● {headline}{color:#}");
@@ -54,7 +54,7 @@ pub fn status(view: &ClusterState) -> String {
 }
 
 /// Returns the first line of the status summary, and its color.
-fn headline(view: &ClusterState) -> (Style, String) {
+fn headline(view: &View) -> (Style, String) {
     match view.writes() {
         WriteAvailability::Accepted => {
             let local_voters = view
@@ -109,7 +109,7 @@ fn headline(view: &ClusterState) -> (Style, String) {
 }
 
 /// Returns the leader's name, or else its address. Empty if no leader is known.
-fn leader_name_or_address(view: &ClusterState) -> String {
+fn leader_name_or_address(view: &View) -> String {
     let address = view
         .most_current_server()
         .and_then(|(_, agent)| agent.leader);
@@ -120,7 +120,7 @@ fn leader_name_or_address(view: &ClusterState) -> String {
 }
 
 /// Returns the cells of a server's line: name, zone, node, Consul version and state.
-fn row(view: &ClusterState, server: &Server) -> [String; 5] {
+fn row(view: &View, server: &Server) -> [String; 5] {
     let mut details = vec![view.role_text(server)];
     details.extend(lag(view, server).map(|lag| format!("{lag} entries behind")));
     if !view.accepts_writes() {
@@ -151,7 +151,7 @@ fn row(view: &ClusterState, server: &Server) -> [String; 5] {
 
 /// Whether to show the last log indexes. They matter only if they differ, and some server has no
 /// leader to catch up from.
-fn should_show_last_index(view: &ClusterState) -> bool {
+fn should_show_last_index(view: &View) -> bool {
     let positions: BTreeSet<_> = view.all_servers().filter_map(Server::last_log).collect();
     positions.len() > 1
         && view
@@ -164,7 +164,7 @@ fn kv_entry_count(server: &Server) -> Option<usize> {
 }
 
 /// The version of Consul, from gossip or else from the image.
-fn version<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
+fn version<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
     server.version().or_else(|| {
         let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
         image(containers.find(|container| container.name == view.objects.container.name)?).1
@@ -172,7 +172,7 @@ fn version<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
 }
 
 /// Returns a server's replication lag in log entries, if it is above normal.
-fn lag(view: &ClusterState, server: &Server) -> Option<u64> {
+fn lag(view: &View, server: &Server) -> Option<u64> {
     let health = view.most_current_server()?.1.autopilot_health.as_ref()?;
     let highest_index = health.iter().map(|entry| entry.last_index).max()?;
     let server_health = health
@@ -199,7 +199,7 @@ pub fn finding((check, finding): &(&Check, Finding)) -> String {
 }
 
 /// Returns what `convene doctor` prints.
-pub fn report(view: &ClusterState, report: &DoctorReport) -> String {
+pub fn report(view: &View, report: &DoctorReport) -> String {
     let mut lines = vec![format!("{}\n", status_with_header(view))];
     lines.extend(report.findings.iter().map(finding));
     for why in &report.not_checked {
@@ -212,7 +212,7 @@ pub fn report(view: &ClusterState, report: &DoctorReport) -> String {
 
 /// Returns the JSON output of `convene doctor`. The field `look` holds the status summary, and
 /// keeps that name for compatibility.
-pub fn report_json(view: &ClusterState, report: &DoctorReport) -> Value {
+pub fn report_json(view: &View, report: &DoctorReport) -> Value {
     let findings = report.findings.iter().map(|(check, finding)| {
         json!({
             "reason": check.reason,
@@ -233,7 +233,7 @@ pub fn report_json(view: &ClusterState, report: &DoctorReport) -> Value {
 }
 
 /// Returns the status summary as JSON.
-pub fn status_json(view: &ClusterState, report: &DoctorReport) -> Value {
+pub fn status_json(view: &View, report: &DoctorReport) -> Value {
     let servers = view.all_servers().map(|server| {
         json!({
             "name": server.name,

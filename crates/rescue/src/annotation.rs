@@ -2,7 +2,7 @@
 //! lets a later run resume it.
 
 use super::action::Milestone;
-use convene_doctor::cluster::{ClusterState, RescueRecord};
+use convene_doctor::cluster::{RescueRecord, View};
 use convene_doctor::collect::view_of;
 use convene_kubernetes::{Error, Kube};
 use convene_report::Failure;
@@ -83,7 +83,7 @@ pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> 
     patch(kube, &view, &json!(earlier_json), None).await
 }
 
-pub async fn remove(kube: &Kube, view: &ClusterState) -> Result<(), Error> {
+pub async fn remove(kube: &Kube, view: &View) -> Result<(), Error> {
     patch(kube, view, &Value::Null, None).await
 }
 
@@ -91,7 +91,7 @@ pub async fn remove(kube: &Kube, view: &ClusterState) -> Result<(), Error> {
 /// fails if the StatefulSet has changed since that version.
 async fn patch(
     kube: &Kube,
-    view: &ClusterState,
+    view: &View,
     record: &Value,
     version: Option<&str>,
 ) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use convene_consul::percent_encoded;
 use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
 use convene_doctor::checks::SIDECARS;
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
-use convene_doctor::cluster::{ClusterState, Server};
+use convene_doctor::cluster::{Server, View};
 use convene_doctor::collect::convene_program;
 use convene_doctor::kubectl::quoted;
 use convene_kubernetes::stateful_set::marker_name;
@@ -110,7 +110,7 @@ pub struct Archive {
 
 /// The context for building commands. `directory` receives this run's output files.
 pub struct CommandBuilder<'a> {
-    pub view: &'a ClusterState,
+    pub view: &'a View,
     pub request: &'a RescueRequest,
     pub history: &'a RescueHistory,
     pub directory: &'a Path,

@@ -9,8 +9,7 @@ pub use super::commands::{CommandBuilder, StepCommand};
 pub use super::*;
 use convene_doctor::cluster;
 pub use convene_doctor::cluster::{
-    AgentState, Claim, ClusterState, DataCounts, DiskState, Known, PodState, RaftServer, Server,
-    Storage,
+    AgentState, Claim, DataCounts, DiskState, Known, PodState, RaftServer, Server, Storage, View,
 };
 use convene_doctor::collect::view_of;
 use convene_kubernetes::LogLine;
@@ -55,7 +54,7 @@ pub fn names(numbers: &[usize]) -> Vec<String> {
 }
 
 /// A healthy cluster with PVCs, led by the first server.
-pub fn healthy(size: usize) -> ClusterState {
+pub fn healthy(size: usize) -> View {
     let container = json!({
         "name": "consul", "image": "consul:1.22.6", "args": ["agent", "-bootstrap-expect=3"],
         "readinessProbe": {}, "volumeMounts": [{"name": "data", "mountPath": "/consul/data"}],
@@ -78,7 +77,7 @@ pub fn healthy(size: usize) -> ClusterState {
 }
 
 /// A healthy server of the cluster in `view`, with the first server as its leader.
-pub fn server(view: &ClusterState, number: usize) -> Server {
+pub fn server(view: &View, number: usize) -> Server {
     let ordinals = 0..view.servers.len();
     let members: Vec<Value> = ordinals.clone()
         .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number), "build": "1.21.5:a"}}))
@@ -153,7 +152,7 @@ pub fn claim(server: &mut Server) -> &mut Claim {
     claim
 }
 
-pub fn leaderless(size: usize) -> ClusterState {
+pub fn leaderless(size: usize) -> View {
     let mut view = healthy(size);
     for number in 0..size {
         let agent = agent(&mut view, number);
@@ -163,7 +162,7 @@ pub fn leaderless(size: usize) -> ClusterState {
 }
 
 /// Restarts a server in a new Pod, with an empty data directory on its old PVC.
-pub fn wipe_data(view: &mut ClusterState, number: usize) {
+pub fn wipe_data(view: &mut View, number: usize) {
     let server = &mut view.servers[number];
     server.agent = Known::Is(AgentState {
         commits_writes: Some(false),
@@ -180,13 +179,13 @@ pub fn wipe_data(view: &mut ClusterState, number: usize) {
 }
 
 /// Recreates a server's PVC and Pod.
-pub fn lose_disk(view: &mut ClusterState, number: usize) {
+pub fn lose_disk(view: &mut View, number: usize) {
     wipe_data(view, number);
     claim(&mut view.servers[number]).created = ago(100);
 }
 
 /// Stops a server, so that its agent and disk cannot be queried, and puts its Pod in `state`.
-pub fn stop(view: &mut ClusterState, number: usize, state: PodState) {
+pub fn stop(view: &mut View, number: usize, state: PodState) {
     let server = &mut view.servers[number];
     (server.agent, server.disk, server.node_id) = (Known::default(), Known::default(), None);
     (server.started, server.is_ready) = (None, false);
@@ -199,18 +198,18 @@ pub fn stop(view: &mut ClusterState, number: usize, state: PodState) {
 }
 
 /// Puts a server in CrashLoopBackOff, with `message` as its only log line.
-pub fn crash(view: &mut ClusterState, number: usize, message: &str) {
+pub fn crash(view: &mut View, number: usize, message: &str) {
     let state = PodState::Down("is in CrashLoopBackOff".into());
     stop(view, number, state);
     set_log(view, number, &[(5, message)]);
 }
 
-pub fn make_unresponsive(view: &mut ClusterState, number: usize) {
+pub fn make_unresponsive(view: &mut View, number: usize) {
     view.servers[number].agent = Known::Unknown("no answer".into());
 }
 
 /// Scales the StatefulSet down, keeping the PVCs of the removed servers.
-pub fn scale(view: &mut ClusterState, replicas: usize) {
+pub fn scale(view: &mut View, replicas: usize) {
     (replicas..view.servers.len()).for_each(|number| stop(view, number, PodState::Missing));
     view.outside_replica_range = view.servers.split_off(replicas);
     view.outside_replica_range
@@ -219,7 +218,7 @@ pub fn scale(view: &mut ClusterState, replicas: usize) {
 }
 
 /// Leaves each of these servers alone in its gossip pool.
-pub fn isolate(view: &mut ClusterState, numbers: &[usize]) {
+pub fn isolate(view: &mut View, numbers: &[usize]) {
     for &number in numbers {
         let only_itself =
             json!([{"Name": name(number), "Addr": view.servers[number].addresses[0], "Status": 1}]);
@@ -228,7 +227,7 @@ pub fn isolate(view: &mut ClusterState, numbers: &[usize]) {
 }
 
 /// Three servers, of which only the first still has its data.
-pub fn two_disks_lost() -> ClusterState {
+pub fn two_disks_lost() -> View {
     let mut view = leaderless(3);
     lose_disk(&mut view, 1);
     lose_disk(&mut view, 2);
@@ -236,7 +235,7 @@ pub fn two_disks_lost() -> ClusterState {
 }
 
 /// A split cluster: the first server leads an empty cluster of its own.
-pub fn two_clusters() -> ClusterState {
+pub fn two_clusters() -> View {
     let mut view = healthy(3);
     (agent(&mut view, 1).leader, agent(&mut view, 2).leader) = (Some(socket(1)), Some(socket(1)));
     let first_agent = agent(&mut view, 0);
@@ -291,7 +290,7 @@ pub fn force_leader(server: usize, lost: &[usize]) -> Action {
     }
 }
 
-pub fn commands(view: &ClusterState, action: &Action) -> Vec<StepCommand> {
+pub fn commands(view: &View, action: &Action) -> Vec<StepCommand> {
     let (request, history) = (&RescueRequest::default(), &RescueHistory::default());
     let directory = "saved".as_ref();
     CommandBuilder {
@@ -305,7 +304,7 @@ pub fn commands(view: &ClusterState, action: &Action) -> Vec<StepCommand> {
 }
 
 /// Returns an action's `kubectl` commands, without the context and namespace flags.
-pub fn kubectl_calls(view: &ClusterState, action: &Action) -> Vec<String> {
+pub fn kubectl_calls(view: &View, action: &Action) -> Vec<String> {
     (commands(view, action).into_iter())
         .filter_map(|command| match command {
             StepCommand::Kubectl { arguments, .. } | StepCommand::PauseGitOps(arguments) => {
@@ -318,7 +317,7 @@ pub fn kubectl_calls(view: &ClusterState, action: &Action) -> Vec<String> {
 
 /// Makes every responsive agent report Consul 1.22.6 for all gossip members. With that version, a
 /// rescue takes a snapshot before it forces a leader on a server without convene.
-pub fn with_consul_1_22(mut view: ClusterState) -> ClusterState {
+pub fn with_consul_1_22(mut view: View) -> View {
     for server in &mut view.servers {
         if let Known::Is(agent) = &mut server.agent {
             for member in agent.members.iter_mut().flatten() {
@@ -351,13 +350,13 @@ pub fn slow_states() -> [PodState; 3] {
 }
 
 /// Replaces a server's Pod with one that has been in `state` for `seconds`.
-pub fn replace_pod(view: &mut ClusterState, number: usize, state: &PodState, seconds: i64) {
+pub fn replace_pod(view: &mut View, number: usize, state: &PodState, seconds: i64) {
     stop(view, number, state.clone());
     let server = &mut view.servers[number];
     (server.start_count, server.created) = (0, Some(ago(seconds)));
 }
 
-pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterState {
+pub fn two_slow_pods(state: &PodState, seconds: i64) -> View {
     changed(leaderless(3), |view| {
         (1..3).for_each(|number| replace_pod(view, number, state, seconds));
     })
@@ -365,17 +364,17 @@ pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterState {
 
 /// A rescue in progress. The cluster changes only when the test modifies the view.
 pub struct TestRescue {
-    pub view: ClusterState,
+    pub view: View,
     pub request: RescueRequest,
     pub history: RescueHistory,
 }
 
 impl TestRescue {
-    pub fn of(view: &ClusterState) -> Self {
+    pub fn of(view: &View) -> Self {
         Self::with(view, &RescueRequest::default())
     }
 
-    pub fn with(view: &ClusterState, request: &RescueRequest) -> Self {
+    pub fn with(view: &View, request: &RescueRequest) -> Self {
         Self {
             view: view.clone(),
             request: request.clone(),
@@ -435,24 +434,24 @@ pub fn actions(steps: Vec<RescueStep>) -> Vec<Action> {
 
 /// Returns the outcome of a plan that is made a minute after the last action finished, and a minute
 /// after a server last reported a leader.
-pub fn outcome_of(view: &ClusterState, request: &RescueRequest) -> PlanOutcome {
+pub fn outcome_of(view: &View, request: &RescueRequest) -> PlanOutcome {
     let mut rescue = TestRescue::with(view, request);
     (rescue.history.leader_seen_at, rescue.history.last_action_at) = (ago(60), ago(60));
     rescue.outcome()
 }
 
-pub fn outcome(view: &ClusterState) -> PlanOutcome {
+pub fn outcome(view: &View) -> PlanOutcome {
     outcome_of(view, &RescueRequest::default())
 }
 
 /// Returns the seconds until the rescue gives up without taking a step, and its blocker's `Needs`.
-pub fn gives_up(view: ClusterState) -> (i64, Needs) {
+pub fn gives_up(view: View) -> (i64, Needs) {
     let (seconds, result) = TestRescue::of(&view).wait();
     (seconds, result.unwrap_err().needs)
 }
 
 /// Returns the advice that is printed when the rescue gives up.
-pub fn advice(view: &ClusterState) -> String {
+pub fn advice(view: &View) -> String {
     TestRescue::of(view).wait().1.unwrap_err().advice
 }
 
@@ -474,7 +473,7 @@ pub fn roll_back(servers: &[usize]) -> Action {
 }
 
 /// Returns the Pod that an action creates.
-pub fn created_pod(view: &ClusterState, action: &Action) -> Value {
+pub fn created_pod(view: &View, action: &Action) -> Value {
     match commands(view, action).remove(0) {
         StepCommand::Write { content, .. } => content,
         other => panic!("{other:?}"),
@@ -482,7 +481,7 @@ pub fn created_pod(view: &ClusterState, action: &Action) -> Value {
 }
 
 /// Sets a server's log lines, each given with its age in seconds.
-pub fn set_log(view: &mut ClusterState, number: usize, lines: &[(i64, &str)]) {
+pub fn set_log(view: &mut View, number: usize, lines: &[(i64, &str)]) {
     let lines = lines.iter().map(|(age, text)| LogLine {
         time: ago(*age),
         text: (*text).to_owned(),

@@ -1,7 +1,7 @@
 //! Detects and pauses the GitOps controller that would revert a rescue's changes to the
 //! StatefulSet.
 
-use convene_doctor::cluster::ClusterState;
+use convene_doctor::cluster::View;
 
 /// The annotation that, when set to `disabled`, stops Flux from reconciling an object.
 const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";
@@ -13,7 +13,7 @@ pub enum GitOpsController<'a> {
 }
 
 impl<'a> GitOpsController<'a> {
-    pub fn of(view: &'a ClusterState) -> Option<Self> {
+    pub fn of(view: &'a View) -> Option<Self> {
         let label = |name| view.objects.label_or_annotation(name);
         let tracking_application =
             label("argocd.argoproj.io/tracking-id").and_then(|id| id.split(':').next());
@@ -37,7 +37,7 @@ impl<'a> GitOpsController<'a> {
 
     /// Returns the `kubectl` arguments that pause the controller. If the operator has to pause it
     /// manually, returns the instructions as an `Err`.
-    pub fn pause_arguments(&self, view: &ClusterState) -> Result<Vec<String>, String> {
+    pub fn pause_arguments(&self, view: &View) -> Result<Vec<String>, String> {
         match *self {
             Self::ArgoCd { application } => Err(format!(
                 "Argo CD may revert this. Note its sync policy, and pause it: argocd app set \
@@ -63,7 +63,7 @@ impl<'a> GitOpsController<'a> {
     }
 
     /// Returns the command that resumes the controller.
-    pub fn resume_command(&self, view: &ClusterState) -> String {
+    pub fn resume_command(&self, view: &View) -> String {
         match self {
             Self::ArgoCd { application } => format!(
                 "# add --auto-prune and --self-heal if the sync policy had those options\n   \

@@ -2,7 +2,7 @@
 
 use super::action::{Action, Blocker, Consent, Loss, Milestone, Needs};
 use convene_consul::raft_files::Replay;
-use convene_doctor::cluster::{ClusterState, Server};
+use convene_doctor::cluster::{Server, View};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -108,7 +108,7 @@ impl RescueHistory {
     }
 
     /// Updates the history from a new view.
-    pub fn observe(&mut self, view: &ClusterState) {
+    pub fn observe(&mut self, view: &View) {
         let empty_servers = view.all_servers().filter(|server| server.is_empty());
         self.emptied
             .extend(empty_servers.map(|server| server.name.clone()));
@@ -216,7 +216,7 @@ impl RescueHistory {
 
 impl ActionAttempt {
     /// Whether the action succeeded recently and may still take effect.
-    pub(super) fn is_in_progress(&self, view: &ClusterState) -> bool {
+    pub(super) fn is_in_progress(&self, view: &View) -> bool {
         self.error.is_none() && view.is_within(self.action.settle_time(), self.at)
     }
 }

@@ -6,7 +6,7 @@ use super::action::{Blocker, Consent, Needs, RescueStep};
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::{health_problems, plan};
 use convene_doctor::checks::{Problem, causes, known_cause, last_errors};
-use convene_doctor::cluster::ClusterState;
+use convene_doctor::cluster::View;
 use k8s_openapi::jiff::SignedDuration;
 
 /// How long to go without an action before giving up, even if the blockers keep changing.
@@ -25,7 +25,7 @@ pub enum RescueDecision {
 
 /// Creates the initial history. It records the losses in the current plan, which are the ones that
 /// `--yes` accepts. `--lost` implies `--lose-writes`.
-pub fn begin(view: &ClusterState, request: &RescueRequest) -> RescueHistory {
+pub fn begin(view: &View, request: &RescueRequest) -> RescueHistory {
     let mut history = RescueHistory {
         milestones: view
             .rescue_record
@@ -47,11 +47,7 @@ pub fn begin(view: &ClusterState, request: &RescueRequest) -> RescueHistory {
 }
 
 /// Returns the next step, or whether to wait or stop.
-pub fn next(
-    view: &ClusterState,
-    request: &RescueRequest,
-    history: &RescueHistory,
-) -> RescueDecision {
+pub fn next(view: &View, request: &RescueRequest, history: &RescueHistory) -> RescueDecision {
     let blocker = match plan(view, request, history)
         .and_then(|steps| first_runnable_step(steps, view, history))
     {
@@ -84,7 +80,7 @@ pub fn next(
 /// plan.
 fn first_runnable_step(
     steps: Vec<RescueStep>,
-    view: &ClusterState,
+    view: &View,
     history: &RescueHistory,
 ) -> Result<Option<RescueStep>, Blocker> {
     for step in &steps {
@@ -113,7 +109,7 @@ fn first_runnable_step(
 }
 
 /// Explains why the cluster is unhealthy when no rule applies. `None` if it is healthy.
-pub(super) fn explain_unhealthy(view: &ClusterState, history: &RescueHistory) -> Option<Blocker> {
+pub(super) fn explain_unhealthy(view: &View, history: &RescueHistory) -> Option<Blocker> {
     let problems = health_problems(view, history);
     if problems.is_empty() {
         return None;

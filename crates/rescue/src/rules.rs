@@ -20,7 +20,7 @@ pub use rollout::template_with_corrected_expect;
 
 use super::action::{Action, Blocker, RescueStep};
 use super::history::{MAX_ATTEMPTS, RescueHistory, RescueRequest};
-use convene_doctor::cluster::{ClusterState, names};
+use convene_doctor::cluster::{View, names};
 use situation::{RuleResult, Situation};
 
 /// Ordered from least to most invasive, except that a split cluster must be resolved before
@@ -52,7 +52,7 @@ const RULES: [fn(&Situation) -> RuleResult; 22] = [
 
 /// Returns the steps that apply now, in order. Further steps depend on their effect.
 pub fn plan(
-    view: &ClusterState,
+    view: &View,
     request: &RescueRequest,
     history: &RescueHistory,
 ) -> Result<Vec<RescueStep>, Blocker> {

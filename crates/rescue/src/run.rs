@@ -11,7 +11,7 @@ use super::progress::{REDRAW_INTERVAL, SaveProgress};
 use super::rules::plan;
 use super::signals::InterruptSignals;
 use super::{annotation, text};
-use convene_doctor::cluster::{ClusterState, Server};
+use convene_doctor::cluster::{Server, View};
 use convene_doctor::collect::Collector;
 use convene_doctor::show::{self, wrapped};
 use convene_report::{Code, Failure, Reason};
@@ -34,7 +34,7 @@ const WAIT_MESSAGE_INTERVAL: Duration = Duration::from_secs(20);
 struct Rescue<'a> {
     collector: Collector,
     request: &'a RescueRequest,
-    view: ClusterState,
+    view: View,
     history: RescueHistory,
     /// The local directory for saved data and other files of this run.
     directory: PathBuf,
@@ -118,7 +118,7 @@ fn snapshot_problem(file: &Path) -> Option<String> {
 }
 
 /// Rejects `--lost` names that match no server, so that a typo is not silently accepted.
-fn check_lost_names(view: &ClusterState, lost: &BTreeSet<String>) -> Result<(), Failure> {
+fn check_lost_names(view: &View, lost: &BTreeSet<String>) -> Result<(), Failure> {
     let mut valid_names: BTreeSet<_> = view.all_servers().flat_map(Server::identifiers).collect();
     for voter in view.all_servers().flat_map(|server| view.voters_of(server)) {
         valid_names.extend(voter.identifiers());

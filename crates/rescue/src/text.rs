@@ -5,7 +5,7 @@ use super::commands::{CommandBuilder, StepCommand};
 use super::gitops::GitOpsController;
 use super::history::RescueHistory;
 use convene_doctor::checks::causes;
-use convene_doctor::cluster::{ClusterState, PodState, names};
+use convene_doctor::cluster::{PodState, View, names};
 use convene_doctor::kubectl::quoted;
 use convene_doctor::show::{self, COLUMNS, wrapped};
 use std::path::Path;
@@ -16,7 +16,7 @@ pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/runbook.md#
 const COMMENT_PREFIX: &str = "   # ";
 
 /// Appends the causes that `doctor` would report to the cluster overview.
-pub fn with_causes(overview: String, view: &ClusterState) -> String {
+pub fn with_causes(overview: String, view: &View) -> String {
     let causes: Vec<_> = causes(view).iter().map(show::finding).collect();
     format!("{overview}\n\n{}", causes.join("\n"))
         .trim_end()
@@ -220,7 +220,7 @@ fn capitalized(text: &str) -> String {
 
 /// Returns the names of the servers that are unscheduled and no longer count as starting. They do
 /// not prevent a healthy result, so the output mentions them separately.
-pub fn unscheduled_servers(view: &ClusterState) -> Option<String> {
+pub fn unscheduled_servers(view: &View) -> Option<String> {
     let unscheduled = names(
         view.servers
             .iter()

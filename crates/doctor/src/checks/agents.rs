@@ -6,7 +6,7 @@ use super::log_search::last_errors;
 use super::pods::{marker_refused, volumes_empty};
 use super::setup::{self, has_stable_addresses};
 use super::wiring::has_not_formed;
-use crate::cluster::{ClusterState, RaftRole, Server, Voter, WriteAvailability, names};
+use crate::cluster::{RaftRole, Server, View, Voter, WriteAvailability, names};
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
 
@@ -17,13 +17,13 @@ const IDLE_CONNECTION_BUG_VERSIONS: [&str; 2] = ["2.0.4", "2.1.0"];
 /// Consul's default for `suspicion_mult` (1.22.6).
 const DEFAULT_SUSPICION_MULT: u64 = 4;
 
-pub fn two_clusters(view: &ClusterState) -> Option<Finding> {
+pub fn two_clusters(view: &View) -> Option<Finding> {
     let clusters = view.clusters().ok().filter(|clusters| clusters.len() > 1)?;
     let details: Vec<_> = clusters.into_iter().map(names).collect();
     Some(view.finding(details.join(" | "), view.rescue_command()))
 }
 
-pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
+pub fn quorum_lost(view: &View) -> Option<Finding> {
     view.most_current_server()
         .filter(|(server, _)| !server.reports_leader())?;
     let (reachable, voter_count) = (view.servers_with_data().count(), view.voters().len());
@@ -47,7 +47,7 @@ pub fn quorum_lost(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(details, view.wait_or_rescue_fix()))
 }
 
-pub fn no_leader(view: &ClusterState) -> Option<Finding> {
+pub fn no_leader(view: &View) -> Option<Finding> {
     let may_have_leader = match view.writes() {
         WriteAvailability::Accepted => true,
         WriteAvailability::Refused | WriteAvailability::SeveralLeaders => false,
@@ -92,7 +92,7 @@ pub fn no_leader(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
-pub fn servers_not_tracking_leader(view: &ClusterState) -> Vec<&Server> {
+pub fn servers_not_tracking_leader(view: &View) -> Vec<&Server> {
     // Skip servers that have just started: they can hear from the leader through Raft before they
     // learn about it through gossip.
     (view.servers.iter())
@@ -101,7 +101,7 @@ pub fn servers_not_tracking_leader(view: &ClusterState) -> Vec<&Server> {
         .collect()
 }
 
-pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
+pub fn leader_not_tracked(view: &View) -> Option<Finding> {
     let leader = view.leader()?;
     let servers = servers_not_tracking_leader(view);
     servers.first()?;
@@ -129,7 +129,7 @@ pub fn leader_not_tracked(view: &ClusterState) -> Option<Finding> {
     Some(Finding::new(objects.join(" "), details, fix))
 }
 
-pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
+pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     // In a new cluster, the servers need time to start and discover each other.
     if view.most_current_server().is_some() || !view.settling_servers().is_empty() {
@@ -177,7 +177,7 @@ pub fn not_bootstrapped(view: &ClusterState) -> Option<Finding> {
 
 /// Finds lost voters: no live server has the voter's node ID, and no stopped server of the
 /// StatefulSet could be the voter.
-pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
+pub fn dead_voter(view: &View) -> Option<Finding> {
     let (_, agent) = view
         .most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
@@ -230,7 +230,7 @@ pub fn dead_voter(view: &ClusterState) -> Option<Finding> {
 
 /// Finds non-voters whose node ID no live member has. Reports nothing while a server of the
 /// StatefulSet is down, because the peer could be that server.
-pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
+pub fn dead_non_voter(view: &View) -> Option<Finding> {
     let (_, agent) = view
         .most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
@@ -263,7 +263,7 @@ pub fn dead_non_voter(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds a cluster that has a leader, but fewer voters than servers.
-pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
+pub fn voter_missing(view: &View) -> Option<Finding> {
     view.most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
     let voter_count = view.voters().len();
@@ -282,7 +282,7 @@ pub fn voter_missing(view: &ClusterState) -> Option<Finding> {
 
 /// Finds autopilot's dead server cleanup enabled where it can only do harm: the servers keep their
 /// addresses, and convene can remove lost peers itself.
-pub fn autopilot_cleanup(view: &ClusterState) -> Option<Finding> {
+pub fn autopilot_cleanup(view: &View) -> Option<Finding> {
     view.agents().find(|(_, agent)| {
         agent.cleanup_dead_servers == Some(true)
             && agent
@@ -296,7 +296,7 @@ pub fn autopilot_cleanup(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds a Consul version with the idle connection bug, unless the workaround is configured.
-pub fn writes_fail(view: &ClusterState) -> Option<Finding> {
+pub fn writes_fail(view: &View) -> Option<Finding> {
     let runtime_config = view
         .agents()
         .flat_map(|(_, agent)| &agent.runtime_config)
@@ -316,7 +316,7 @@ pub fn writes_fail(view: &ClusterState) -> Option<Finding> {
 /// Finds servers with a raised `suspicion_mult` in a gossip pool that also has clients. The setting
 /// is meant to preserve the applications' locks while a server restarts. But any member can declare
 /// a server failed for the whole pool, so the clients' shorter timeout applies.
-pub fn locks_with_clients(view: &ClusterState) -> Option<Finding> {
+pub fn locks_with_clients(view: &View) -> Option<Finding> {
     let client_count = view
         .agents()
         .flat_map(|(_, agent)| &agent.runtime_config)

@@ -1,7 +1,7 @@
 //! Checks of the applications that `convene sync` registers.
 
 use super::check::Finding;
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use crate::cluster::objects::joined_command;
 use convene_kubernetes::pod::{annotation, has_terminated};
 use k8s_openapi::api::core::v1::Pod;
@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use std::collections::BTreeSet;
 
 /// Finds Pods with Consul service annotations on nodes that run neither `sync` nor katalog-sync.
-pub fn not_synced(view: &ClusterState) -> Option<Finding> {
+pub fn not_synced(view: &View) -> Option<Finding> {
     let node_of = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
     let active_pods = || {
         view.objects
@@ -74,7 +74,7 @@ pub(super) mod tests {
 
     /// Sets up two Pods with annotations for Consul, `web-1` on node1 and `web-2` on `other_node`.
     /// `convene sync` runs only on node1.
-    fn set_application_pods(view: &mut ClusterState, other_node: &str) {
+    fn set_application_pods(view: &mut View, other_node: &str) {
         let pod = |name: &str, node: &str, change: Value| {
             let mut pod = typed::<Pod>(json!({
                 "metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": node, "containers": []}

@@ -2,11 +2,11 @@
 
 use super::check::Finding;
 use super::setup::{LaunchMode, convene_option};
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use convene_kubernetes::auto_repair::{ANNOTATION, parse};
 use convene_kubernetes::pod::annotation;
 
-pub fn disabled(view: &ClusterState) -> Option<Finding> {
+pub fn disabled(view: &View) -> Option<Finding> {
     // Only `convene run` stays alongside the agent, so no other launch mode has auto-repair.
     if LaunchMode::of(&view.objects) != LaunchMode::Run {
         return None;
@@ -56,7 +56,7 @@ pub(super) mod tests {
         }),
     ];
 
-    fn annotate_auto_repair(view: &mut ClusterState, number: usize, value: &str) {
+    fn annotate_auto_repair(view: &mut View, number: usize, value: &str) {
         let annotations = json!({"convene.dev/auto-repair": value});
         patch_pod(
             view,
@@ -65,7 +65,7 @@ pub(super) mod tests {
         );
     }
 
-    fn disable_by_flag(view: &mut ClusterState) {
+    fn disable_by_flag(view: &mut View) {
         let command = view.objects.container.command.as_mut().unwrap();
         command.insert(2, "--auto-repair=false".to_owned());
     }

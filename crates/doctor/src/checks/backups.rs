@@ -1,7 +1,7 @@
 //! Checks of the CronJob that saves backups: see deploy/components/backup.
 
 use super::check::Finding;
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;
@@ -10,7 +10,7 @@ use serde_json::json;
 const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(30);
 
 /// Finds a CronJob that is suspended, or whose last run did not succeed.
-pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
+pub fn backup_overdue(view: &View) -> Option<Finding> {
     view.objects
         .backups
         .items_or_empty()
@@ -47,7 +47,7 @@ pub fn backup_overdue(view: &ClusterState) -> Option<Finding> {
 
 /// Finds a backup volume that `kubectl apply --prune` could delete along with its PVC. No
 /// annotation exempts a PVC from pruning, so the fix changes the volume's reclaim policy.
-pub fn backups_prunable(view: &ClusterState) -> Option<Finding> {
+pub fn backups_prunable(view: &View) -> Option<Finding> {
     let volume = view.objects.prunable_volume.as_ref()?;
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
     let name = volume.name_any();
@@ -92,7 +92,7 @@ pub(super) mod tests {
     ];
 
     /// Adds a backup CronJob whose last run has just started.
-    fn add_backup_cron_job(view: &mut ClusterState, status: Value) {
+    fn add_backup_cron_job(view: &mut View, status: Value) {
         let mut backup = typed(json!({
             "metadata": {"name": "consul-backup"},
             "spec": {"schedule": "@hourly", "jobTemplate": {}},

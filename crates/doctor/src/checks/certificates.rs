@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::logs::wrong_datacenter;
-use crate::cluster::{ClusterState, Server, WriteAvailability, names};
+use crate::cluster::{Server, View, WriteAvailability, names};
 use convene_consul::log::LogPattern;
 use convene_network::certificate::CA_EXPIRY_WARNING;
 use k8s_openapi::jiff::SignedDuration;
@@ -14,7 +14,7 @@ use std::path::Path;
 const MIN_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_mins(15);
 const MAX_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_hours(14 * 24);
 
-pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
+pub fn certificate_rejected(view: &View) -> Option<Finding> {
     // Certificates contain the datacenter's name, so a wrong datacenter causes certificate errors
     // too. Report only that root cause.
     if wrong_datacenter(view).is_some() {
@@ -76,7 +76,7 @@ pub fn certificate_rejected(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the servers whose certificates may be invalid: those with an expired certificate or
 /// without a leader, or else all servers.
-fn servers_with_suspect_certificate(view: &ClusterState) -> Vec<&Server> {
+fn servers_with_suspect_certificate(view: &View) -> Vec<&Server> {
     let suspects: Vec<_> = view
         .servers
         .iter()
@@ -91,7 +91,7 @@ fn servers_with_suspect_certificate(view: &ClusterState) -> Vec<&Server> {
     suspects
 }
 
-fn certificate_locations(view: &ClusterState, servers: &[&Server]) -> String {
+fn certificate_locations(view: &View, servers: &[&Server]) -> String {
     let locations: BTreeSet<_> = servers
         .iter()
         .filter_map(|server| certificate_location(view, server))
@@ -103,7 +103,7 @@ fn certificate_locations(view: &ClusterState, servers: &[&Server]) -> String {
 }
 
 /// Describes where a server's certificate is stored: its file, and its Secret if any.
-fn certificate_location(view: &ClusterState, server: &Server) -> Option<String> {
+fn certificate_location(view: &View, server: &Server) -> Option<String> {
     let file = server.settings.rpc_tls.as_ref()?.cert_file.as_deref()?;
     let secret = view
         .objects
@@ -130,7 +130,7 @@ fn certificate_location(view: &ClusterState, server: &Server) -> Option<String> 
 
 /// Finds a certificate in the last quarter of its lifetime. cert-manager renews when a third is
 /// left, so short-lived certificates alone do not trigger this.
-pub fn certificate_expiring(view: &ClusterState) -> Option<Finding> {
+pub fn certificate_expiring(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         let disk = server.disk.get()?;
         let expiry = disk
@@ -148,7 +148,7 @@ pub fn certificate_expiring(view: &ClusterState) -> Option<Finding> {
     })
 }
 
-pub fn ca_expiring(view: &ClusterState) -> Option<Finding> {
+pub fn ca_expiring(view: &View) -> Option<Finding> {
     let expiry = view
         .servers
         .iter()
@@ -205,7 +205,7 @@ pub(super) mod tests {
 
     #[test]
     fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
-        let deleted_pods = |view: &ClusterState| {
+        let deleted_pods = |view: &View| {
             let fix = findings(view).remove(0).1.fix;
             fix.split_once("delete pod ").unwrap().1.to_owned()
         };
@@ -231,7 +231,7 @@ pub(super) mod tests {
     }
 
     /// Gives server 1 a certificate that expires after `remaining`, out of a total `lifetime`.
-    fn set_certificate(view: &mut ClusterState, remaining: &str, lifetime: &str) {
+    fn set_certificate(view: &mut View, remaining: &str, lifetime: &str) {
         let remaining: k8s_openapi::jiff::SignedDuration = remaining.parse().unwrap();
         disk(view, 1).certificate_expiry = Some(view.now + remaining);
         disk(view, 1).certificate_lifetime = lifetime.parse().ok();

@@ -1,7 +1,7 @@
 //! The definition of a check and its three-valued result: no, yes or unknown.
 
 use super::Problem;
-use crate::cluster::{ClusterState, PodState, Server};
+use crate::cluster::{PodState, Server, View};
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -89,11 +89,11 @@ pub struct Check {
     pub description: &'static str,
     /// The inputs without which the outcome is unknown rather than `No`.
     pub(super) needs: &'static [CheckInput],
-    pub(super) find: fn(&ClusterState) -> Option<Finding>,
+    pub(super) find: fn(&View) -> Option<Finding>,
 }
 
 impl Check {
-    pub fn run(&self, view: &ClusterState) -> CheckOutcome {
+    pub fn run(&self, view: &View) -> CheckOutcome {
         if let Some(mut finding) = (self.find)(view) {
             let message = format!("{}\n{}", self.description, finding.message);
             message.trim_end().clone_into(&mut finding.message);
@@ -114,7 +114,7 @@ impl Check {
 
 impl CheckInput {
     /// Returns why this input is unavailable, or `None` if it is available.
-    fn why_unavailable(self, view: &ClusterState) -> Option<String> {
+    fn why_unavailable(self, view: &View) -> Option<String> {
         let objects = &view.objects;
         let mut running_servers = view
             .servers

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::setup::sources;
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use crate::cluster::objects::{Objects, consul_container, runs_consul};
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -11,7 +11,7 @@ use kube::ResourceExt;
 /// The labels that Helm charts use to identify a release.
 const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
 
-pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
+pub fn clients_crash(view: &View) -> Option<Finding> {
     let crashing_clients: Vec<_> = (view.objects.all_pods.items_or_empty().iter())
         .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
@@ -38,7 +38,7 @@ pub fn clients_crash(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the name of the Consul container if the Pod is a client of these servers: it shares
 /// their namespace and release, or joins a DNS name in their namespace.
-fn client_container_name(view: &ClusterState, pod: &Pod) -> Option<String> {
+fn client_container_name(view: &View, pod: &Pod) -> Option<String> {
     let pod_spec = pod.spec.clone()?;
     let objects = Objects {
         container: consul_container(&pod_spec, &[]),
@@ -104,7 +104,7 @@ pub(super) mod tests {
 
     /// Adds a client that joins `join_target`, and whose container has restarted and is now in
     /// `state`.
-    fn add_client(view: &mut ClusterState, namespace: &str, join_target: &str, state: Value) {
+    fn add_client(view: &mut View, namespace: &str, join_target: &str, state: Value) {
         let args = json!(["agent", format!("-retry-join={join_target}")]);
         known(&mut view.objects.all_pods).push(typed(json!({
             "metadata": {"name": "client", "namespace": namespace},

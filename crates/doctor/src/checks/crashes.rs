@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::fixes::doubled;
 use super::liveness::probe_kills_servers;
 use crate::cluster::slow::missing_object;
-use crate::cluster::{ClusterState, PodState, Server};
+use crate::cluster::{PodState, Server, View};
 use crate::collect::pod::{is_out_of_memory, last_termination};
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
@@ -30,7 +30,7 @@ const NON_DATA_ERRORS: [(LogPattern, &str); 3] = [
     ),
 ];
 
-pub fn out_of_memory(view: &ClusterState) -> Option<Finding> {
+pub fn out_of_memory(view: &View) -> Option<Finding> {
     let resources = view.objects.container.resources.clone().unwrap_or_default();
     let limit = resources.limits.unwrap_or_default().remove("memory");
     let advice = "see docs/operate.md#how-much-memory-and-disk";
@@ -56,7 +56,7 @@ pub fn out_of_memory(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Whether the server was OOM-killed, either recently or without running again since.
-pub(super) fn was_oom_killed(view: &ClusterState, server: &Server) -> bool {
+pub(super) fn was_oom_killed(view: &View, server: &Server) -> bool {
     last_termination(server, &view.objects.container.name).is_some_and(|terminated| {
         let is_recent =
             (terminated.finished_at.iter()).any(|end| view.is_within(OOM_REPORT_WINDOW, end.0));
@@ -65,7 +65,7 @@ pub(super) fn was_oom_killed(view: &ClusterState, server: &Server) -> bool {
 }
 
 /// Returns why a server is down, if the cause is known and unrelated to its data.
-pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str> {
+pub fn known_cause(view: &View, server: &Server) -> Option<&'static str> {
     if server.agent.get().is_some() {
         return None;
     }
@@ -99,7 +99,7 @@ pub fn known_cause(view: &ClusterState, server: &Server) -> Option<&'static str>
 
 /// Returns what keeps Kubernetes from starting a server's container, unless the cause may be the
 /// server's disk.
-fn why_not_started(view: &ClusterState, server: &Server) -> Option<&'static str> {
+fn why_not_started(view: &View, server: &Server) -> Option<&'static str> {
     match &server.state {
         // A Pod outside the replica range is missing by design, so its absence is no failure.
         PodState::Missing
@@ -186,7 +186,7 @@ pub(super) mod tests {
     )];
 
     /// Marks a running server as previously OOM-killed at `time`.
-    fn set_oom_killed(view: &mut ClusterState, time: &str) {
+    fn set_oom_killed(view: &mut View, time: &str) {
         let termination = json!({"exitCode": 137, "reason": "OOMKilled", "finishedAt": time});
         set_container_state(
             view,

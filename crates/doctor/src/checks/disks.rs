@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::fixes::{commented_out, doubled};
-use crate::cluster::{ClusterState, PodState, Server, names};
+use crate::cluster::{PodState, Server, View, names};
 use convene_consul::log::LogPattern;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;
@@ -13,14 +13,14 @@ use serde_json::json;
 /// The disk usage, in percent, at which a disk is reported as nearly full.
 const NEARLY_FULL_PERCENT: u8 = 90;
 
-pub fn disk_full(view: &ClusterState) -> Option<Finding> {
+pub fn disk_full(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         Some((why_full(view, server)?, disk_space_fix(view, server)))
     })
 }
 
 /// Returns the evidence that a server's disk is full, if there is any.
-fn why_full(view: &ClusterState, server: &Server) -> Option<String> {
+fn why_full(view: &View, server: &Server) -> Option<String> {
     // The Raft log tries to create its next segment only once, and stays sealed if that fails. So
     // its error may be stale: ignore it if the disk now has room.
     let line = view.recent_log_line(server, LogPattern::NoSpace);
@@ -48,7 +48,7 @@ fn has_room_for_segment(server: &Server) -> Option<bool> {
 }
 
 /// Returns the log line showing that the running agent's Raft log is sealed and rejects writes.
-fn sealed_log_line<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a LogLine> {
+fn sealed_log_line<'a>(view: &View, server: &'a Server) -> Option<&'a LogLine> {
     server.agent.get()?;
     let lines = server.log.items_or_empty().iter().rev();
     lines
@@ -60,7 +60,7 @@ fn sealed_log_line<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a Lo
 }
 
 /// Returns the servers whose disks were full, and that need a restart before they can write again.
-pub fn servers_with_sealed_log(view: &ClusterState) -> Vec<&Server> {
+pub fn servers_with_sealed_log(view: &View) -> Vec<&Server> {
     (view.servers.iter())
         .filter(|server| {
             sealed_log_line(view, server).is_some() && why_full(view, server).is_none()
@@ -68,7 +68,7 @@ pub fn servers_with_sealed_log(view: &ClusterState) -> Vec<&Server> {
         .collect()
 }
 
-pub fn log_sealed(view: &ClusterState) -> Option<Finding> {
+pub fn log_sealed(view: &View) -> Option<Finding> {
     let servers = servers_with_sealed_log(view);
     let line = sealed_log_line(view, servers.first()?)?;
     let fix = format!(
@@ -79,7 +79,7 @@ pub fn log_sealed(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(format!("{}: {}", names(servers), line.text), fix))
 }
 
-pub fn log_stalled(view: &ClusterState) -> Option<Finding> {
+pub fn log_stalled(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         // Ignore a stall just after a restart, when the leader's backoff can delay replication by
         // 10 s.
@@ -108,7 +108,7 @@ fn used_percent(server: &Server) -> Option<u8> {
     server.disk.get()?.used_percent
 }
 
-pub fn disk_nearly_full(view: &ClusterState) -> Option<Finding> {
+pub fn disk_nearly_full(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         let percent = used_percent(server).filter(|percent| {
             *percent >= NEARLY_FULL_PERCENT && why_full(view, server).is_none()
@@ -122,7 +122,7 @@ pub fn disk_nearly_full(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the fix for a full disk. The fix first backs up any reachable server, with a KV export
 /// because a snapshot would need space on the same disk.
-fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
+fn disk_space_fix(view: &View, server: &Server) -> String {
     let (source, data_dir) = (view.reachable_server(), view.objects.data_path());
     let backup_commands = format!(
         "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
@@ -166,7 +166,7 @@ fn disk_space_fix(view: &ClusterState, server: &Server) -> String {
 }
 
 /// Returns the log line showing that an agent lacks permission to open its data.
-pub fn data_permission_error<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a str> {
+pub fn data_permission_error<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
     let data_dir = view.objects.data_path();
     let mut lines = server
         .unresolved_log()
@@ -177,7 +177,7 @@ pub fn data_permission_error<'a>(view: &ClusterState, server: &'a Server) -> Opt
     line.filter(|_| server.agent.get().is_none())
 }
 
-pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
+pub fn data_not_readable(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     // The mount is the same for all servers, so the server name can be empty.
     let (mount, _) = objects.data_volume(&objects.pod_spec_of(""))?;
@@ -217,10 +217,7 @@ pub fn data_not_readable(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the node affinity of an unscheduled Pod's volume, if another server's volume has the
 /// same affinity and Pod anti-affinity blocks scheduling.
-pub fn conflicting_volume_affinity<'a>(
-    view: &ClusterState,
-    server: &'a Server,
-) -> Option<&'a String> {
+pub fn conflicting_volume_affinity<'a>(view: &View, server: &'a Server) -> Option<&'a String> {
     let PodState::Unscheduled(why) = &server.state else {
         return None;
     };
@@ -231,7 +228,7 @@ pub fn conflicting_volume_affinity<'a>(
     (is_shared && why.contains("anti-affinity")).then_some(affinity)
 }
 
-pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
+pub fn volumes_on_one_node(view: &View) -> Option<Finding> {
     let rule = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     let patch = view.patch_template_commands(&json!({"spec": {"affinity": rule}}));
     let fix = format!(
@@ -248,7 +245,7 @@ pub fn volumes_on_one_node(view: &ClusterState) -> Option<Finding> {
     })
 }
 
-pub fn data_diverged(view: &ClusterState) -> Option<Finding> {
+pub fn data_diverged(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         let (server_log, leader_log) = (server.last_log()?, view.leader()?.last_log()?);
         let declare_lost = format!("{} --lost={}", view.rescue_command(), server.name);

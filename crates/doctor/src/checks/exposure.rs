@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::manifests::selects;
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use convene_consul::http::HTTP_PORT;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
@@ -24,13 +24,13 @@ const ENABLE_ACLS_HINT: &str =
     "# or enable ACLs to deny requests without a token: docs/security.md#turn-on-security";
 
 /// Finds a Service or Ingress that exposes the API without any restriction.
-pub fn open_api(view: &ClusterState) -> Option<Finding> {
+pub fn open_api(view: &View) -> Option<Finding> {
     find_open_service(view, |spec| !restricts_source_ranges(spec))
         .or_else(|| find_open_ingress(view))
 }
 
 /// Finds a load balancer that exposes the API, but only to its `loadBalancerSourceRanges`.
-pub fn open_to_some_networks(view: &ClusterState) -> Option<Finding> {
+pub fn open_to_some_networks(view: &View) -> Option<Finding> {
     find_open_service(view, restricts_source_ranges).filter(|_| open_api(view).is_none())
 }
 
@@ -42,10 +42,7 @@ fn restricts_source_ranges(spec: &ServiceSpec) -> bool {
 
 /// Finds an externally reachable Service that gives full access without a token, among those whose
 /// spec passes `matches_spec`.
-fn find_open_service(
-    view: &ClusterState,
-    matches_spec: fn(&ServiceSpec) -> bool,
-) -> Option<Finding> {
+fn find_open_service(view: &View, matches_spec: fn(&ServiceSpec) -> bool) -> Option<Finding> {
     let service = view
         .objects
         .services
@@ -76,7 +73,7 @@ fn find_open_service(
     ))
 }
 
-fn find_open_ingress(view: &ClusterState) -> Option<Finding> {
+fn find_open_ingress(view: &View) -> Option<Finding> {
     let ingress = view
         .objects
         .ingresses
@@ -109,7 +106,7 @@ fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressServiceBackend> {
         .flat_map(|backend| &backend.service)
 }
 
-fn is_open_backend(view: &ClusterState, backend: &IngressServiceBackend) -> bool {
+fn is_open_backend(view: &View, backend: &IngressServiceBackend) -> bool {
     let backend_port = backend.port.clone().unwrap_or_default();
     let services = view.objects.services.items_or_empty().iter();
     services
@@ -122,10 +119,7 @@ fn is_open_backend(view: &ClusterState, backend: &IngressServiceBackend) -> bool
 }
 
 /// Returns the Service ports that give full access without a token.
-fn open_ports<'a>(
-    view: &'a ClusterState,
-    service: &'a Service,
-) -> impl Iterator<Item = &'a ServicePort> {
+fn open_ports<'a>(view: &'a View, service: &'a Service) -> impl Iterator<Item = &'a ServicePort> {
     let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
     let runtime_config = configs.find(|runtime_config| runtime_config.allows_anonymous_access);
     let ports = service
@@ -146,14 +140,14 @@ fn open_ports<'a>(
     })
 }
 
-fn selects_servers(view: &ClusterState, service: &Service) -> bool {
+fn selects_servers(view: &View, service: &Service) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone());
     let mut pods = view.servers.iter().flat_map(|server| &server.pod);
     selector.is_some() && pods.any(|pod| selects(&selector, pod.labels()))
 }
 
 /// Resolves a Service port to its container port.
-pub(super) fn target_port(view: &ClusterState, port: &ServicePort) -> Option<u16> {
+pub(super) fn target_port(view: &View, port: &ServicePort) -> Option<u16> {
     let mut container_ports = view.objects.container.ports.iter().flatten();
     let number = match &port.target_port {
         Some(IntOrString::Int(number)) => *number,

@@ -7,7 +7,7 @@ use super::check::Finding;
 use super::log_search::SETTLE_TIME;
 use crate::cluster::objects::dedicated_claim;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
-use crate::cluster::{ClusterState, Server, WriteAvailability};
+use crate::cluster::{Server, View, WriteAvailability};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::this_pod::is_in_pod;
@@ -49,7 +49,7 @@ fn convene_invocation() -> String {
     }
 }
 
-impl ClusterState {
+impl View {
     /// Returns a finding about the StatefulSet as a whole.
     pub(super) fn finding(&self, details: impl Into<String>, fix: impl Into<String>) -> Finding {
         Finding::new(self.stateful_set_ref(), details, fix)

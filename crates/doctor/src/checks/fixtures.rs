@@ -17,7 +17,7 @@ pub use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 /// A change that a test applies to a healthy cluster.
-pub type ViewMutation = fn(&mut ClusterState);
+pub type ViewMutation = fn(&mut View);
 /// A check's name, a fault that only this check reports, and a similar but harmless change that no
 /// check reports.
 pub type CheckCase = (&'static str, ViewMutation, ViewMutation);
@@ -36,7 +36,7 @@ pub fn healthy_cluster(
     stateful_set: Value,
     services: Vec<Service>,
     budgets: Vec<PodDisruptionBudget>,
-) -> ClusterState {
+) -> View {
     let object: StatefulSet = typed(stateful_set);
     let mut view = view_of(object);
     view.now = NOW.parse().unwrap();
@@ -127,7 +127,7 @@ pub fn address(number: usize) -> SocketAddr {
     format!("10.244.0.{number}:8300").parse().unwrap()
 }
 
-pub fn findings(view: &ClusterState) -> Vec<(&'static Check, Finding)> {
+pub fn findings(view: &View) -> Vec<(&'static Check, Finding)> {
     examine(view).findings
 }
 
@@ -140,7 +140,7 @@ pub fn manifests<T: DeserializeOwned>(text: &str) -> Vec<T> {
 }
 
 /// A healthy cluster built from the manifests in `deploy/server`.
-pub fn example_cluster(replicas: u32) -> ClusterState {
+pub fn example_cluster(replicas: u32) -> View {
     let mut stateful_set: Value =
         manifests(include_str!("../../../../deploy/server/statefulset.yaml")).remove(0);
     stateful_set["spec"]["replicas"] = json!(replicas);
@@ -155,14 +155,14 @@ pub fn example_cluster(replicas: u32) -> ClusterState {
 }
 
 /// Returns the names of the checks that have findings.
-pub fn reported_checks(view: &ClusterState) -> Vec<&'static str> {
+pub fn reported_checks(view: &View) -> Vec<&'static str> {
     findings(view)
         .into_iter()
         .map(|(check, _)| check.reason)
         .collect()
 }
 
-pub fn agents(view: &mut ClusterState) -> impl Iterator<Item = &mut AgentState> {
+pub fn agents(view: &mut View) -> impl Iterator<Item = &mut AgentState> {
     let servers = view
         .servers
         .iter_mut()
@@ -170,12 +170,12 @@ pub fn agents(view: &mut ClusterState) -> impl Iterator<Item = &mut AgentState> 
     servers.map(|server| known(&mut server.agent))
 }
 
-pub fn runtime_config(view: &mut ClusterState, number: usize) -> &mut RuntimeConfig {
+pub fn runtime_config(view: &mut View, number: usize) -> &mut RuntimeConfig {
     agent(view, number).runtime_config.as_mut().unwrap()
 }
 
 /// Applies a merge patch to a server's Pod.
-pub fn patch_pod(view: &mut ClusterState, number: usize, change: Value) {
+pub fn patch_pod(view: &mut View, number: usize, change: Value) {
     change_pod(&mut view.servers[number], &change);
 }
 
@@ -189,7 +189,7 @@ pub fn patch_service(service: &mut Known<Option<Service>>, change: Value) {
     merge(known(service).as_mut().unwrap(), &change);
 }
 
-pub fn lose_leader(view: &mut ClusterState) {
+pub fn lose_leader(view: &mut View) {
     agents(view).for_each(|agent| (agent.leader, agent.commits_writes) = (None, Some(false)));
 }
 
@@ -210,7 +210,7 @@ pub fn convene_warning(reason: Reason) -> Event {
 }
 
 /// Enables ACLs with a default-deny policy.
-pub fn enable_acls(view: &mut ClusterState) {
+pub fn enable_acls(view: &mut View) {
     agents(view).for_each(|agent| {
         agent
             .runtime_config
@@ -220,13 +220,13 @@ pub fn enable_acls(view: &mut ClusterState) {
     });
 }
 
-pub fn add_env_var(view: &mut ClusterState, name: &str, value: &str) {
+pub fn add_env_var(view: &mut View, name: &str, value: &str) {
     let variables = view.objects.container.env.get_or_insert_default();
     variables.push(typed(json!({"name": name, "value": value})));
 }
 
 /// Adds a PVC to the Pod of server 0. `metadata` is the PVC's metadata, except for the name.
-pub fn add_claim(view: &mut ClusterState, mut metadata: Value) {
+pub fn add_claim(view: &mut View, mut metadata: Value) {
     let name = format!("data-{}", view.servers[0].name);
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
     patch_pod(view, 0, json!({"spec": {"volumes": [volume]}}));
@@ -235,7 +235,7 @@ pub fn add_claim(view: &mut ClusterState, mut metadata: Value) {
     known(&mut view.objects.claims).push(typed(claim));
 }
 
-pub fn set_args(view: &mut ClusterState, args: &[&str]) {
+pub fn set_args(view: &mut View, args: &[&str]) {
     (view.objects.container.command, view.objects.container.args) =
         (None, Some(args.iter().map(ToString::to_string).collect()));
 }
@@ -246,7 +246,7 @@ pub fn warning(message: &str) -> Event {
 }
 
 /// Puts server 1 into CrashLoopBackOff, with `message` as its log.
-pub fn crash(view: &mut ClusterState, message: &str) {
+pub fn crash(view: &mut View, message: &str) {
     let state = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 5m0s"}});
     set_container_state(view, state, json!({"terminated": {"exitCode": 1}}));
     view.servers[1].agent = Known::default();
@@ -254,13 +254,13 @@ pub fn crash(view: &mut ClusterState, message: &str) {
 }
 
 /// Makes server 1 unschedulable.
-pub fn make_unschedulable(view: &mut ClusterState, message: &str) {
+pub fn make_unschedulable(view: &mut View, message: &str) {
     let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
     patch_pod(view, 1, json!({"status": {"conditions": [condition]}}));
 }
 
 /// Adds deploy/components/secure, which creates the Secrets and tokens.
-pub fn add_consul_secure(view: &mut ClusterState) {
+pub fn add_consul_secure(view: &mut View) {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     view.objects.consul_secure_pod = Some(typed(ready));
     let secret = json!({"secret": {"name": "consul-gossip"}});
@@ -269,18 +269,18 @@ pub fn add_consul_secure(view: &mut ClusterState) {
 }
 
 /// Sets the CPU limit of server 1.
-pub fn set_cpu_limit(view: &mut ClusterState, limit: &str) {
+pub fn set_cpu_limit(view: &mut View, limit: &str) {
     let container = json!({"name": "consul", "resources": {"limits": {"cpu": limit}}});
     patch_pod(view, 1, json!({"spec": {"containers": [container]}}));
 }
 
 /// Makes server 1 log a line repeatedly, for over a minute and until now.
-pub fn log(view: &mut ClusterState, message: &str) {
+pub fn log(view: &mut View, message: &str) {
     log_at(view, &["2026-01-01T11:58:40Z", JUST_NOW], message);
 }
 
 /// Replaces the log of server 1 with the lines of `message`, repeated at each of `times`.
-pub fn log_at(view: &mut ClusterState, times: &[&str], message: &str) {
+pub fn log_at(view: &mut View, times: &[&str], message: &str) {
     let lines_at = |time: &&str| {
         let time = time.parse().unwrap();
         let lines = message.lines().map(str::to_owned);
@@ -290,25 +290,25 @@ pub fn log_at(view: &mut ClusterState, times: &[&str], message: &str) {
 }
 
 /// Enables autopilot's dead server cleanup.
-pub fn enable_autopilot_cleanup(view: &mut ClusterState, convene_can_remove_peers: bool) {
+pub fn enable_autopilot_cleanup(view: &mut View, convene_can_remove_peers: bool) {
     agent(view, 0).cleanup_dead_servers = Some(true);
     runtime_config(view, 0).convene_can_remove_peers = convene_can_remove_peers;
 }
 
 /// Sets the current and last state of server 1's container.
-pub fn set_container_state(view: &mut ClusterState, state: Value, last_state: Value) {
+pub fn set_container_state(view: &mut View, state: Value, last_state: Value) {
     let status = json!({"name": "consul", "state": state, "lastState": last_state});
     patch_pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
 }
 
-pub fn set_liveness_command(view: &mut ClusterState, command: &[&str]) {
+pub fn set_liveness_command(view: &mut View, command: &[&str]) {
     merge(
         view.objects.container.liveness_probe.as_mut().unwrap(),
         &json!({"exec": {"command": command}}),
     );
 }
 
-pub fn set_pvc_retention(view: &mut ClusterState, policy: &str) {
+pub fn set_pvc_retention(view: &mut View, policy: &str) {
     view.objects
         .stateful_set
         .persistent_volume_claim_retention_policy = Some(typed(json!({ "whenScaled": policy })));
@@ -316,7 +316,7 @@ pub fn set_pvc_retention(view: &mut ClusterState, policy: &str) {
 
 /// Makes server 1 unschedulable, and binds its volume to `node`. The volume of server 0 is bound to
 /// `node0`.
-pub fn bind_volume_to(view: &mut ClusterState, node: &str) {
+pub fn bind_volume_to(view: &mut View, node: &str) {
     for (server, node) in view.servers.iter_mut().zip(["node0", node]) {
         let nodes = Known::Is(Some(format!("kubernetes.io/hostname in ({node})")));
         server.storage = Storage::Claim(Claim {
@@ -328,20 +328,20 @@ pub fn bind_volume_to(view: &mut ClusterState, node: &str) {
     view.servers[1].node = None;
 }
 
-pub fn make_all_unreachable(view: &mut ClusterState) {
+pub fn make_all_unreachable(view: &mut View) {
     for server in &mut view.servers {
         server.agent = Known::default();
     }
 }
 
-pub fn set_all_waiting(view: &mut ClusterState, reason: Reason) {
+pub fn set_all_waiting(view: &mut View, reason: Reason) {
     for server in &mut view.servers {
         set_waiting(server, JUST_NOW, reason);
     }
 }
 
 /// Returns the severities of all findings, and asserts that they all come from the check `reason`.
-pub fn severities(view: &ClusterState, reason: &str) -> Vec<Severity> {
+pub fn severities(view: &View, reason: &str) -> Vec<Severity> {
     let all_findings = findings(view).into_iter();
     all_findings
         .inspect(|(check, _)| assert_eq!(check.reason, reason))
@@ -351,13 +351,7 @@ pub fn severities(view: &ClusterState, reason: &str) -> Vec<Severity> {
 
 /// Replaces a server's Pod with one created at `created`, whose container is waiting for `reason`.
 /// `message` is the text of the Pod's only Event.
-pub fn replace_pod(
-    view: &mut ClusterState,
-    number: usize,
-    created: &str,
-    reason: &str,
-    message: &str,
-) {
+pub fn replace_pod(view: &mut View, number: usize, created: &str, reason: &str, message: &str) {
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     let container = json!({"name": "consul", "state": {"waiting": {"reason": reason}}});
     let change = json!({
@@ -372,6 +366,6 @@ pub fn replace_pod(
 }
 
 /// Whether any finding's fix contains `text`.
-pub fn advises(view: &ClusterState, text: &str) -> bool {
+pub fn advises(view: &View, text: &str) -> bool {
     (findings(view).iter()).any(|(_, finding)| finding.fix.contains(text))
 }

@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::setup::sources;
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use crate::cluster::objects::{Objects, consul_container, runs_consul};
 use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, has_terminated};
@@ -13,7 +13,7 @@ use kube::ResourceExt;
 /// Finds Raft peers that are Pods of another cluster. A cluster can legitimately span several
 /// StatefulSets or VMs, so this reports only Pods in another namespace, and only if neither
 /// manifest discovers servers outside its own namespace.
-pub fn foreign_servers(view: &ClusterState) -> Option<Finding> {
+pub fn foreign_servers(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     let service = objects.stateful_set.service_name.as_deref();
     if !stays_in_namespace(objects, &view.kubectl.namespace, service) {
@@ -45,7 +45,7 @@ pub fn foreign_servers(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Whether a Pod runs in another namespace, and looks for servers only in that namespace.
-fn is_foreign(view: &ClusterState, pod: &Pod) -> bool {
+fn is_foreign(view: &View, pod: &Pod) -> bool {
     let namespace = pod.namespace().unwrap_or_default();
     let pod_spec = pod.spec.clone().unwrap_or_default();
     let objects = Objects {
@@ -111,7 +111,7 @@ pub(super) mod tests {
 
     /// Adds three Pods in the namespace `other` as Raft peers. `discover` is this cluster's
     /// `--discover` value, and `flag` is passed to the other servers.
-    fn add_remote_peers(view: &mut ClusterState, discover: &str, flag: &str) {
+    fn add_remote_peers(view: &mut View, discover: &str, flag: &str) {
         add_env_var(view, "CONVENE_DISCOVER", discover);
         for number in 10..13 {
             agents(view).for_each(|agent| agent.peers.push(address(number)));

@@ -1,19 +1,19 @@
 //! Detects clusters in which only some servers have a gossip key. No Consul command can reconnect
 //! the two groups.
 
-use crate::cluster::{ClusterState, Server, names};
+use crate::cluster::{Server, View, names};
 use convene_consul::quorum::is_majority;
 
 /// The responding servers, split into those with a gossip key and those without one.
 pub struct KeySplit<'a> {
-    view: &'a ClusterState,
+    view: &'a View,
     with_key: Vec<&'a Server>,
     without_key: Vec<&'a Server>,
 }
 
 impl<'a> KeySplit<'a> {
     /// Returns `None` unless there are servers of both kinds.
-    pub fn of(view: &'a ClusterState) -> Option<Self> {
+    pub fn of(view: &'a View) -> Option<Self> {
         let servers_where = |has_key| {
             let servers = view.agents().map(|(server, _)| server);
             Vec::from_iter(servers.filter(|server| server.has_gossip_key() == Some(has_key)))

@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::fixes::commented_out;
 use super::logs::rejected_server;
-use crate::cluster::{ClusterState, Server, Settings, names};
+use crate::cluster::{Server, Settings, View, names};
 use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
@@ -11,7 +11,7 @@ use convene_report::Reason;
 const REMOVE_ID_ADVICE: &str = "remove -node-id or node_id from the Consul configuration";
 
 /// Finds servers that wait to start because their configured node ID differs from the stored one.
-pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
+pub fn waits_with_new_id(view: &View) -> Option<Finding> {
     let waiting = view.server_names_where(|server| server.is_waiting_for(Reason::NodeIdChanged));
     waiting.first()?;
     Some(view.finding(
@@ -21,7 +21,7 @@ pub fn waits_with_new_id(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds servers with data whose log shows that they started with a changed node ID.
-pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
+pub fn started_with_new_id(view: &View) -> Option<Finding> {
     let reason = Reason::NodeIdChanged.to_string();
     let server_names = view.server_names_where(|server| {
         let mut log = server.log.items_or_empty().iter();
@@ -32,7 +32,7 @@ pub fn started_with_new_id(view: &ClusterState) -> Option<Finding> {
     Some(view.finding(server_names.join(", "), fix))
 }
 
-pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
+pub fn same_node_id(view: &View) -> Option<Finding> {
     let servers_with_same_id = servers_sharing(view, |settings| settings.node_id.as_ref());
     // The leading space keeps this from matching `-disable-host-node-id`.
     let flag = view.objects.flag(" -node-id");
@@ -67,14 +67,14 @@ pub fn same_node_id(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the command that deletes a server's `node-id` file, if the server has never been part of
 /// a cluster. convene persists a configured ID in that file, so removing `-node-id` is not enough.
-fn remove_id_command(view: &ClusterState, server: &Server) -> Option<String> {
+fn remove_id_command(view: &View, server: &Server) -> Option<String> {
     let stores_configured_id = server.disk.get()?.node_id == server.settings.node_id;
     let file = quoted(&format!("{}/node-id", server.settings.data_dir));
     (stores_configured_id && server.is_empty())
         .then(|| view.exec(&server.name, &format!("rm {file}")))
 }
 
-pub fn same_node_name(view: &ClusterState) -> Option<Finding> {
+pub fn same_node_name(view: &View) -> Option<Finding> {
     let servers = servers_sharing(view, |settings| settings.node_name.as_ref());
     servers.first()?;
     Some(view.finding(
@@ -85,7 +85,7 @@ pub fn same_node_name(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the servers that share the value of `setting` with another server.
-fn servers_sharing(view: &ClusterState, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
+fn servers_sharing(view: &View, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
     view.servers
         .iter()
         .filter(|server| {
@@ -131,13 +131,13 @@ pub(super) mod tests {
         ),
     ];
 
-    fn set_ids(view: &mut ClusterState, ids: [&str; 3]) {
+    fn set_ids(view: &mut View, ids: [&str; 3]) {
         for (server, id) in view.servers.iter_mut().zip(ids) {
             server.settings.node_id = Some(id.to_owned());
         }
     }
 
-    fn set_names(view: &mut ClusterState, names: [&str; 3]) {
+    fn set_names(view: &mut View, names: [&str; 3]) {
         for (server, name) in view.servers.iter_mut().zip(names) {
             server.settings.node_name = Some(name.to_owned());
         }

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::manifests::needs_leader;
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use convene_consul::log::LogPattern;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
@@ -13,7 +13,7 @@ const PROBE_FAILURE_WINDOW: SignedDuration = SignedDuration::from_mins(6);
 /// Kubernetes' default `failureThreshold` for probes.
 const DEFAULT_FAILURE_THRESHOLD: i32 = 3;
 
-pub fn probe_kills_servers(view: &ClusterState) -> Option<Finding> {
+pub fn probe_kills_servers(view: &View) -> Option<Finding> {
     // A probe that needs a leader fails during every outage, so its failure is a symptom. It counts
     // as the cause only if ACLs deny the probe.
     let needs_leader = needs_leader(&view.objects.container.liveness_probe);
@@ -93,7 +93,7 @@ pub(super) mod tests {
     ];
 
     /// Records repeated liveness probe failures for server 1, the last one at `time`.
-    fn record_probe_failures(view: &mut ClusterState, time: &str) {
+    fn record_probe_failures(view: &mut View, time: &str) {
         let server = &mut view.servers[1];
         (server.start_count, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
         let mut event = warning("Liveness probe failed: connection refused");

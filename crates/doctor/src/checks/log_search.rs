@@ -2,7 +2,7 @@
 //! lasted. A log line is *unresolved* if the agent has not completed an anti-entropy sync since
 //! logging it.
 
-use crate::cluster::{ClusterState, Server};
+use crate::cluster::{Server, View};
 use convene_consul::log::LogPattern;
 use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::unmet_condition;
@@ -24,7 +24,7 @@ pub fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// Returns each server's latest unresolved error, prefixed with the server's name.
-pub fn last_errors(view: &ClusterState) -> Vec<String> {
+pub fn last_errors(view: &View) -> Vec<String> {
     view.servers
         .iter()
         .filter_map(|server| {
@@ -34,7 +34,7 @@ pub fn last_errors(view: &ClusterState) -> Vec<String> {
         .collect()
 }
 
-impl ClusterState {
+impl View {
     /// Whether `time` is less than [`SETTLE_TIME`] ago.
     pub(super) fn is_recent(&self, time: Timestamp) -> bool {
         self.is_within(SETTLE_TIME, time)

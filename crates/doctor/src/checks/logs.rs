@@ -4,7 +4,7 @@
 use super::check::Finding;
 use super::gossip_keys::KeySplit;
 use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use crate::cluster::objects::runs_consul;
 use convene_consul::log::{self, LogPattern, is_gossip_key_error, sender_ip};
 use convene_kubernetes::pod::{addresses, is_ready};
@@ -14,7 +14,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-pub fn wrong_datacenter(view: &ClusterState) -> Option<Finding> {
+pub fn wrong_datacenter(view: &View) -> Option<Finding> {
     let (_, line) = rejected_server(view, LogPattern::WrongDatacenter)?;
     let fix = format!(
         "{}\n\
@@ -27,7 +27,7 @@ pub fn wrong_datacenter(view: &ClusterState) -> Option<Finding> {
 
 /// Returns the name of a server that its peers reject for `reason`, and the log line with the
 /// rejection. Ignores clients, which do not affect quorum.
-pub(super) fn rejected_server(view: &ClusterState, reason: LogPattern) -> Option<(&str, &str)> {
+pub(super) fn rejected_server(view: &View, reason: LogPattern) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
         let line = view.server_join_error(|line| {
             reason.matches(line) && log::rejected_member(line) == Some(&server.node_name)
@@ -36,12 +36,12 @@ pub(super) fn rejected_server(view: &ClusterState, reason: LogPattern) -> Option
     })
 }
 
-fn is_server(view: &ClusterState, address: IpAddr) -> bool {
+fn is_server(view: &View, address: IpAddr) -> bool {
     view.all_servers()
         .any(|server| server.addresses.contains(&address))
 }
 
-pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
+pub fn gossip_key_differs(view: &View) -> Option<Finding> {
     // Report nothing if `stale_key_blocks_join`, which is more specific, has a finding.
     if stale_key_blocks_join(view).is_some() {
         return None;
@@ -63,7 +63,7 @@ pub fn gossip_key_differs(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds clients that cannot join because the servers cannot decrypt their gossip messages.
-pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
+pub fn clients_gossip_key(view: &View) -> Option<Finding> {
     let (mut objects, mut copy_secret_commands, mut client_fixes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
     for address in clients_with_wrong_key(view) {
@@ -107,7 +107,7 @@ pub fn clients_gossip_key(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the addresses of non-server agents with a mismatched gossip key.
-fn clients_with_wrong_key(view: &ClusterState) -> BTreeSet<IpAddr> {
+fn clients_with_wrong_key(view: &View) -> BTreeSet<IpAddr> {
     let mut senders: BTreeSet<_> = view
         .servers
         .iter()
@@ -129,13 +129,13 @@ fn clients_with_wrong_key(view: &ClusterState) -> BTreeSet<IpAddr> {
 
 /// Whether the servers get their gossip key from a Secret, while this client's Pod uses no Secret
 /// at all.
-fn has_no_secret(view: &ClusterState, client: &Pod) -> bool {
+fn has_no_secret(view: &View, client: &Pod) -> bool {
     let spec = json!(client.spec).to_string();
     mounts_gossip_secret(&view.objects.pod_spec) && !spec.contains("\"secret")
 }
 
 /// Returns the Pod that has `address` and runs a Consul agent.
-fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
+fn client_at(view: &View, address: IpAddr) -> Option<&Pod> {
     view.objects.all_pods.items_or_empty().iter().find(|pod| {
         // A sidecar can be an init container.
         let mut containers = (pod.spec.iter()).flat_map(|spec| {
@@ -151,7 +151,7 @@ fn client_at(view: &ClusterState, address: IpAddr) -> Option<&Pod> {
 }
 
 /// Returns the command that copies the servers' gossip Secret into `namespace`.
-fn copy_gossip_secret_command(view: &ClusterState, namespace: &str) -> String {
+fn copy_gossip_secret_command(view: &View, namespace: &str) -> String {
     let get_secret = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
     // The API server would reject a copy that has these three fields.
     let strip_fields = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
@@ -162,7 +162,7 @@ fn copy_gossip_secret_command(view: &ClusterState, namespace: &str) -> String {
     )
 }
 
-pub fn token_unknown(view: &ClusterState) -> Option<Finding> {
+pub fn token_unknown(view: &View) -> Option<Finding> {
     // Skip the check while any server reports no leader. That server may not have joined the
     // cluster yet, and would then reject every token as unknown.
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {

@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
 use super::setup::{LaunchMode, convene_option, has_stable_addresses, lacks_token};
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use crate::cluster::objects::{is_temporary, joined_command};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
@@ -37,11 +37,11 @@ pub fn selects(selector: &Option<LabelMap>, labels: &LabelMap) -> bool {
 }
 
 /// Whether there is more than one server. Quorum checks do not apply to a single server.
-pub fn has_multiple_servers(view: &ClusterState) -> bool {
+pub fn has_multiple_servers(view: &View) -> bool {
     view.servers.len() > 1
 }
 
-pub fn updates_paused(view: &ClusterState) -> Option<Finding> {
+pub fn updates_paused(view: &View) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
     let patch = view.kubectl(&format!("patch {} -p '{change}'", view.stateful_set_ref()));
     Some(view.finding("", format!("# once all servers are voters\n{patch}")))
@@ -79,7 +79,7 @@ pub fn needs_leader(probe: &Option<Probe>) -> bool {
 
 /// Finds `OrderedReady` combined with a readiness probe that needs a leader. `wiring.rs` decides
 /// whether that is an error or a warning.
-pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
+pub fn ordered_start(view: &View) -> Option<Finding> {
     let is_parallel =
         view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
     if is_parallel
@@ -101,7 +101,7 @@ pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds a readiness probe that lets a rollout continue before the restarted server is a voter.
-pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
+pub fn readiness_probe(view: &View) -> Option<Finding> {
     let probe = probe_target(&view.objects.container.readiness_probe);
     let checks_voter = ["check ready", "operator"]
         .iter()
@@ -137,7 +137,7 @@ pub fn readiness_probe(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds an HTTP probe that targets convene on a port where convene does not listen.
-pub fn probe_port(view: &ClusterState) -> Option<Finding> {
+pub fn probe_port(view: &View) -> Option<Finding> {
     let probes = [
         &view.objects.container.liveness_probe,
         &view.objects.container.readiness_probe,
@@ -184,12 +184,12 @@ pub fn probe_port(view: &ClusterState) -> Option<Finding> {
     (targets_convene && !is_port_configured).then(|| view.finding("", fix))
 }
 
-pub fn liveness_probe(view: &ClusterState) -> Option<Finding> {
+pub fn liveness_probe(view: &View) -> Option<Finding> {
     let fix = view.patch_container_commands("livenessProbe", &json!(null));
     needs_leader(&view.objects.container.liveness_probe).then(|| view.finding("", fix))
 }
 
-pub fn cpu_limit(view: &ClusterState) -> Option<Finding> {
+pub fn cpu_limit(view: &View) -> Option<Finding> {
     // Read the limit from a Pod, because a LimitRange can add one that the StatefulSet lacks.
     let containers = view
         .servers
@@ -206,7 +206,7 @@ pub fn cpu_limit(view: &ClusterState) -> Option<Finding> {
     (limit < MIN_CPU_MILLICORES).then(|| view.finding("", fix))
 }
 
-pub fn host_network_dns(view: &ClusterState) -> Option<Finding> {
+pub fn host_network_dns(view: &View) -> Option<Finding> {
     let policy = view
         .objects
         .pod_spec
@@ -219,7 +219,7 @@ pub fn host_network_dns(view: &ClusterState) -> Option<Finding> {
         .then(|| view.finding("", fix))
 }
 
-pub fn even_servers(view: &ClusterState) -> Option<Finding> {
+pub fn even_servers(view: &View) -> Option<Finding> {
     let replicas = view.servers.len();
     // If only the last server is unscheduled, suggest removing it, since a scale-down removes the
     // highest ordinal. Otherwise suggest one more server.
@@ -241,7 +241,7 @@ pub fn even_servers(view: &ClusterState) -> Option<Finding> {
 
 /// Finds servers that have a PVC but write their data elsewhere, so that the data only appears to
 /// be persistent.
-pub fn data_outside_volume(view: &ClusterState) -> Option<Finding> {
+pub fn data_outside_volume(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     let data_dir = objects
         .data_directory()
@@ -269,7 +269,7 @@ pub fn data_outside_volume(view: &ClusterState) -> Option<Finding> {
     (!is_persistent).then(|| view.finding(details, fix))
 }
 
-pub fn data_not_persistent(view: &ClusterState) -> Option<Finding> {
+pub fn data_not_persistent(view: &View) -> Option<Finding> {
     if view.objects.keeps_data() || data_outside_volume(view).is_some() {
         return None;
     }
@@ -292,7 +292,7 @@ pub fn data_not_persistent(view: &ClusterState) -> Option<Finding> {
     ))
 }
 
-fn in_memory_finding(view: &ClusterState) -> Finding {
+fn in_memory_finding(view: &View) -> Finding {
     let expect = format!("-bootstrap-expect={}", view.servers.len());
     let join = format!(
         "-retry-join={}",
@@ -315,7 +315,7 @@ fn in_memory_finding(view: &ClusterState) -> Finding {
     view.finding("with -dev, Consul keeps all data only in memory", fix)
 }
 
-pub fn claims_deleted(view: &ClusterState) -> Option<Finding> {
+pub fn claims_deleted(view: &View) -> Option<Finding> {
     let policy = view
         .objects
         .stateful_set
@@ -332,7 +332,7 @@ pub fn claims_deleted(view: &ClusterState) -> Option<Finding> {
     ))
 }
 
-pub fn disruption_budget(view: &ClusterState) -> Option<Finding> {
+pub fn disruption_budget(view: &View) -> Option<Finding> {
     let budgets = view
         .objects
         .budgets

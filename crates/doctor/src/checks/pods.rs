@@ -7,7 +7,7 @@ use super::fixes::commented_out;
 use super::log_search::{SETTLE_TIME, not_ready_since};
 use super::zones;
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
-use crate::cluster::{ClusterState, InitContainer, PodState, RaftRole, Server};
+use crate::cluster::{InitContainer, PodState, RaftRole, Server, View};
 use convene_consul::log::redact_secrets;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
@@ -76,7 +76,7 @@ pub const SIDECARS: [(&str, &str, &str); 3] = [
     ),
 ];
 
-pub fn not_running(view: &ClusterState) -> Option<Finding> {
+pub fn not_running(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         // Skip the server if another check reports a more specific cause.
         if data_permission_error(view, server).is_some()
@@ -135,7 +135,7 @@ pub fn not_running(view: &ClusterState) -> Option<Finding> {
     })
 }
 
-pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
+pub fn claim_terminating(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         let mut claims = view.objects.claims.items_or_empty().iter();
         let claim = claims.find(|claim| {
@@ -163,7 +163,7 @@ pub fn claim_terminating(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the fix for a Pod that is unschedulable because every node already runs a server.
-fn too_few_nodes_fix(view: &ClusterState) -> String {
+fn too_few_nodes_fix(view: &View) -> String {
     // A scale-down removes the highest ordinals, so suggest it only if those are the unscheduled
     // servers. Never suggest it without a leader, because their data may be needed.
     let unscheduled_are_last = view
@@ -200,7 +200,7 @@ fn too_few_nodes_fix(view: &ClusterState) -> String {
 }
 
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
-fn waits_for_consul_secure(view: &ClusterState, why: &str) -> (String, String) {
+fn waits_for_consul_secure(view: &View, why: &str) -> (String, String) {
     let consul_secure_pod = view.objects.consul_secure_pod.as_ref();
     let scheduler_message = consul_secure_pod
         .and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
@@ -217,7 +217,7 @@ fn waits_for_consul_secure(view: &ClusterState, why: &str) -> (String, String) {
 }
 
 /// Returns the details and the fix if the PVCs' StorageClass is known to be missing.
-fn missing_storage_class(view: &ClusterState) -> Option<(String, String)> {
+fn missing_storage_class(view: &View) -> Option<(String, String)> {
     let classes = view.objects.storage_classes.get()?;
     let has_default = classes.iter().any(|class| {
         class
@@ -259,7 +259,7 @@ fn missing_storage_class(view: &ClusterState) -> Option<(String, String)> {
 
 /// Explains why a server's Pod is missing, unscheduled or failing. `None` if it runs or is starting
 /// normally.
-fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
+fn why_not_running(view: &View, server: &Server) -> Option<String> {
     if server.pod.is_none() {
         // Kubernetes reports the cause only for the first missing Pod, so use the latest creation
         // error of any Pod.
@@ -294,7 +294,7 @@ fn why_not_running(view: &ClusterState, server: &Server) -> Option<String> {
 /// Explains why a container is not running. If the Pod `has_changed_recently`, a missing Secret or
 /// ConfigMap is not reported yet.
 fn why_waiting(
-    view: &ClusterState,
+    view: &View,
     container: &ContainerStatus,
     server: &Server,
     has_changed_recently: bool,
@@ -350,7 +350,7 @@ fn why_waiting(
     ))
 }
 
-pub fn not_deleted(view: &ClusterState) -> Option<Finding> {
+pub fn not_deleted(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         let overdue = view
             .now
@@ -377,7 +377,7 @@ pub fn not_deleted(view: &ClusterState) -> Option<Finding> {
     })
 }
 
-pub fn not_ready(view: &ClusterState) -> Option<Finding> {
+pub fn not_ready(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
         let pod = server
             .pod
@@ -433,7 +433,7 @@ fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
 
 /// Finds servers whose agent convene started unchanged, because it could not read the agent's
 /// configuration.
-pub fn unprotected(view: &ClusterState) -> Option<Finding> {
+pub fn unprotected(view: &View) -> Option<Finding> {
     let reason = Reason::ConfigurationUnclear.to_string();
     view.per_server_finding("pod", |server| {
         let mut events = server.warning_events.items_or_empty().iter();
@@ -450,7 +450,7 @@ pub fn unprotected(view: &ClusterState) -> Option<Finding> {
     })
 }
 
-pub fn volumes_empty(view: &ClusterState) -> Option<Finding> {
+pub fn volumes_empty(view: &View) -> Option<Finding> {
     let empty_servers =
         view.server_names_where(|server| server.is_waiting_for(Reason::ClusterMarkerExists));
     if empty_servers.is_empty()
@@ -470,7 +470,7 @@ pub fn volumes_empty(view: &ClusterState) -> Option<Finding> {
     Some(Finding::new(format!("configmap/{marker}"), "", fix))
 }
 
-pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
+pub fn marker_refused(view: &View) -> Option<Finding> {
     let reason = Reason::ClusterMarkerRefused;
     let mut servers = view.servers.iter();
     let server = servers.find(|server| server.is_waiting_for(reason))?;
@@ -484,7 +484,7 @@ pub fn marker_refused(view: &ClusterState) -> Option<Finding> {
     ))
 }
 
-pub fn same_node(view: &ClusterState) -> Option<Finding> {
+pub fn same_node(view: &View) -> Option<Finding> {
     let (node, servers) = zones::single_point_of_failure(view, |server| server.node.as_ref())?;
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
         move_server_command(view, &servers)
@@ -504,7 +504,7 @@ pub fn same_node(view: &ClusterState) -> Option<Finding> {
 
 /// Returns a preferred anti-affinity rule that spreads the servers across nodes. It never blocks
 /// scheduling and, unlike a topology spread constraint, keeps Kubernetes' default zone spreading.
-fn preferred_anti_affinity(view: &ClusterState) -> Value {
+fn preferred_anti_affinity(view: &View) -> Value {
     let affinity = view.objects.pod_spec.affinity.clone().unwrap_or_default();
     let rules = affinity.pod_anti_affinity.unwrap_or_default();
     let term = json!({
@@ -522,7 +522,7 @@ fn preferred_anti_affinity(view: &ClusterState) -> Value {
 
 /// Returns the command that reschedules one follower among `servers`. The manifest already spreads
 /// the servers, but that does not move running Pods.
-fn move_server_command(view: &ClusterState, servers: &[&str]) -> String {
+fn move_server_command(view: &View, servers: &[&str]) -> String {
     let follower = servers.iter().rfind(|name| {
         view.server(name)
             .is_some_and(|server| view.role(server) != RaftRole::Leader)
@@ -541,7 +541,7 @@ fn move_server_command(view: &ClusterState, servers: &[&str]) -> String {
     )
 }
 
-pub fn sidecar(view: &ClusterState) -> Option<Finding> {
+pub fn sidecar(view: &View) -> Option<Finding> {
     // Search the init containers too, because native sidecars are declared there.
     let pods = view
         .servers

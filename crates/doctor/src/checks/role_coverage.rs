@@ -2,12 +2,12 @@
 //! when the StatefulSet is scaled up. Missing per-Pod Services are reported by `services.rs`.
 
 use super::check::Finding;
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::rbac::v1::Role;
 use kube::ResourceExt;
 
-pub fn server_not_in_role(view: &ClusterState) -> Option<Finding> {
+pub fn server_not_in_role(view: &View) -> Option<Finding> {
     let roles = view.objects.roles.items_or_empty();
     let (marker, first_server) = (marker_name(&view.name), view.servers.first()?);
     // convene's Role is the one that names both the cluster marker and the first Pod. A Role that
@@ -104,7 +104,7 @@ pub(super) mod tests {
         })
     }
 
-    fn set_roles(view: &mut ClusterState, roles: impl IntoIterator<Item = Value>) {
+    fn set_roles(view: &mut View, roles: impl IntoIterator<Item = Value>) {
         view.objects.roles = Known::Is(roles.into_iter().map(typed).collect());
     }
 

@@ -1,7 +1,7 @@
 //! Checks that the servers' Secrets are valid and actually in use.
 
 use super::check::Finding;
-use crate::cluster::{ClusterState, Server, names};
+use crate::cluster::{Server, View, names};
 use convene_kubernetes::pod::is_ready;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PodSpec;
@@ -18,7 +18,7 @@ const WARNING_REPEAT_WINDOW: SignedDuration = SignedDuration::from_secs(150);
 /// Reports the latest `SecretUnusable` line in the log of `consul-secure`, if the line is recent or
 /// that Pod is not ready. In an unready Pod, an old line still counts: if the problem keeps the
 /// servers from starting, `consul-secure` exits instead of repeating the warning.
-pub fn unusable_secret(view: &ClusterState) -> Option<Finding> {
+pub fn unusable_secret(view: &View) -> Option<Finding> {
     let (pod, reason) = (
         view.objects.consul_secure_pod.as_ref()?,
         Reason::SecretUnusable.to_string(),
@@ -40,7 +40,7 @@ pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
 
 /// Finds servers that mount the gossip Secret but have no gossip key. A likely cause is a misnamed
 /// entry in the Secret: Consul ignores config files without a `.json` or `.hcl` extension.
-pub fn gossip_not_encrypted(view: &ClusterState) -> Option<Finding> {
+pub fn gossip_not_encrypted(view: &View) -> Option<Finding> {
     view.agents().next()?;
     let has_no_key = view
         .agents()
@@ -62,18 +62,18 @@ pub fn gossip_not_encrypted(view: &ClusterState) -> Option<Finding> {
 
 /// Finds a configured gossip key that the servers ignore, because their volumes hold a different
 /// one. If that already keeps a server from joining, [`stale_key_blocks_join`] reports it instead.
-pub fn configured_key_ignored(view: &ClusterState) -> Option<Finding> {
+pub fn configured_key_ignored(view: &View) -> Option<Finding> {
     stale_key_finding(view).filter(|_| !is_any_server_locked_out(view))
 }
 
 /// Finds a server that cannot join because its new volume uses the configured gossip key, while
 /// other servers still use a different key from their volumes.
-pub fn stale_key_blocks_join(view: &ClusterState) -> Option<Finding> {
+pub fn stale_key_blocks_join(view: &View) -> Option<Finding> {
     stale_key_finding(view).filter(|_| is_any_server_locked_out(view))
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.
-fn is_any_server_locked_out(view: &ClusterState) -> bool {
+fn is_any_server_locked_out(view: &View) -> bool {
     let disks = || view.servers.iter().filter_map(|server| server.disk.get());
     (view.servers.iter())
         .filter(|server| !server.reports_leader())
@@ -89,7 +89,7 @@ fn has_stale_key(server: &Server) -> bool {
         .is_some_and(|(active_key, configured_key)| *active_key != configured_key)
 }
 
-fn stale_key_finding(view: &ClusterState) -> Option<Finding> {
+fn stale_key_finding(view: &View) -> Option<Finding> {
     let stale_servers = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
     stale_servers.first()?;
     let fix = if view.objects.consul_secure_pod.is_some() {
@@ -122,7 +122,7 @@ pub(super) mod tests {
     )];
 
     /// Adds a ready `consul-secure` Pod that logged a warning at `time`.
-    fn add_consul_secure_warning(view: &mut ClusterState, time: &str) {
+    fn add_consul_secure_warning(view: &mut View, time: &str) {
         add_consul_secure(view);
         view.objects.consul_secure_log = vec![LogLine {
             time: time.parse().unwrap(),
@@ -132,7 +132,7 @@ pub(super) mod tests {
 
     /// Returns a cluster whose servers have these keyrings, and are configured with the gossip key
     /// `"new"` from the Secret.
-    fn cluster_with_keyrings(keyrings: [&[&str]; 3]) -> ClusterState {
+    fn cluster_with_keyrings(keyrings: [&[&str]; 3]) -> View {
         let mut view = example_cluster(3);
         add_consul_secure(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::manifests::selects;
-use crate::cluster::{ClusterState, Server};
+use crate::cluster::{Server, View};
 use convene_consul::log::LogPattern;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::SignedDuration;
@@ -13,7 +13,7 @@ use serde_json::json;
 /// because a failed dial is logged that long after it began.
 const PORT_OPEN_DELAY: SignedDuration = SignedDuration::from_secs(20);
 
-pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
+pub fn server_port_closed(view: &View) -> Option<Finding> {
     if view.accepts_writes() {
         return None;
     }
@@ -69,7 +69,7 @@ pub fn server_port_closed(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the command that patches a NetworkPolicy to allow traffic between the servers.
-fn allow_servers_command(view: &ClusterState, policy: &NetworkPolicy) -> String {
+fn allow_servers_command(view: &View, policy: &NetworkPolicy) -> String {
     let spec = json!(policy.spec);
     let mut change = serde_json::Map::new();
     // Add a rule for both directions. That is harmless, because rules for a direction that is not
@@ -94,7 +94,7 @@ mod tests {
 
     /// Makes the cluster lose its leader, and logs a vote request for server 2 that timed out while
     /// dialing `dialed_ip`. All servers started long ago.
-    fn log_failed_vote_request(view: &mut ClusterState, dialed_ip: &str) {
+    fn log_failed_vote_request(view: &mut View, dialed_ip: &str) {
         lose_leader(view);
         view.servers
             .iter_mut()

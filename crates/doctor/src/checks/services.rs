@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::exposure::target_port;
 use super::manifests::{has_multiple_servers, needs_leader, selects};
 use super::setup::{self, LaunchMode, has_stable_addresses, per_pod_service};
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 use crate::cluster::objects::joined_command;
 use crate::collect::pod::cluster_ips;
 use convene_consul::config::source::Source;
@@ -38,7 +38,7 @@ enum DiscoveryService {
     NoService,
 }
 
-fn discovery_service(view: &ClusterState) -> DiscoveryService {
+fn discovery_service(view: &View) -> DiscoveryService {
     let sources = setup::sources(&view.objects);
     let governing_service = view.objects.stateful_set.service_name.as_deref();
 
@@ -78,7 +78,7 @@ fn discovery_service(view: &ClusterState) -> DiscoveryService {
 
 /// Whether the named Service selects the servers. A Service that selects other Pods may belong to
 /// another StatefulSet of the same cluster.
-fn selects_servers(view: &ClusterState, name: &str) -> bool {
+fn selects_servers(view: &View, name: &str) -> bool {
     let labels = view.objects.pod_labels();
     view.objects
         .services
@@ -90,7 +90,7 @@ fn selects_servers(view: &ClusterState, name: &str) -> bool {
 }
 
 /// Finds a discovery Service that is missing, or that hides the servers until they are ready.
-pub fn headless_service(view: &ClusterState) -> Option<Finding> {
+pub fn headless_service(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     let governing_service = objects.stateful_set.service_name.as_deref();
     let discovery = discovery_service(view);
@@ -142,7 +142,7 @@ pub fn headless_service(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds a per-Pod Service that does not select its server's Pod, or routes to it only when ready.
-pub fn server_service(view: &ClusterState) -> Option<Finding> {
+pub fn server_service(view: &View) -> Option<Finding> {
     view.per_server_finding("service", |server| {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
@@ -172,7 +172,7 @@ pub fn server_service(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds a Service that still targets a default port that the servers no longer listen on.
-pub fn moved_port(view: &ClusterState) -> Option<Finding> {
+pub fn moved_port(view: &View) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     let overridden_ports = &server.settings.overridden_ports;
     // Skip Pods with a sidecar, which may be a proxy that listens on the default port.
@@ -212,7 +212,7 @@ pub fn moved_port(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Finds servers without a per-Pod Service, whose address changes on every restart.
-pub fn server_address(view: &ClusterState) -> Option<Finding> {
+pub fn server_address(view: &View) -> Option<Finding> {
     let servers = view.server_names_where(|server| {
         server.service.get().is_some() && per_pod_service(view, server).is_none()
     });
@@ -242,7 +242,7 @@ pub fn server_address(view: &ClusterState) -> Option<Finding> {
 
 /// Finds servers that advertise their Pod IP despite having a per-Pod Service. Uses the Raft peer
 /// list, which needs no token.
-pub fn service_not_advertised(view: &ClusterState) -> Option<Finding> {
+pub fn service_not_advertised(view: &View) -> Option<Finding> {
     if LaunchMode::of(&view.objects) == LaunchMode::Plain {
         return None;
     }
@@ -265,7 +265,7 @@ pub fn service_not_advertised(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the advice for servers that do not use convene yet.
-fn add_convene_advice(view: &ClusterState) -> String {
+fn add_convene_advice(view: &View) -> String {
     // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
     // convene.
     let is_old_chart = joined_command(&view.objects.container).contains("exec /bin/consul agent");
@@ -286,7 +286,7 @@ fn add_convene_advice(view: &ClusterState) -> String {
 }
 
 /// Finds a preStop hook that runs `consul leave`, although the servers have stable addresses.
-pub fn pre_stop_leave(view: &ClusterState) -> Option<Finding> {
+pub fn pre_stop_leave(view: &View) -> Option<Finding> {
     let hook = setup::pre_stop(&view.objects)?;
     let leaves_needlessly =
         hook.contains("consul leave") && has_stable_addresses(view) && has_multiple_servers(view);
@@ -375,12 +375,12 @@ pub(super) mod tests {
     ];
 
     /// Gives the Service of server 1 this address.
-    fn set_service_ip(view: &mut ClusterState, address: &str) {
+    fn set_service_ip(view: &mut View, address: &str) {
         let spec = json!({"clusterIP": address, "clusterIPs": [address]});
         patch_service(&mut view.servers[1].service, json!({ "spec": spec }));
     }
 
-    fn set_pre_stop_hook(view: &mut ClusterState, command: &str) {
+    fn set_pre_stop_hook(view: &mut View, command: &str) {
         merge(
             &mut view.objects.container,
             &json!({"lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", command]}}}}),

@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::fixes::commented_out;
 use crate::cluster::command_line::{arguments, calls_convene, init_container, split};
 use crate::cluster::objects::{Objects, image, joined_command};
-use crate::cluster::{ClusterState, Server, Settings};
+use crate::cluster::{Server, Settings, View};
 use convene_consul::config::entrypoint::ignored_container_variables;
 use convene_consul::config::parse_bool;
 use convene_kubernetes::pod::{REACHABLE, addresses};
@@ -139,7 +139,7 @@ pub fn pre_stop(objects: &Objects) -> Option<String> {
 
 /// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set, as read
 /// from a running container. `None` if they are unknown.
-fn env_from_variable_names(view: &ClusterState) -> Option<&[String]> {
+fn env_from_variable_names(view: &View) -> Option<&[String]> {
     if view.objects.container.env_from.iter().flatten().count() == 0 {
         return Some(&[]);
     }
@@ -150,7 +150,7 @@ fn env_from_variable_names(view: &ClusterState) -> Option<&[String]> {
 /// Returns a server's per-Pod Service, if the server uses it. The Service is unused if it selects
 /// convene's `REACHABLE` label and the Pod lacks that label, or if a server without convene
 /// advertises its Pod IP.
-pub fn per_pod_service<'a>(view: &ClusterState, server: &'a Server) -> Option<&'a Service> {
+pub fn per_pod_service<'a>(view: &View, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
     let Some(pod) = &server.pod else {
         return Some(service);
@@ -168,7 +168,7 @@ pub fn per_pod_service<'a>(view: &ClusterState, server: &'a Server) -> Option<&'
 }
 
 /// Whether every server keeps its address across restarts.
-pub fn has_stable_addresses(view: &ClusterState) -> bool {
+pub fn has_stable_addresses(view: &View) -> bool {
     view.servers
         .iter()
         .all(|server| per_pod_service(view, server).is_some())
@@ -176,7 +176,7 @@ pub fn has_stable_addresses(view: &ClusterState) -> bool {
 
 /// Finds environment variables that have no effect, because the container bypasses the image's
 /// entrypoint.
-pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
+pub fn variable_ignored(view: &View) -> Option<Finding> {
     let ignored = ignored_container_variables(
         &view.objects.container,
         env_from_variable_names(view).unwrap_or_default(),
@@ -191,7 +191,7 @@ pub fn variable_ignored(view: &ClusterState) -> Option<Finding> {
 
 /// Finds an agent flag that makes each server bootstrap alone, which `convene init` cannot
 /// override.
-pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
+pub fn bootstrap_forced(view: &View) -> Option<Finding> {
     let replicas = view.servers.len();
     if LaunchMode::of(&view.objects) != LaunchMode::Init || replicas < 2 {
         return None;
@@ -213,7 +213,7 @@ pub fn bootstrap_forced(view: &ClusterState) -> Option<Finding> {
 
 /// Finds a termination grace period that is shorter than `--grace-period`, which convene uses if it
 /// cannot read its own Pod.
-pub fn grace_period(view: &ClusterState) -> Option<Finding> {
+pub fn grace_period(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     let actual_secs = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
     let assumed_secs = assumed_grace_period(objects)?;
@@ -237,7 +237,7 @@ pub fn grace_period(view: &ClusterState) -> Option<Finding> {
 
 /// Whether convene evidently has RBAC permissions for Pods, because it labels Pods or uses them for
 /// discovery.
-fn convene_can_read_pods(view: &ClusterState) -> bool {
+fn convene_can_read_pods(view: &View) -> bool {
     let mut pods = view.servers.iter().filter_map(|server| server.pod.as_ref());
     pods.any(|pod| pod.labels().contains_key(REACHABLE))
         || sources(&view.objects)
@@ -265,7 +265,7 @@ fn assumed_grace_period(objects: &Objects) -> Option<u64> {
 }
 
 /// Whether Consul has ACLs, and convene is known to have no token.
-pub fn lacks_token(view: &ClusterState) -> bool {
+pub fn lacks_token(view: &View) -> bool {
     let (objects, container) = (&view.objects, &view.objects.container);
     // With HashiCorp's chart, no token is missing: convene reads the chart's own token.
     if LaunchMode::of(objects) == LaunchMode::Plain || view.is_hashicorps_chart() {
@@ -296,7 +296,7 @@ pub fn lacks_token(view: &ClusterState) -> bool {
     needs_token && !has_token
 }
 
-pub fn token_missing(view: &ClusterState) -> Option<Finding> {
+pub fn token_missing(view: &View) -> Option<Finding> {
     if !lacks_token(view) || view.servers.len() < 2 {
         return None;
     }
@@ -321,7 +321,7 @@ pub fn token_missing(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Returns the commands that mount a token Secret into every container that runs convene.
-fn mount_token_commands(view: &ClusterState) -> String {
+fn mount_token_commands(view: &View) -> String {
     let token_patch_for = |container: &Container| {
         json!([{
             "name": container.name,

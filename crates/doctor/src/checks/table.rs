@@ -7,7 +7,7 @@ use super::{
     exposure, foreign, identity, liveness, logs, manifests, pods, role_coverage, secrets,
     server_port, services, setup, wiring, zones,
 };
-use crate::cluster::ClusterState;
+use crate::cluster::View;
 
 macro_rules! checks {
     ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
@@ -269,7 +269,7 @@ pub struct DoctorReport {
 }
 
 /// Runs all checks, and drops or reorders findings so that the most useful one comes first.
-pub fn examine(view: &ClusterState) -> DoctorReport {
+pub fn examine(view: &View) -> DoctorReport {
     let mut report = DoctorReport::default();
     for check in CHECKS {
         match check.run(view) {
@@ -312,14 +312,14 @@ pub fn examine(view: &ClusterState) -> DoctorReport {
 }
 
 /// Whether any check for `problem` has a finding. Skips all other checks.
-pub fn is_found(view: &ClusterState, problem: Problem) -> bool {
+pub fn is_found(view: &View, problem: Problem) -> bool {
     CHECKS
         .iter()
         .any(|check| check.problem == problem && (check.find)(view).is_some())
 }
 
 /// Returns the findings that keep a server down and will not resolve without intervention.
-pub fn causes(view: &ClusterState) -> Vec<(&'static Check, Finding)> {
+pub fn causes(view: &View) -> Vec<(&'static Check, Finding)> {
     let mut findings = examine(view).findings;
     // Empty volumes are both an outage and its cause.
     findings.retain(|(check, _)| {

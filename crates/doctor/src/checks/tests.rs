@@ -36,7 +36,7 @@ const FIXES: &[&[FixCase]] = &[
 ];
 
 /// Returns one view for each fault in `CASES` and `FIXES`.
-fn faulty_views() -> impl Iterator<Item = ClusterState> {
+fn faulty_views() -> impl Iterator<Item = View> {
     let case_faults = CASES.concat().into_iter().map(|(_, change, _)| change);
     let fix_faults = FIXES.concat().into_iter().map(|(change, _)| change);
     case_faults
@@ -138,7 +138,7 @@ fn secondary_symptoms_are_not_reported() {
     let mut view = example_cluster(4);
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
     assert_eq!(reported_checks(&view), ["EvenServers"]);
-    let fix = |view: &ClusterState| findings(view).pop().unwrap().1.fix;
+    let fix = |view: &View| findings(view).pop().unwrap().1.fix;
     assert!(fix(&view).ends_with("--replicas=5"));
     // If the fourth server is unscheduled, the fix removes it instead of adding a fifth.
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
@@ -247,7 +247,7 @@ fn the_output_in_the_runbook_is_up_to_date() {
 
 #[test]
 fn check_with_missing_inputs_is_unknown() {
-    let run_check = |view: &ClusterState, reason: &str| {
+    let run_check = |view: &View, reason: &str| {
         CHECKS
             .iter()
             .find(|check| check.reason == reason)
@@ -327,7 +327,7 @@ fn wiping_a_server_deletes_only_its_data_pvc() {
 }
 
 /// Returns a healthy cluster as HashiCorp's chart creates it.
-fn hashicorp_chart_cluster() -> ClusterState {
+fn hashicorp_chart_cluster() -> View {
     let labels =
         json!({"app": "consul", "chart": "consul-helm", "component": "server", "release": "hashi"});
     let probe = [

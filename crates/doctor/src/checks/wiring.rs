@@ -7,7 +7,7 @@ use super::check::Finding;
 use super::log_search::not_ready_since;
 use super::manifests;
 use super::server_port::server_port_closed;
-use crate::cluster::{ClusterState, Diagnosis, PodState, Server, Storage};
+use crate::cluster::{Diagnosis, PodState, Server, Storage, View};
 use convene_consul::config::command::check_pod;
 use convene_kubernetes::pod::addresses;
 use convene_report::Reason;
@@ -19,7 +19,7 @@ const MAX_LOG_AGE: SignedDuration = SignedDuration::from_secs(30);
 const STARTUP_GRACE: SignedDuration = SignedDuration::from_secs(15);
 
 /// The checks whose findings can explain why the servers have no leader.
-const WIRING_CHECKS: [fn(&ClusterState) -> Option<Finding>; 11] = [
+const WIRING_CHECKS: [fn(&View) -> Option<Finding>; 11] = [
     not_a_server,
     config_not_loaded,
     init_mismatch,
@@ -33,33 +33,33 @@ const WIRING_CHECKS: [fn(&ClusterState) -> Option<Finding>; 11] = [
     expect_unknown,
 ];
 
-pub fn not_a_server(view: &ClusterState) -> Option<Finding> {
+pub fn not_a_server(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::NotAServer)
 }
 
-pub fn config_not_loaded(view: &ClusterState) -> Option<Finding> {
+pub fn config_not_loaded(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::ConfigNotLoaded)
         .or_else(|| found_in_manifest(view, Reason::ConfigNotLoaded))
 }
 
-pub fn init_mismatch(view: &ClusterState) -> Option<Finding> {
+pub fn init_mismatch(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::InitMismatch)
         .or_else(|| found_in_manifest(view, Reason::InitMismatch))
 }
 
 /// Reports an unavailable Kubernetes API while some server has no leader, and so may be waiting for
 /// the API.
-pub fn api_unavailable(view: &ClusterState) -> Option<Finding> {
+pub fn api_unavailable(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| !all_report_leader(view))
 }
 
 /// Reports an unavailable Kubernetes API in a cluster that works without it.
-pub fn api_unavailable_while_healthy(view: &ClusterState) -> Option<Finding> {
+pub fn api_unavailable_while_healthy(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| all_report_leader(view))
 }
 
 /// Reports `OrderedReady` while it keeps Kubernetes from creating the remaining Pods.
-pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
+pub fn ordered_start(view: &View) -> Option<Finding> {
     let (first_server, others) = view.servers.split_first()?;
     let is_deadlocked = !any_reports_leader(view)
         && !first_server.is_ready
@@ -69,39 +69,39 @@ pub fn ordered_start(view: &ClusterState) -> Option<Finding> {
 }
 
 /// Reports `OrderedReady` while it is only a risk, and is not blocking any Pod.
-pub fn ordered_start_risk(view: &ClusterState) -> Option<Finding> {
+pub fn ordered_start_risk(view: &View) -> Option<Finding> {
     manifests::ordered_start(view).filter(|_| ordered_start(view).is_none())
 }
 
-pub fn discovery_failed(view: &ClusterState) -> Option<Finding> {
+pub fn discovery_failed(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::DiscoveryFailed).filter(|_| !all_report_leader(view))
 }
 
-pub fn no_server_found(view: &ClusterState) -> Option<Finding> {
+pub fn no_server_found(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::NoServerFound)
 }
 
-pub fn gossip_unreachable(view: &ClusterState) -> Option<Finding> {
+pub fn gossip_unreachable(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::GossipUnreachable)
 }
 
 /// Reports unreachable peers, unless [`server_port_closed`] already reports a closed port.
-pub fn peer_unreachable(view: &ClusterState) -> Option<Finding> {
+pub fn peer_unreachable(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::PeerUnreachable)
         .filter(|_| server_port_closed(view).is_none())
 }
 
-pub fn too_few_servers(view: &ClusterState) -> Option<Finding> {
+pub fn too_few_servers(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::TooFewServers)
 }
 
-pub fn expect_unknown(view: &ClusterState) -> Option<Finding> {
+pub fn expect_unknown(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::ExpectUnknown).filter(|_| !any_reports_leader(view))
 }
 
 /// Whether the cluster has not formed yet, so that `convene rescue` has nothing to repair. No agent
 /// has data, and either all volumes are new, or a wiring mistake explains the missing leader.
-pub fn has_not_formed(view: &ClusterState) -> bool {
+pub fn has_not_formed(view: &View) -> bool {
     if view.most_current_server().is_some() {
         return false;
     }
@@ -128,21 +128,21 @@ fn never_had_data(server: &Server) -> bool {
     was_never_ready && claim.is_some_and(|claim| !claim.has_source && is_at_creation(claim.created))
 }
 
-fn any_reports_leader(view: &ClusterState) -> bool {
+fn any_reports_leader(view: &View) -> bool {
     view.servers.iter().any(Server::reports_leader)
 }
 
-fn all_report_leader(view: &ClusterState) -> bool {
+fn all_report_leader(view: &View) -> bool {
     view.servers.iter().all(Server::reports_leader)
 }
 
-fn is_past_startup_grace(view: &ClusterState, created: Option<Timestamp>) -> bool {
+fn is_past_startup_grace(view: &View, created: Option<Timestamp>) -> bool {
     created.is_some_and(|created| !view.is_within(STARTUP_GRACE, created))
 }
 
 /// Returns the current diagnoses of a server: those of `convene discover` if it could be run, or
 /// else the recent warnings in the log.
-fn diagnoses(view: &ClusterState, server: &Server) -> Vec<Diagnosis> {
+fn diagnoses(view: &View, server: &Server) -> Vec<Diagnosis> {
     if let Some(diagnoses) = &server.diagnoses {
         return diagnoses.clone();
     }
@@ -158,7 +158,7 @@ fn diagnoses(view: &ClusterState, server: &Server) -> Vec<Diagnosis> {
 }
 
 /// Returns one finding for all servers that report `reason`.
-fn reported_by_servers(view: &ClusterState, reason: Reason) -> Option<Finding> {
+fn reported_by_servers(view: &View, reason: Reason) -> Option<Finding> {
     let reason = reason.to_string();
     let (servers, messages): (Vec<&Server>, Vec<String>) = view
         .servers
@@ -184,7 +184,7 @@ fn reported_by_servers(view: &ClusterState, reason: Reason) -> Option<Finding> {
 
 /// Like [`reported_by_servers`], but only if all Pods are up. Use it for a `reason` that servers
 /// also report while other Pods are starting or down, which is not a wiring mistake.
-fn reported_with_all_pods_up(view: &ClusterState, reason: Reason) -> Option<Finding> {
+fn reported_with_all_pods_up(view: &View, reason: Reason) -> Option<Finding> {
     let is_up = |server: &Server| {
         let has_address = server.pod.iter().any(|pod| !addresses(pod).is_empty());
         let runs_init = server.init.iter().any(|init| init.runs_convene);
@@ -196,7 +196,7 @@ fn reported_with_all_pods_up(view: &ClusterState, reason: Reason) -> Option<Find
 }
 
 /// Finds a mistake in the Pod template. This works even if the agent crashes, or has no probe.
-fn found_in_manifest(view: &ClusterState, reason: Reason) -> Option<Finding> {
+fn found_in_manifest(view: &View, reason: Reason) -> Option<Finding> {
     let failure = check_pod(&view.objects.pod_spec).filter(|failure| failure.reason == reason)?;
     let servers = Vec::from_iter(&view.servers);
     (!any_reports_leader(view) && !servers.is_empty())
@@ -204,7 +204,7 @@ fn found_in_manifest(view: &ClusterState, reason: Reason) -> Option<Finding> {
 }
 
 /// Returns the fix for a wiring mistake that affects `servers`.
-fn fix(view: &ClusterState, servers: &[&Server]) -> String {
+fn fix(view: &View, servers: &[&Server]) -> String {
     const APPLY: &str = "# correct the manifest as described above, and apply it";
     if any_reports_leader(view) {
         return APPLY.to_owned();

@@ -1,7 +1,7 @@
 //! Checks whether a zone failure would lose quorum, and inspects the rules that spread the servers.
 
 use super::check::Finding;
-use crate::cluster::{ClusterState, Server};
+use crate::cluster::{Server, View};
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::zones::{ZONE, constraint};
 use k8s_openapi::api::core::v1::{Node, PodSpec};
@@ -51,7 +51,7 @@ pub fn spreads(pod: &PodSpec, topology_key: &str) -> bool {
 /// Returns a node or zone whose failure would lose quorum, and the servers in it. `place_of`
 /// returns a server's node or zone.
 pub fn single_point_of_failure(
-    view: &ClusterState,
+    view: &View,
     place_of: fn(&Server) -> Option<&String>,
 ) -> Option<(&String, Vec<&str>)> {
     let replicas = view.servers.len();
@@ -68,7 +68,7 @@ pub fn single_point_of_failure(
 
 /// Reports a zone whose failure would lose quorum, if the servers could be spread over enough zones
 /// to avoid that.
-pub fn same_zone(view: &ClusterState) -> Option<Finding> {
+pub fn same_zone(view: &View) -> Option<Finding> {
     let zones: BTreeSet<_> = view
         .objects
         .nodes
@@ -102,7 +102,7 @@ pub fn same_zone(view: &ClusterState) -> Option<Finding> {
 
 /// Whether the servers could be scheduled on a node. Tainted nodes are assumed to be reserved for
 /// other workloads.
-fn is_eligible_node(view: &ClusterState, node: &Node) -> bool {
+fn is_eligible_node(view: &View, node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
     let selector = view.objects.pod_spec.node_selector.iter().flatten();
     spec.taints
@@ -133,7 +133,7 @@ pub(super) mod tests {
     ];
 
     /// Adds one node per entry in `zones`, and places the servers on the first ones.
-    fn set_zones(view: &mut ClusterState, zones: &[&str]) {
+    fn set_zones(view: &mut View, zones: &[&str]) {
         let node = |(number, zone): (usize, &&str)| {
             let labels = json!({"kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone});
             typed(json!({"metadata": {"name": format!("node{number}"), "labels": labels}}))

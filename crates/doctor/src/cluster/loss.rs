@@ -5,7 +5,7 @@
 
 use super::raft::Voter;
 use super::server::{Claim, PodState, Server, Storage};
-use super::view::ClusterState;
+use super::view::View;
 use convene_consul::survivors::{OldVolume, is_lost};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ pub enum ServerData {
     Unknown,
 }
 
-impl ClusterState {
+impl View {
     /// Returns the status of a server's data. `declared_lost` holds the names, addresses or node
     /// IDs that the operator has declared lost.
     pub fn data(&self, server: &Server, declared_lost: &BTreeSet<String>) -> ServerData {

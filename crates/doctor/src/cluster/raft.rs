@@ -3,7 +3,7 @@
 
 use super::known::Known;
 use super::server::{PodState, Server};
-use super::view::ClusterState;
+use super::view::View;
 use crate::agent::AgentState;
 use convene_consul::quorum::{is_majority, quorum_size};
 use convene_consul::serf_snapshot::name_of_peer;
@@ -64,7 +64,7 @@ impl Voter {
     }
 }
 
-impl ClusterState {
+impl View {
     pub fn writes(&self) -> WriteAvailability {
         match self.leaders().len() {
             0 => {}

@@ -3,7 +3,7 @@
 //! the server's data or config.
 
 use super::server::{PodState, Server};
-use super::view::ClusterState;
+use super::view::View;
 use convene_kubernetes::pod::has_terminated;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
@@ -26,7 +26,7 @@ const CREATED_BY_CONSUL_SECURE: [&str; 4] = [
     "consul-server-tls",
 ];
 
-impl ClusterState {
+impl View {
     /// Whether Kubernetes is still starting a server's Pod: the Pod is new, and nothing in it has
     /// failed or needs manual intervention.
     pub fn is_slow_to_start(&self, server: &Server) -> bool {

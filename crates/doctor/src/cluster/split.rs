@@ -1,11 +1,11 @@
 //! Determines whether the servers' data belongs to one cluster or to several.
 
 use super::server::Server;
-use super::view::ClusterState;
+use super::view::View;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::Membership;
 
-impl ClusterState {
+impl View {
     /// Groups the servers that have data by cluster. If a server's cluster cannot be determined,
     /// returns that server as the error.
     pub fn clusters(&self) -> Result<Vec<Vec<&Server>>, &Server> {

@@ -1,4 +1,4 @@
-//! [`ClusterState`], the point-in-time "view" of a cluster that all checks and rescue rules read.
+//! [`View`], the point-in-time state of a cluster, which all checks and rescue rules read.
 
 use super::objects::Objects;
 use super::server::Server;
@@ -9,10 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Everything that was observed about a cluster at one time. Variables of this type are called
-/// `view`.
+/// Everything that was observed about a cluster at one time.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterState {
+pub struct View {
     pub kubectl: Kubectl,
     /// The name of the StatefulSet.
     pub name: String,
@@ -67,7 +66,7 @@ impl RescueRecord {
     pub const ANNOTATION: &str = "convene.dev/rescue";
 }
 
-impl ClusterState {
+impl View {
     /// All servers, including those outside the replica range.
     pub fn all_servers(&self) -> impl Iterator<Item = &Server> {
         self.servers.iter().chain(&self.outside_replica_range)

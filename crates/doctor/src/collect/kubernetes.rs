@@ -1,11 +1,11 @@
-//! Reads a Consul cluster's Kubernetes objects into a [`ClusterState`], called the view.
+//! Reads a Consul cluster's Kubernetes objects into a [`View`].
 //!
 //! A missing Pod or PVC can count as evidence that a disk is lost. These objects are therefore read
 //! by name, because a list can be truncated.
 
 use super::pod;
 use crate::cluster::objects::{Objects, dedicated_claim, is_temporary};
-use crate::cluster::{Claim, ClusterState, Known, RescueRecord, Rollout, Server, Storage};
+use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::stateful_set::{marker_name, start_and_replicas};
 use convene_kubernetes::{Error, Kube};
 use futures_util::future::{OptionFuture, join_all, try_join_all};
@@ -30,14 +30,14 @@ const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// Builds a view from the StatefulSet alone.
-pub fn view_of(object: StatefulSet) -> ClusterState {
+pub fn view_of(object: StatefulSet) -> View {
     let (name, (first_ordinal, replicas)) = (object.name_any(), start_and_replicas(&object));
     let status = object.status.clone().unwrap_or_default();
     let objects = Objects::of(object);
     let strategy = objects.stateful_set.update_strategy.clone();
     let strategy = strategy.unwrap_or_default();
     let has_claim_templates = objects.claim_templates().next().is_some();
-    ClusterState {
+    View {
         now: Timestamp::now(),
         servers: (first_ordinal..first_ordinal.saturating_add(replicas))
             .map(|ordinal| new_server(&name, ordinal))
@@ -56,7 +56,7 @@ pub fn view_of(object: StatefulSet) -> ClusterState {
             .and_then(|record| serde_json::from_str(record).ok()),
         name,
         objects,
-        ..ClusterState::default()
+        ..View::default()
     }
 }
 
@@ -71,7 +71,7 @@ fn new_server(stateful_set: &str, ordinal: u32) -> Server {
 }
 
 /// Builds a view from the StatefulSet and its related objects, without querying any agent.
-pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState, Error> {
+pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<View, Error> {
     let mut view = view_of(stateful_set);
     let (name, objects) = (&view.name, &mut view.objects);
     let (selector, marker, warnings_selector) = (
@@ -136,7 +136,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterState
 }
 
 /// Returns the servers outside the replica range that have a Pod or a PVC.
-fn out_of_range_servers(view: &ClusterState, pods: &[Pod]) -> Vec<Server> {
+fn out_of_range_servers(view: &View, pods: &[Pod]) -> Vec<Server> {
     let mut names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
     for template in view.objects.claim_templates() {
         names.extend(
@@ -205,7 +205,7 @@ async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
 
 /// Determines where each server's data is stored. Call this after querying the agents, because
 /// their config provides the data directory.
-pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
+pub async fn read_storage(kube: &Kube, view: &mut View) {
     let servers = view
         .servers
         .iter_mut()
@@ -218,7 +218,7 @@ pub async fn read_storage(kube: &Kube, view: &mut ClusterState) {
 }
 
 /// Determines, for each server without Raft state, whether a replacement PVC would get a volume.
-async fn determine_replaceable_claims(kube: &Kube, view: &mut ClusterState) {
+async fn determine_replaceable_claims(kube: &Kube, view: &mut View) {
     let mut empty_servers: Vec<_> = view
         .servers
         .iter_mut()

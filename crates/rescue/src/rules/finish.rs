@@ -6,11 +6,11 @@ use super::start::can_restart;
 use crate::action::{Action, Loss, Milestone};
 use convene_consul::quorum::is_majority;
 use convene_doctor::checks::servers_not_tracking_leader;
-use convene_doctor::cluster::{ClusterState, Voter};
+use convene_doctor::cluster::{View, Voter};
 
 /// Whether the leader keeps quorum without a lost voter. The new server at that voter's address
 /// responds in its place, and the leader may depend on those responses.
-fn can_remove_voter(view: &ClusterState, lost: &Voter) -> bool {
+fn can_remove_voter(view: &View, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
     let responding_voters = voters.iter().filter(|voter| {

@@ -5,9 +5,7 @@ use crate::history::RescueHistory;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::OldVolume;
 use convene_doctor::checks::{Problem, is_found};
-use convene_doctor::cluster::{
-    AgentState, ClusterState, PodState, Server, Voter, WriteAvailability,
-};
+use convene_doctor::cluster::{AgentState, PodState, Server, View, Voter, WriteAvailability};
 
 /// The Serf status of a failed member.
 pub const SERF_FAILED: u8 = 4;
@@ -22,7 +20,7 @@ const RECURRING_PROBLEMS: [Problem; 4] = [
 
 /// Lists the reasons why applications cannot rely on Consul yet. Empty if the cluster is healthy.
 /// Unscheduled Pods are ignored, unless those that may have data are a majority of the servers.
-pub fn health_problems(view: &ClusterState, history: &RescueHistory) -> Vec<String> {
+pub fn health_problems(view: &View, history: &RescueHistory) -> Vec<String> {
     let mut problems = Vec::from_iter(match view.writes() {
         WriteAvailability::Accepted => None,
         WriteAvailability::Refused => Some("there is no leader".to_owned()),
@@ -66,7 +64,7 @@ fn is_unscheduled(server: &Server) -> bool {
 }
 
 /// Returns the reason why a server is unhealthy even though Consul accepts writes, if any.
-fn server_problem(view: &ClusterState, history: &RescueHistory, server: &Server) -> Option<String> {
+fn server_problem(view: &View, history: &RescueHistory, server: &Server) -> Option<String> {
     let non_voter_tag = server.tag("read_replica").or(server.tag("nonvoter"));
     if !view.votes(server) && non_voter_tag.is_none() {
         return Some(view.role_text(server));
@@ -108,7 +106,7 @@ fn lists_as_failed(agent: &AgentState, server: &Server) -> bool {
 }
 
 /// Returns the voters that were replaced by a follower with a different node ID.
-pub fn replaced_voters(view: &ClusterState) -> impl Iterator<Item = Voter> {
+pub fn replaced_voters(view: &View) -> impl Iterator<Item = Voter> {
     view.voters().into_iter().filter(|voter| {
         view.server_of(voter).is_some_and(|server| {
             server.reports_leader() && has_different_node_id(server, voter.id.as_ref())

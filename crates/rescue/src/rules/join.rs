@@ -7,7 +7,7 @@ use crate::history::ActionErrorKind;
 use convene_consul::quorum::is_majority;
 use convene_doctor::checks::{KeySplit, Problem, is_found};
 use convene_doctor::cluster::loss::ServerData;
-use convene_doctor::cluster::{ClusterState, Server, names};
+use convene_doctor::cluster::{Server, View, names};
 use std::cmp::Reverse;
 
 /// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after
@@ -127,11 +127,7 @@ pub fn join(situation: &Situation) -> RuleResult {
 /// Returns as many servers as can join without letting a log older than the hub's win an election.
 /// Raft alone does not make such a winner safe: its election rules protect committed entries only
 /// if no disk was restored from an older copy.
-fn safe_to_join<'a>(
-    view: &'a ClusterState,
-    hub: &'a Server,
-    isolated: &[&'a Server],
-) -> Vec<&'a Server> {
+fn safe_to_join<'a>(view: &'a View, hub: &'a Server, isolated: &[&'a Server]) -> Vec<&'a Server> {
     if hub.reports_leader() {
         return isolated.to_vec();
     }
@@ -149,7 +145,7 @@ fn safe_to_join<'a>(
 }
 
 /// Returns the gossip pool that results from these servers joining `hub`.
-fn merged_pool<'a>(view: &'a ClusterState, hub: &Server, joining: &[&Server]) -> Vec<&'a Server> {
+fn merged_pool<'a>(view: &'a View, hub: &Server, joining: &[&Server]) -> Vec<&'a Server> {
     view.all_servers()
         .filter(|other| {
             let mut members = joining.iter().chain([&hub]);
@@ -161,7 +157,7 @@ fn merged_pool<'a>(view: &'a ClusterState, hub: &Server, joining: &[&Server]) ->
 }
 
 /// Whether `servers` include a majority of the voters.
-fn has_majority(view: &ClusterState, servers: &[&Server]) -> bool {
+fn has_majority(view: &View, servers: &[&Server]) -> bool {
     let voters = view.voters();
     let present_voters = voters
         .iter()
@@ -170,7 +166,7 @@ fn has_majority(view: &ClusterState, servers: &[&Server]) -> bool {
 }
 
 /// Whether any of the servers could win an election despite having an older log than `hub`.
-fn can_older_log_win(view: &ClusterState, hub: &Server, servers: &[&Server]) -> bool {
+fn can_older_log_win(view: &View, hub: &Server, servers: &[&Server]) -> bool {
     let mut older_servers = servers
         .iter()
         .filter(|server| server.last_log().is_some() && server.last_log() < hub.last_log());
@@ -187,7 +183,7 @@ fn can_older_log_win(view: &ClusterState, hub: &Server, servers: &[&Server]) -> 
 }
 
 /// Describes the entries that the older logs lack.
-fn describe_newest_entries(view: &ClusterState, hub: &Server) -> String {
+fn describe_newest_entries(view: &View, hub: &Server) -> String {
     let oldest_log = view.all_servers().filter_map(Server::last_log).min();
     let newest_servers = view
         .all_servers()

@@ -262,7 +262,7 @@ mod tests {
     fn split_cluster_is_resolved_before_anything_else() {
         assert_eq!(two_clusters().writes(), WriteAvailability::SeveralLeaders);
         for change in [
-            (|view| isolate(view, &[0])) as fn(&mut ClusterState),
+            (|view| isolate(view, &[0])) as fn(&mut View),
             |view| agent(view, 0).last_log = Some((9, 999)),
             |view| agent(view, 0).cluster_id = None,
             |view| view.servers[1].data_counts = None,

@@ -48,9 +48,8 @@ mod tests {
 
     #[test]
     fn reverted_change_is_not_reapplied() {
-        let outcome_after = |view: &ClusterState, action| {
-            TestRescue::of(view).succeeded(action).outcome().map(drop)
-        };
+        let outcome_after =
+            |view: &View, action| TestRescue::of(view).succeeded(action).outcome().map(drop);
         let scaled = changed(leaderless(3), |view| scale(view, 1));
         assert_eq!(
             outcome_after(&scaled, Action::Scale(3)),

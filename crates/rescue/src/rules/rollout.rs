@@ -3,7 +3,7 @@
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Milestone};
 use convene_consul::log::LogPattern;
-use convene_doctor::cluster::{ClusterState, PodState, RaftRole, Server, names};
+use convene_doctor::cluster::{PodState, RaftRole, Server, View, names};
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
@@ -153,7 +153,7 @@ pub fn correct_bootstrap_expect(situation: &Situation) -> RuleResult {
 
 /// Returns the Pod template with `bootstrap_expect` changed from 1 to the replica count. `None` if
 /// the template has no such setting.
-pub fn template_with_corrected_expect(view: &ClusterState) -> Option<Value> {
+pub fn template_with_corrected_expect(view: &View) -> Option<Value> {
     replace_expect_of_one(
         &json!(view.objects.stateful_set.template),
         view.servers.len(),
@@ -243,7 +243,7 @@ mod tests {
         for state in slow_states() {
             assert_eq!(gives_up(rollout(&state, 200)).1, Needs::Time, "{state:?}");
         }
-        let rolls_back = |view: &ClusterState| {
+        let rolls_back = |view: &View| {
             let actions = outcome(view).unwrap_or_default();
             actions
                 .iter()

@@ -7,7 +7,7 @@ use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 use convene_doctor::checks::known_cause;
 use convene_doctor::cluster::loss::ServerData;
-use convene_doctor::cluster::{ClusterState, PodState, Server, Voter, names};
+use convene_doctor::cluster::{PodState, Server, View, Voter, names};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ pub const ELECTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 pub type RuleResult = Result<Vec<RescueStep>, Blocker>;
 
 pub struct Situation<'a> {
-    pub view: &'a ClusterState,
+    pub view: &'a View,
     pub request: &'a RescueRequest,
     pub history: &'a RescueHistory,
     /// The `--lost` names, excluding servers that have since received new data.
@@ -28,11 +28,7 @@ pub struct Situation<'a> {
 }
 
 impl<'a> Situation<'a> {
-    pub fn new(
-        view: &'a ClusterState,
-        request: &'a RescueRequest,
-        history: &'a RescueHistory,
-    ) -> Self {
+    pub fn new(view: &'a View, request: &'a RescueRequest, history: &'a RescueHistory) -> Self {
         let mut declared_lost = request.lost.clone();
         for server in view.all_servers() {
             if history.emptied.contains(&server.name) && !server.is_empty() {

@@ -7,7 +7,7 @@ use crate::history::ActionErrorKind;
 use convene_consul::log::LogPattern;
 use convene_doctor::checks::servers_with_sealed_log;
 use convene_doctor::cluster::loss::ServerData;
-use convene_doctor::cluster::{ClusterState, Known, PodState, Server, Storage, names};
+use convene_doctor::cluster::{Known, PodState, Server, Storage, View, names};
 use kube::ResourceExt;
 
 /// The replica count for a new cluster.
@@ -73,7 +73,7 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
 }
 
 /// Whether `action` would start `server` alongside others before its disk has been read.
-fn starts_before_disk_is_read(view: &ClusterState, action: &Action, server: &Server) -> bool {
+fn starts_before_disk_is_read(view: &View, action: &Action, server: &Server) -> bool {
     match action {
         _ if view.accepts_writes() => false,
         // A single server has no peer that could overwrite its log, and is saved as soon as it is
@@ -125,7 +125,7 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
 }
 
 /// Whether the server's files can be modified, either in its container or from a helper Pod.
-pub fn can_reach_disk(view: &ClusterState, server: &Server) -> bool {
+pub fn can_reach_disk(view: &View, server: &Server) -> bool {
     let has_mounted_volume =
         server.start_count > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
     server.disk.get().is_some()
@@ -133,7 +133,7 @@ pub fn can_reach_disk(view: &ClusterState, server: &Server) -> bool {
 }
 
 /// Whether the server's PVC is `ReadWriteOncePod`, so that no helper Pod can mount it.
-fn is_read_write_once_pod(view: &ClusterState, server: &Server) -> bool {
+fn is_read_write_once_pod(view: &View, server: &Server) -> bool {
     (view.objects.claims.items_or_empty().iter())
         .filter(|claim| {
             server

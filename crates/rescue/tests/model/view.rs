@@ -2,8 +2,8 @@
 
 use super::world::{self, RescueWorld, SERVERS, ServerFault};
 use convene_doctor::cluster::{
-    AgentState, Claim, ClusterState, DataCounts, DiskState, Known, Member, PodState, Rollout,
-    Server, Storage,
+    AgentState, Claim, DataCounts, DiskState, Known, Member, PodState, Rollout, Server, Storage,
+    View,
 };
 use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::Timestamp;
@@ -20,12 +20,12 @@ pub fn time(seconds: i64) -> Timestamp {
 }
 
 impl RescueWorld {
-    pub fn view(&self) -> ClusterState {
+    pub fn view(&self) -> View {
         let (revisions, has_claims) = (
             self.revisions,
             self.setup.storage == world::VolumeKind::Claim,
         );
-        ClusterState {
+        View {
             name: "consul".to_owned(),
             now: time(self.now),
             servers: (0..self.replicas).map(|at| self.server_view(at)).collect(),
@@ -43,7 +43,7 @@ impl RescueWorld {
                     .collect(),
                 ..Rollout::default()
             },
-            ..ClusterState::default()
+            ..View::default()
         }
     }
 

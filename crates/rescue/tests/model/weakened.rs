@@ -4,9 +4,7 @@
 use super::events::WorldEvent;
 use super::schedule::Move;
 use super::world::{RescueWorld, ServerFault};
-use convene_doctor::cluster::{
-    ClusterState, DataCounts, Known, PodState, Storage, WriteAvailability,
-};
+use convene_doctor::cluster::{DataCounts, Known, PodState, Storage, View, WriteAvailability};
 use convene_rescue::{
     Action, Loss, RescueDecision, RescueHistory, RescueRequest, RescueStep, next, plan,
 };
@@ -57,7 +55,7 @@ impl RuleSet {
                     .any(|it| matches!(it, Move::World(WorldEvent::DeleteClaims(_))))
     }
 
-    pub fn view(self, world: &RescueWorld) -> ClusterState {
+    pub fn view(self, world: &RescueWorld) -> View {
         let mut view = world.view();
         let best = view.most_current_server().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
@@ -114,7 +112,7 @@ impl RuleSet {
 
     pub fn next(
         self,
-        view: &ClusterState,
+        view: &View,
         request: &RescueRequest,
         history: &RescueHistory,
     ) -> RescueDecision {

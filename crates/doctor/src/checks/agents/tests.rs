@@ -153,25 +153,25 @@ pub const FIXES: &[FixCase] = &[
     ),
 ];
 
-fn set_never_bootstrapped(view: &mut ClusterState, expect: u32) {
+fn set_never_bootstrapped(view: &mut View, expect: u32) {
     agents(view).for_each(|agent| *agent = AgentState::default());
     view.objects.container.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")]);
 }
 
 /// Makes a server's Pod pending.
-fn make_pending(view: &mut ClusterState, number: usize) {
+fn make_pending(view: &mut View, number: usize) {
     patch_pod(view, number, json!({"status": {"phase": "Pending"}}));
     view.servers[number].agent = Known::default();
 }
 
-fn add_dead_non_voter(view: &mut ClusterState) {
+fn add_dead_non_voter(view: &mut View) {
     add_dead_voter(view, "(unknown)");
     agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[3].voter = false);
 }
 
 /// Adds a voter whose node ID no gossip member has. Consul reports the name `(unknown)` for a peer
 /// that it cannot find in gossip.
-fn add_dead_voter(view: &mut ClusterState, node_name: &str) {
+fn add_dead_voter(view: &mut View, node_name: &str) {
     agents(view).for_each(|agent| {
         let mut voter = agent.raft.as_ref().unwrap()[0].clone();
         (voter.id, voter.node) = ("gone".to_owned(), node_name.to_owned());
@@ -179,13 +179,13 @@ fn add_dead_voter(view: &mut ClusterState, node_name: &str) {
     });
 }
 
-fn set_consul_version(view: &mut ClusterState, version: &str, handshake_timeout: &str) {
+fn set_consul_version(view: &mut View, version: &str, handshake_timeout: &str) {
     let runtime_config = runtime_config(view, 1);
     runtime_config.version = version.to_owned();
     runtime_config.handshake_timeout = handshake_timeout.to_owned();
 }
 
-fn lose_quorum(view: &mut ClusterState) {
+fn lose_quorum(view: &mut View) {
     lose_leader(view);
     make_pending(view, 1);
     make_pending(view, 2);

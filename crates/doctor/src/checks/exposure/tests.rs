@@ -9,13 +9,13 @@ pub const CASES: &[CheckCase] = &[("OpenApi", expose_by_load_balancer, |view| {
     add_env_var(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
 })];
 
-fn expose_by_load_balancer(view: &mut ClusterState) {
+fn expose_by_load_balancer(view: &mut View) {
     let service = &mut known(&mut view.objects.services)[1];
     merge(service, &json!({"spec": {"type": "LoadBalancer"}}));
 }
 
 /// Builds a cluster without ACLs whose API is on port 9501, plus a Service with this spec.
-fn cluster_with_service(mut spec: Value) -> ClusterState {
+fn cluster_with_service(mut spec: Value) -> View {
     let mut view = example_cluster(3);
     for agent in agents(&mut view) {
         agent

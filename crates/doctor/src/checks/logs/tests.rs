@@ -119,7 +119,7 @@ pub const FIXES: &[FixCase] = &[
 ];
 
 /// Adds a client in the namespace `clients`, whose gossip messages server 1 cannot decrypt.
-fn add_client_with_wrong_key(view: &mut ClusterState) {
+fn add_client_with_wrong_key(view: &mut View) {
     let container = json!({"name": "consul", "args": ["consul", "agent"]});
     let pod = json!({
         "metadata": {"name": "consul-client-1", "namespace": "clients"},
@@ -138,13 +138,13 @@ fn decrypt_error_line(address: &str) -> String {
 }
 
 /// Makes server 1 reject a member of another datacenter.
-fn log_wrong_datacenter(view: &mut ClusterState, member: &str) {
+fn log_wrong_datacenter(view: &mut View, member: &str) {
     let error = format!("Member '{member}' part of wrong datacenter 'dc1'");
     log(view, &format!("couldn't join: error={error:?}"));
 }
 
 /// Makes server 1 reject a member with a conflicting node ID.
-fn log_id_conflict(view: &mut ClusterState, member: &str) {
+fn log_id_conflict(view: &mut View, member: &str) {
     let error = format!("Member '{member}' has conflicting node ID 'a' with this agent's ID");
     log(view, &format!("Failed push/pull merge: {error}"));
 }

@@ -166,7 +166,7 @@ pub const FIXES: &[FixCase] = &[
 ];
 
 /// Makes the PodDisruptionBudget require `min_available` of the three servers to be available.
-fn set_budget_min_available(view: &mut ClusterState, min_available: u32) {
+fn set_budget_min_available(view: &mut View, min_available: u32) {
     let status = json!({"expectedPods": 3, "desiredHealthy": min_available, "currentHealthy": 3, "disruptionsAllowed": 3 - min_available});
     merge(
         &mut known(&mut view.objects.budgets)[0],
@@ -175,7 +175,7 @@ fn set_budget_min_available(view: &mut ClusterState, min_available: u32) {
 }
 
 /// Replaces the servers' PersistentVolumeClaims by another volume.
-fn replace_pvc_with(view: &mut ClusterState, volume: Value) {
+fn replace_pvc_with(view: &mut View, volume: Value) {
     view.objects.stateful_set.volume_claim_templates = None;
     view.objects
         .pod_spec
@@ -186,7 +186,7 @@ fn replace_pvc_with(view: &mut ClusterState, volume: Value) {
 }
 
 /// Switches to another Consul image, with the data volume mounted at `path`.
-fn use_image(view: &mut ClusterState, image: &str, path: &str) {
+fn use_image(view: &mut View, image: &str, path: &str) {
     set_args(view, &["agent", "-server"]);
     view.objects.container.image = Some(image.to_owned());
     let mount = json!({"name": "data", "mountPath": path});
@@ -194,7 +194,7 @@ fn use_image(view: &mut ClusterState, image: &str, path: &str) {
 }
 
 /// Runs the agent under `convene run`, with an HTTP probe and these environment variables.
-fn use_http_probe(view: &mut ClusterState, variables: &Value) {
+fn use_http_probe(view: &mut View, variables: &Value) {
     let command = ["convene", "run", "--", "consul", "agent", "-server"];
     merge(
         &mut view.objects.container,
@@ -208,7 +208,7 @@ fn use_http_probe(view: &mut ClusterState, variables: &Value) {
 }
 
 /// Simulates a rescue that paused rolling updates, and saved the previous update strategy.
-fn pause_for_rescue(view: &mut ClusterState, previous_strategy: &str) {
+fn pause_for_rescue(view: &mut View, previous_strategy: &str) {
     view.rollout.is_on_delete = true;
     view.rescue_record = Some(RescueRecord {
         strategy: json!({"type": previous_strategy}),
@@ -217,7 +217,7 @@ fn pause_for_rescue(view: &mut ClusterState, previous_strategy: &str) {
 }
 
 /// Makes the container start the agent from a script, with these flags.
-fn start_from_script(view: &mut ClusterState, flags: &str) {
+fn start_from_script(view: &mut View, flags: &str) {
     view.objects.container.args = Some(vec![format!("consul agent -server {flags}")]);
 }
 

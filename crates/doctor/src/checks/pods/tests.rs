@@ -169,14 +169,14 @@ pub const FIXES: &[FixCase] = &[
 ];
 
 /// Makes server 1 wait for a volume mount, and adds the kubelet's Event about the failure.
-fn fail_volume_mount(view: &mut ClusterState, message: &str) {
+fn fail_volume_mount(view: &mut View, message: &str) {
     set_container_waiting(view, "ContainerCreating");
     let message = format!("MountVolume.SetUp failed for volume \"tls\" : {message}");
     view.servers[1].warning_events = Known::Is(vec![warning(&message)]);
 }
 
 /// Simulates that Kubernetes refuses to create the Pod of server 1.
-fn forbid_pod_creation(view: &mut ClusterState, why: &str) {
+fn forbid_pod_creation(view: &mut View, why: &str) {
     view.servers[1].pod = None;
     view.objects.warning_events = Known::Is(vec![warning(&format!(
         "create Pod a in StatefulSet b failed error: pods \"a\" is forbidden: {why}"
@@ -184,7 +184,7 @@ fn forbid_pod_creation(view: &mut ClusterState, why: &str) {
 }
 
 /// Applies deploy/components/one-node, which lets servers share a node.
-fn allow_shared_nodes(view: &mut ClusterState) {
+fn allow_shared_nodes(view: &mut View) {
     view.objects.pod_spec.affinity = None;
     let rule = json!({"weight": 100, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname"}});
     let rules = json!({"preferredDuringSchedulingIgnoredDuringExecution": [rule]});
@@ -194,27 +194,27 @@ fn allow_shared_nodes(view: &mut ClusterState) {
 /// Applies an earlier version of deploy/components/one-node, which used a topology spread
 /// constraint. The required anti-affinity rule of deploy/server stays in place, because
 /// `kubectl apply` does not remove a rule that was added with `kubectl patch`.
-fn allow_shared_nodes_by_spread_constraint(view: &mut ClusterState) {
+fn allow_shared_nodes_by_spread_constraint(view: &mut View) {
     let rule = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"});
     view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
 }
 
 /// Puts the container of server 1 into the `waiting` state.
-fn set_container_waiting(view: &mut ClusterState, reason: &str) {
+fn set_container_waiting(view: &mut View, reason: &str) {
     set_container_state(view, json!({"waiting": {"reason": reason}}), Value::Null);
 }
 
 /// Marks the Pod of server 1 as terminating.
-fn set_deletion_timestamp(view: &mut ClusterState, time: &str) {
+fn set_deletion_timestamp(view: &mut View, time: &str) {
     patch_pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
 }
 
-fn set_container_name(view: &mut ClusterState, name: &str) {
+fn set_container_name(view: &mut View, name: &str) {
     patch_pod(view, 0, json!({"spec": {"containers": [{"name": name}]}}));
 }
 
 /// Records a `ConfigurationUnclear` Event for server 1.
-fn record_unclear_config(view: &mut ClusterState) {
+fn record_unclear_config(view: &mut View) {
     view.servers[1].warning_events = Known::Is(vec![convene_warning(Reason::ConfigurationUnclear)]);
 }
 

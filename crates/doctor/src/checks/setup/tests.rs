@@ -80,14 +80,14 @@ pub const CASES: &[CheckCase] = &[
 ];
 
 /// Adds a `convene init` container, and passes this agent flag to both containers.
-fn use_init_with_flag(view: &mut ClusterState, flag: &str) {
+fn use_init_with_flag(view: &mut View, flag: &str) {
     let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
     view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
     set_args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 
 /// Returns the state of a cluster that runs this manifest, after applying `changes` to it.
-pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
+pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> View {
     let mut text = manifest.to_owned();
     for (old, new) in changes {
         assert!(text.contains(old), "{old}");
@@ -105,7 +105,7 @@ pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> ClusterState {
     )
 }
 
-fn set_variable_via_env_from(view: &mut ClusterState, name: &str) {
+fn set_variable_via_env_from(view: &mut View, name: &str) {
     let source = json!({"secretRef": {"name": "settings"}});
     view.objects.container.env_from = Some(vec![typed(source)]);
     disk(view, 0).container_env_names = vec![name.to_owned()];

@@ -22,7 +22,7 @@ const HALF_A_MINUTE_AGO: &str = "2026-01-01T11:59:30Z";
 
 /// Turns a healthy cluster into one whose Pods were created at `created`, and whose agents are
 /// running but have never bootstrapped.
-fn never_bootstrapped(mut view: ClusterState, created: &str) -> ClusterState {
+fn never_bootstrapped(mut view: View, created: &str) -> View {
     let not_ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     for number in 0..view.servers.len() {
         let change = json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [not_ready]}});
@@ -35,7 +35,7 @@ fn never_bootstrapped(mut view: ClusterState, created: &str) -> ClusterState {
     view
 }
 
-fn set_diagnosis(view: &mut ClusterState, reason: &str) {
+fn set_diagnosis(view: &mut View, reason: &str) {
     for server in &mut view.servers {
         server.diagnoses = Some(vec![Diagnosis {
             reason: reason.to_owned(),
@@ -54,7 +54,7 @@ fn warning_at(time: &str, cause: &str) -> Vec<LogLine> {
 
 /// Asserts that the first finding has this reason and message, and that none advises a rescue.
 #[track_caller]
-fn assert_cause(view: &ClusterState, reason: &str, message: &str) {
+fn assert_cause(view: &View, reason: &str, message: &str) {
     let findings = findings(view);
     assert_eq!(findings[0].0.reason, reason, "{findings:?}");
     assert!(findings[0].1.message.contains(message), "{findings:?}");

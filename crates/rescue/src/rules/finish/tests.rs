@@ -103,7 +103,7 @@ fn a_snapshot_is_restored_last_and_only_once() {
 
 #[test]
 fn healthy_only_if_applications_can_use_every_server() {
-    let problem_count_after = |change: fn(&mut ClusterState)| {
+    let problem_count_after = |change: fn(&mut View)| {
         health_problems(&changed(healthy(3), change), &RescueHistory::default()).len()
     };
     assert_eq!(

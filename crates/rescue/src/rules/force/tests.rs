@@ -155,7 +155,7 @@ fn never_empties_a_server_that_would_bootstrap_alone() {
 fn possibly_unmounted_disk_is_fenced_or_warned_about() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
     (1..3).for_each(|number| wipe_data(&mut view, number));
-    let force_reason = |view: &ClusterState| {
+    let force_reason = |view: &View| {
         let steps = plan(view, &request, &RescueHistory::default());
         steps.unwrap().pop().unwrap().reason
     };

@@ -5,7 +5,7 @@ use convene_doctor::cluster::KeyId;
 use convene_doctor::show;
 
 /// Returns the loss of the plan's last step.
-fn last_step_loss(view: &ClusterState) -> Loss {
+fn last_step_loss(view: &View) -> Loss {
     let steps = plan(view, &RescueRequest::default(), &RescueHistory::default());
     steps.unwrap().pop().unwrap().loss
 }
@@ -125,8 +125,7 @@ fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), move_aside]));
     // No keyring is moved aside if the key is configured, or if most servers use it.
     for change in [
-        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a")))
-            as fn(&mut ClusterState),
+        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a"))) as fn(&mut View),
         |view| {
             (0..3).for_each(|number| {
                 disk(view, number).keyring = Vec::from_iter((number < 2).then(|| KeyId::of("a")))

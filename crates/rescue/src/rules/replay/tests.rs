@@ -17,7 +17,7 @@ fn snapshot_running_agent() -> Action {
 
 /// A rescue with `--lose-writes` that has saved a log with a snapshot at index 10 and an intention
 /// at index 90. The log's last chunked entry is at `last_chunk_index`, which is 0 if it has none.
-fn rescue_after_save(view: &ClusterState, last_chunk_index: u64) -> TestRescue {
+fn rescue_after_save(view: &View, last_chunk_index: u64) -> TestRescue {
     let mut rescue = TestRescue::with(view, &allowing(Some(Consent::LoseWrites)));
     let log = Replay {
         snapshot: 10,

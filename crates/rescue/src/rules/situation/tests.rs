@@ -6,7 +6,7 @@ use convene_doctor::collect::pod::attribute_exit_to_rescue;
 
 /// Records that the server's container terminated `seconds_ago`, after running for `run_seconds`.
 fn record_termination(
-    view: &mut ClusterState,
+    view: &mut View,
     number: usize,
     code: i32,
     reason: &str,
@@ -110,15 +110,15 @@ fn lost_flag_does_not_apply_to_data_received_later() {
 
 #[test]
 fn lost_flag_is_not_suggested_for_a_crash_with_a_known_cause() {
-    let suggests_lost = |mut view: ClusterState, change: fn(&mut ClusterState, usize)| {
+    let suggests_lost = |mut view: View, change: fn(&mut View, usize)| {
         let down_servers = if view.accepts_writes() { 2..3 } else { 1..3 };
         down_servers.for_each(|number| change(&mut view, number));
         advice(&view).contains("--lost=")
     };
-    let unexplained_crash: fn(&mut ClusterState, usize) =
+    let unexplained_crash: fn(&mut View, usize) =
         |view, number| record_termination(view, number, 1, "Error", 9, 1);
     assert!(suggests_lost(leaderless(3), unexplained_crash));
-    let explained_crashes: [fn(&mut ClusterState, usize); 2] = [
+    let explained_crashes: [fn(&mut View, usize); 2] = [
         |view, number| record_termination(view, number, 137, "OOMKilled", 9, 9),
         |view, number| crash(view, number, "flag provided but not defined: -x"),
     ];
@@ -152,7 +152,7 @@ fn waits_for_an_agent_restarted_by_an_earlier_run() {
 /// Without a token, neither the gossip members nor the Raft configuration can be read.
 #[test]
 fn identifies_voters_from_disk_when_acls_deny_access() {
-    let without_token = |mut view: ClusterState| {
+    let without_token = |mut view: View| {
         for number in 0..3 {
             let agent = agent(&mut view, number);
             (agent.raft, agent.members, agent.keys) = (None, None, None);
