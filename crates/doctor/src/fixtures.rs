@@ -1,20 +1,12 @@
 //! Test helpers shared by the doctor checks and the rescue rules. Both crates compile this file.
 
 use super::cluster::{AgentState, DiskState, Known, View};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Deserializes a JSON literal into the type that the caller expects.
 pub fn typed<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
-}
-
-/// Applies a JSON merge patch to an object.
-pub fn merge<T: Serialize + DeserializeOwned>(object: &mut T, change: &Value) {
-    let mut value = json!(object);
-    json_patch::merge(&mut value, change);
-    *object = typed(value);
 }
 
 /// Returns `view` after applying `change` to it.

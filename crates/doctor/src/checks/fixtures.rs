@@ -12,6 +12,7 @@ pub use convene_report::Reason;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -368,4 +369,11 @@ pub fn replace_pod(view: &mut View, number: usize, created: &str, reason: &str, 
 /// Whether any finding's fix contains `text`.
 pub fn advises(view: &View, text: &str) -> bool {
     (findings(view).iter()).any(|(_, finding)| finding.fix.contains(text))
+}
+
+/// Applies a JSON merge patch to an object.
+pub fn merge<T: Serialize + DeserializeOwned>(object: &mut T, change: &Value) {
+    let mut value = json!(object);
+    json_patch::merge(&mut value, change);
+    *object = typed(value);
 }
