@@ -10,6 +10,7 @@
 //! obsolete ([`pending_recovery`]).
 
 pub mod claims;
+pub mod committed;
 pub mod ledger;
 pub mod marker;
 pub mod peers_json;

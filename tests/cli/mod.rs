@@ -15,6 +15,7 @@ mod leave;
 mod log_pipe;
 pub mod probes;
 mod recover;
+mod removals;
 pub mod rescue;
 pub mod run;
 pub mod secrets;

@@ -3,6 +3,7 @@
 
 mod backup;
 mod check;
+mod committed;
 mod doctor;
 mod init;
 mod join;

@@ -35,6 +35,8 @@ pub enum StartRules {
     DropsMarkerEntries,
     /// A server whose leave is unconfirmed is recorded as removed.
     AssumesRemoval,
+    /// A removal is recorded before it is committed.
+    TrustsUncommittedRemovals,
     /// The server that recreates the marker omits the PVCs of the other servers.
     ForgetsClaims,
     /// Data written by plain Consul is treated as stale if the marker has a different node ID.

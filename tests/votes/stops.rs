@@ -49,6 +49,28 @@ fn cluster_recovers_after_unconfirmed_leaves() {
     assert_heals_except_under(StartRules::AssumesRemoval, 3, &schedule);
 }
 
+/// The leader appends the removal of server 2, and is killed before it replicates the entry. Server
+/// 2 is then still a voter, and the cluster needs its data.
+#[test]
+fn uncommitted_removal_does_not_make_data_stale() {
+    for confirms in [DiskEvent::Ready(0), DiskEvent::Leave(0)] {
+        let schedule = [
+            elected(0, &[1, 2]),
+            written(0, &[1, 2]),
+            vec![
+                DiskEvent::Kill(2),
+                DiskEvent::RecordRemoval(2),
+                DiskEvent::Remove(0, 2),
+                confirms,
+                DiskEvent::Kill(0),
+            ],
+        ];
+        let recovers = |rules| regains_leader(run(rules, 3, &schedule).unwrap(), Some(0));
+        assert_eq!(recovers(StartRules::Convene), Ok(true));
+        assert_eq!(recovers(StartRules::TrustsUncommittedRemovals), Ok(false));
+    }
+}
+
 /// All PVCs are new and only one volume was restored. The start order must not matter.
 #[test]
 fn cluster_recovers_from_one_restored_volume() {

@@ -4,19 +4,26 @@
 //! `convene run` records readiness while it supervises the agent. For an unsupervised agent,
 //! `convene check ready` does it instead.
 
+use super::committed::{RaftSample, committed_peers};
 use super::ledger::ReadyView;
-use super::marker::new_id;
-use super::record::{Error, record};
+use super::marker::{MarkerStatus, new_id};
+use super::record::{Error, record, record_from_marker};
 use super::remove::{can_remove_peers, remove_scaled_down_peers};
 use super::{pending_recovery, restart_lock};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::LocalAgent;
-use convene_consul::{self as consul, AgentClient, AgentSelf};
+use convene_consul::{self as consul, AgentClient, RaftPeer};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use tracing::info;
+
+/// How long to wait for proof that the Raft configuration is committed.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Releases the restart lock, and records that this server is part of a cluster.
 pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
@@ -38,7 +45,6 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     warn_if_pvc_terminating(context).await;
     let agent = agent_client.agent_self().await.ok();
     let ready = ReadyView {
-        is_committed: agent.as_ref().is_some_and(has_committed_peers),
         raft_peers: agent.map(|agent| agent.raft_peers()),
         // Leadership only matters while the marker has not yet recorded a `convene recover` on this
         // volume, so skip the query otherwise.
@@ -49,8 +55,41 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
                 .is_leader(),
         cluster_id: new_id(),
     };
-    record(context, |ledger| ledger.ready(&ready)).await?;
+    let marker = record(context, |ledger| ledger.ready(&ready)).await?;
+    confirm_removals(context, agent_client, marker).await
+}
+
+/// Records which of the other servers that `marker` lists as leaving have been removed. Does
+/// nothing unless the agent's Raft configuration proves to be committed, so a later call may have
+/// to confirm them.
+pub async fn confirm_removals(
+    context: &Context,
+    agent_client: &AgentClient,
+    marker: MarkerStatus,
+) -> Result<(), Error> {
+    let mut leaving = marker.marker().into_iter().flat_map(|it| it.leaving.keys());
+    if leaving.any(|server| *server != context.config.pod_name)
+        && let Some(peers) = poll_committed_peers(agent_client).await
+    {
+        record_from_marker(context, marker, |ledger| ledger.confirm_removals(&peers)).await?;
+    }
     Ok(())
+}
+
+/// Waits until the agent's Raft configuration is committed. `None` if a query fails, or after
+/// [`COMMIT_TIMEOUT`].
+async fn poll_committed_peers(agent_client: &AgentClient) -> Option<Vec<RaftPeer>> {
+    let started = Instant::now();
+    let mut samples = Vec::new();
+    // The proof takes two samples, however slowly the agent responds.
+    while samples.len() < 2 || started.elapsed() < COMMIT_TIMEOUT {
+        samples.push(RaftSample::of(&agent_client.agent_self().await.ok()?)?);
+        if let Some(peers) = committed_peers(&samples) {
+            return Some(peers.to_vec());
+        }
+        sleep(COMMIT_POLL_INTERVAL).await;
+    }
+    None
 }
 
 /// Disables autopilot's dead server cleanup, so that servers remain voters while they are down.
@@ -72,12 +111,6 @@ pub async fn disable_autopilot_cleanup(
         info!("disabled autopilot's cleanup_dead_servers");
     }
     Ok(())
-}
-
-/// Whether the agent's latest Raft configuration is committed.
-pub fn has_committed_peers(agent: &AgentSelf) -> bool {
-    let configuration_index = agent.numeric_raft_stat("latest_configuration_index");
-    configuration_index.is_some() && configuration_index <= agent.numeric_raft_stat("commit_index")
 }
 
 /// Warns once if this server's PVC is being deleted. Kubernetes only removes the PVC and its data

@@ -15,8 +15,8 @@
 //! | `convene recover` abandons the other servers | volume | Their data is still valid, and the recovery continues on the next start. |
 //!
 //! The code that observes an event passes the matching method to [`super::record`]. Startup uses
-//! [`Ledger::found_empty`] and [`Ledger::start`], [`super::confirm`] uses [`Ledger::ready`], and
-//! shutdown uses [`Ledger::leave`] and [`Ledger::left`].
+//! [`Ledger::found_empty`] and [`Ledger::start`], [`super::confirm`] uses [`Ledger::ready`] and
+//! [`Ledger::confirm_removals`], and shutdown uses [`Ledger::leave`] and [`Ledger::left`].
 
 use super::marker::{Marker, MarkerStatus};
 use crate::volume::{PendingRecovery, PersistedState};
@@ -89,8 +89,6 @@ pub struct AgentStart {
 #[derive(Debug, Clone, Default)]
 pub struct ReadyView {
     pub raft_peers: Option<Vec<RaftPeer>>,
-    /// Whether `raft_peers` is committed. If not, a removal may still be rolled back.
-    pub is_committed: bool,
     /// Whether this server is the leader. Only needed, and only determined, while the marker has
     /// not yet recorded a recovery.
     pub is_leader: bool,
@@ -238,20 +236,20 @@ impl Ledger<'_> {
             };
         }
         self.record_data(&ready.cluster_id);
-        if ready.is_committed {
-            self.confirm_removals(ready.raft_peers.as_deref().unwrap_or_default());
-        }
+        self.copy_claims_to_volume();
+        WriteFirst::Marker
+    }
+
+    /// Saves the marker's PVCs in the state file, from which a deleted marker is restored.
+    fn copy_claims_to_volume(&mut self) {
         if let (MarkerStatus::Present(marker), Some(state)) = (&self.marker, &mut self.volume.state)
         {
             state.claims = marker.owner_uids();
         }
-        WriteFirst::Marker
     }
 
-    /// Records that this server is about to leave, after which its membership is uncertain. First
-    /// confirms the pending removals of other servers, in case no peer remains to confirm them.
-    pub fn leave(&mut self, raft_peers: &[RaftPeer]) -> WriteFirst {
-        self.confirm_removals(raft_peers);
+    /// Records that this server is about to leave, after which its membership is uncertain.
+    pub fn leave(&mut self) -> WriteFirst {
         if let Some(id) = self.volume.node_id.clone() {
             self.begin_removal(self.server, &id);
         }
@@ -277,15 +275,16 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// Confirms the removal of each leaving server that is no longer in `raft_peers`. Does nothing
-    /// if this server is missing from the list too, because such a list cannot be trusted.
-    fn confirm_removals(&mut self, raft_peers: &[RaftPeer]) {
+    /// Confirms the removal of each leaving server that is no longer in `raft_peers`, which must
+    /// be [committed](super::committed). Does nothing if this server is missing from the list too,
+    /// because such a list cannot be trusted.
+    pub fn confirm_removals(&mut self, raft_peers: &[RaftPeer]) -> WriteFirst {
         let is_peer = |id: &String| raft_peers.iter().any(|peer| peer.id == *id);
         let MarkerStatus::Present(marker) = &mut self.marker else {
-            return;
+            return WriteFirst::Marker;
         };
         if !self.volume.node_id.as_ref().is_some_and(is_peer) {
-            return;
+            return WriteFirst::Marker;
         }
         for (server, id) in marker.leaving.clone() {
             if marker
@@ -299,6 +298,8 @@ impl Ledger<'_> {
                 marker.record_removal(&server);
             }
         }
+        self.copy_claims_to_volume();
+        WriteFirst::Marker
     }
 
     /// Records that the leader is about to remove `server`, which may never learn of its removal.

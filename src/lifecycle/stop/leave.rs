@@ -4,15 +4,15 @@ use super::leadership::{NextLeader, transfer};
 use super::rules::StayReason;
 use super::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
 use super::{POLL_INTERVAL, Shutdown, leave_failure};
-use crate::lifecycle::cluster::confirm::has_committed_peers;
+use crate::lifecycle::cluster::confirm::confirm_removals;
 use crate::lifecycle::cluster::record::record;
 use crate::lifecycle::cluster::restart_lock;
 use crate::lifecycle::gossip;
 use crate::lifecycle::observe::vote::check_agent_is_local;
 use crate::lifecycle::observe::{agent_self_with_retries, port, unavailable_failure};
 use crate::lifecycle::view::ServerAddrs;
+use convene_consul::Error;
 use convene_consul::config::command::RunningAgent;
-use convene_consul::{AgentSelf, Error};
 use convene_report::{Failure, Reason, error_chain};
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
@@ -70,11 +70,10 @@ impl Shutdown<'_> {
         }
         // Mark this server's data as possibly stale. A failure to record that is harmless, because
         // the result of the leave is recorded afterwards.
-        let raft_peers = agent_self
-            .filter(|agent_self| has_committed_peers(agent_self))
-            .map(AgentSelf::raft_peers)
-            .unwrap_or_default();
-        let _ = record(self.context, |ledger| ledger.leave(&raft_peers)).await;
+        if let Ok(marker) = record(self.context, |ledger| ledger.leave()).await {
+            // No peer may remain to confirm the removals of other servers.
+            let _ = confirm_removals(self.context, &self.local.agent, marker).await;
+        }
 
         let started = Instant::now();
         let until = self.started

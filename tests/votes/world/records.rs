@@ -4,6 +4,7 @@
 use super::{DiskWorld, ModelDisk};
 use crate::facts::{agent_start, cluster_view, name};
 use crate::rules::{StartRules, peers};
+use convene::lifecycle::cluster::committed::{RaftSample, committed_peers};
 use convene::lifecycle::cluster::ledger::{Ledger, ReadyView, VolumeRecord, WriteFirst};
 use convene::lifecycle::cluster::marker::{Marker, MarkerStatus};
 use convene::lifecycle::cluster::pending_recovery::cancellation_reason;
@@ -183,11 +184,12 @@ impl DiskWorld {
     pub(super) fn mark_ready(&mut self, server: usize) -> bool {
         let ready = ReadyView {
             raft_peers: Some(self.raft_peers(server)),
-            is_committed: self.has_committed_peers(server),
             is_leader: self.leads(server),
             cluster_id: self.new_name("cluster"),
         };
-        self.record(server, |ledger| ledger.ready(&ready)) && !self.api_fails
+        self.record(server, |ledger| ledger.ready(&ready))
+            && self.confirm_removals(server)
+            && !self.api_fails
     }
 
     /// Writes the marker before a cluster's first commit. Returns false if that fails.
@@ -207,16 +209,36 @@ impl DiskWorld {
         self.raft(server).peers().iter().map(peer).collect()
     }
 
-    /// Whether a server's latest Raft configuration is committed.
-    fn has_committed_peers(&self, server: usize) -> bool {
+    /// Returns the Raft statistics that a server's agent reports. A follower learns the commit
+    /// index from its leader, as far as their logs match.
+    fn raft_sample(&self, server: usize) -> RaftSample {
         let raft = self.raft(server);
-        let (since, _) = raft.configuration();
-        self.leader_of(server).is_some_and(|leader| {
-            let committed = self
-                .leader_state(leader)
-                .map_or(0, |leadership| leadership.committed);
-            since <= committed && self.raft(leader).log.starts_with(&raft.log[..since])
-        })
+        let commit_index = self.leader_of(server).and_then(|leader| {
+            let committed = &self.raft(leader).log[..self.leader_state(leader)?.committed];
+            let entries = committed.iter().zip(&raft.log);
+            Some(entries.take_while(|(theirs, own)| theirs == own).count())
+        });
+        let (last_log_term, last_log_index) = raft.last_log_position();
+        RaftSample {
+            term: raft.term(),
+            last_log_term,
+            last_log_index,
+            commit_index: commit_index.unwrap_or_default() as u64,
+            peers: self.raft_peers(server),
+        }
+    }
+
+    /// Confirms the removals in the marker. Returns false if the server was killed in the process.
+    fn confirm_removals(&mut self, server: usize) -> bool {
+        if self.marker.as_ref().is_none_or(|it| it.leaving.is_empty()) {
+            return true;
+        }
+        let samples = [self.raft_sample(server), self.raft_sample(server)];
+        let peers = match self.rules {
+            StartRules::TrustsUncommittedRemovals => Some(&samples[0].peers[..]),
+            _ => committed_peers(&samples),
+        };
+        peers.is_none_or(|peers| self.record(server, |ledger| ledger.confirm_removals(peers)))
     }
 
     /// Records in the marker that the leader is about to remove a stopped server.
@@ -244,13 +266,8 @@ impl DiskWorld {
         if !self.runs(server) || !may_leave {
             return;
         }
-        let raft_peers = if self.has_committed_peers(server) {
-            self.raft_peers(server)
-        } else {
-            Vec::new()
-        };
         self.servers[server].has_requested_leave =
-            self.record(server, |ledger| ledger.leave(&raft_peers));
+            self.record(server, |ledger| ledger.leave()) && self.confirm_removals(server);
     }
 
     /// Completes a server's shutdown, whether or not its leave succeeded.
