@@ -96,22 +96,31 @@ impl ClusterView {
     pub fn commit_status(&self, down: &ServerAddrs) -> Commits {
         // Some logs may be unknown, so compute bounds for the last entry that a majority has.
         let lower_bound = self.majority_last_log(down, None);
-        let upper_bound = self
-            .majority_last_log(down, Some(UNBOUNDED))
-            .filter(|last_log| *last_log != UNBOUNDED);
+        let upper_bound = self.majority_log_upper_bound(down);
         let stalled_or_unknown = upper_bound.map_or(Commits::Unknown, Commits::StalledAt);
         if self.replication_status() == ReplicationStatus::NoLeader {
             return stalled_or_unknown;
         }
         match self.leader_last_log() {
             Some(_) if self.is_leader_blocked && self.is_leader() => stalled_or_unknown,
-            // A blocked leader may just be restoring a snapshot. Only the leader itself can tell,
-            // so a follower draws no conclusion.
-            Some(_) if self.is_leader_blocked => Commits::Unknown,
-            Some(leader_last_log) if lower_bound >= Some(leader_last_log) => Commits::Working,
+            // A blocked leader whose log is replicated may just be restoring a snapshot. Only the
+            // leader itself can tell, so a follower draws no conclusion.
+            Some(leader_last_log) if lower_bound >= Some(leader_last_log) => {
+                if self.is_leader_blocked {
+                    Commits::Unknown
+                } else {
+                    Commits::Working
+                }
+            }
             Some(leader_last_log) if upper_bound < Some(leader_last_log) => stalled_or_unknown,
             _ => Commits::Unknown,
         }
+    }
+
+    /// The position beyond which no majority has entries. `None` if too many logs are unknown.
+    pub fn majority_log_upper_bound(&self, down: &ServerAddrs) -> Option<LogPosition> {
+        self.majority_last_log(down, Some(UNBOUNDED))
+            .filter(|last_log| *last_log != UNBOUNDED)
     }
 
     /// The last entry that a majority of the voters has, including this server. `assumed` stands in

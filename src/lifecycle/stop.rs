@@ -17,16 +17,19 @@
 //! all of this: see `self_leave`.
 
 pub mod cause;
+mod commits;
 pub mod leadership;
 mod leave;
 pub mod observation;
 mod observer;
 pub mod progress;
+pub mod restore;
 pub mod rules;
 mod self_leave;
 pub mod stall;
 mod steps;
 pub mod timing;
+mod unchanged;
 
 use crate::lifecycle::cluster::confirm::disable_autopilot_cleanup;
 use crate::lifecycle::cluster::record::update_volume;
@@ -41,6 +44,7 @@ use cause::{
     Cause, FoundCause, ShutdownMode, choose_mode, find_cause, force_leave_hint, leave_override,
     stay_explanation,
 };
+use commits::until_stalled;
 use convene_consul::RaftServer;
 use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
@@ -48,6 +52,7 @@ use leave::LeaveStatus;
 use nix::sys::signal::Signal;
 use progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
 use rules::{StayReason, Verdict};
+use stall::StallDetector;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -148,6 +153,7 @@ pub async fn shut_down(
             ..ShutdownOutcome::default()
         };
     }
+    let mut stall = StallDetector::default();
     let FoundCause {
         mut cause,
         pod,
@@ -155,9 +161,7 @@ pub async fn shut_down(
     } = match trigger {
         Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
         Trigger::Signal(_) | Trigger::PreStop => {
-            let lookup = find_cause(context, started, args.grace_period);
-            let result = timeout(timing::deadline(args.grace_period), lookup).await;
-            result.unwrap_or(FoundCause::without_pod(Cause::Unknown))
+            find_cause_unless_stalled(context, args, started, &mut stall).await
         }
     };
     let state = context.state();
@@ -218,6 +222,7 @@ pub async fn shut_down(
         steps: Vec::new(),
         durations: BTreeMap::new(),
     };
+    shutdown.progress.stall = stall;
     let result = shutdown.execute(mode).await;
     if mode == ShutdownMode::Leave {
         shutdown.record_leave().await;
@@ -239,6 +244,23 @@ pub async fn shut_down(
         resume_leave_before: is_interrupted
             .then(|| started + grace_period.saturating_sub(LEAVE_RESERVE)),
         ..ShutdownOutcome::default()
+    }
+}
+
+/// Determines the cause, which takes most of the grace period if the Kubernetes API keeps
+/// throttling. Only a confirmed stall ends that wait early, because a scale-down whose cause is
+/// unknown becomes a restart and leaves a dead voter behind.
+async fn find_cause_unless_stalled(
+    context: &Context,
+    args: &ShutdownArgs,
+    started: Instant,
+    stall: &mut StallDetector,
+) -> FoundCause {
+    let unknown = FoundCause::without_pod(Cause::Unknown);
+    tokio::select! {
+        found = find_cause(context, started, args.grace_period) => found,
+        () = until_stalled(context, stall, started), if args.leave != Leave::Always => unknown,
+        () = sleep(timing::deadline(args.grace_period)) => unknown,
     }
 }
 

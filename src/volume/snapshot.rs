@@ -1,6 +1,7 @@
 //! Reads a snapshot in `raft/snapshots`. Raft names its directory `TERM-INDEX-MILLISECONDS`, with
 //! the suffix `.tmp` until the snapshot is complete.
 
+use convene_consul::LogPosition;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -14,6 +15,11 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
+    /// The position of the last log entry that the snapshot covers.
+    pub fn position(&self) -> LogPosition {
+        (self.term, self.index)
+    }
+
     /// Returns `None` if `directory` is not a snapshot, or if it was created before `since`.
     pub(super) fn read(directory: &Path, since: SystemTime) -> Option<Self> {
         let (term, rest) = directory.file_stem()?.to_str()?.split_once('-')?;

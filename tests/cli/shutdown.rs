@@ -236,3 +236,18 @@ fn lock_is_taken_over_only_from_a_scaled_down_server_that_has_left() {
         }
     }
 }
+
+#[test]
+fn only_a_stall_ends_the_retries_of_a_throttled_shutdown() {
+    let [mut healthy, mut stalled] = [9, 5].map(|index| TerminatingLeader::new(&SIBLINGS, index));
+    for pod in [&mut healthy, &mut stalled] {
+        scale(&pod.kubernetes, 2);
+        pod.kubernetes.fail("GET", "", 429);
+        pod.start_hook();
+    }
+    assert_eq!(stalled.server.wait_for_exit(), 0);
+    assert_eq!(stalled.cause_and_plan(), ["Unknown", "Restart"]);
+    healthy.assert_waits();
+    healthy.kubernetes.clear_failures();
+    assert_eq!(healthy.cause_and_plan(), ["ScaledDown", "Leave"]);
+}

@@ -1,7 +1,7 @@
 //! Measures the health of a server's disk by repeatedly writing one byte to the volume and timing
 //! the fsync.
 
-mod device;
+pub mod device;
 
 use crate::lifecycle::view::DiskView;
 use crate::volume::DataDir;

@@ -18,6 +18,8 @@ pub struct Observation {
     pub snapshots: Vec<SnapshotFile>,
     /// Whether Consul's temporary directory holds a snapshot that is being saved or restored.
     pub has_temp_snapshot: bool,
+    /// The write counter of the volume's block device. `None` if the kernel has none.
+    pub sectors_written: Option<u64>,
 }
 
 /// What is known about the other servers of this StatefulSet. The *first ordinal* is the

@@ -1,15 +1,16 @@
 //! Collects an [`Observation`] from the agent, its peers, gossip and Kubernetes. Only reads.
 
 use super::cause::{Cause, ShutdownMode, is_service_gone};
+use super::commits::observe_commits;
 use super::observation::{LockResult, Observation, PendingLeave, Siblings};
 use super::timing::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::lifecycle::cluster::remove::scaled_down_peers;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
-use crate::lifecycle::observe::{port, replicas, temp_snapshot};
+use crate::lifecycle::observe::{port, replicas};
 use crate::lifecycle::peers::discover;
-use crate::lifecycle::view::{ClusterView, Commits, Replicas, ServerAddrs};
+use crate::lifecycle::view::{ClusterView, Replicas, ServerAddrs};
 use convene_consul::Member;
 use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_kubernetes::{Error, pod};
@@ -18,16 +19,10 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
 /// Consul's default for `ports.serf_wan`.
 const SERF_WAN_PORT: u16 = 8302;
-/// How long a follower may take to catch up with the leader's log before it counts as lagging.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum age of a snapshot that a shutdown considers. The limit is needed because Raft never
-/// deletes a partial snapshot that a crash left behind.
-const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(15 * 60);
 
 impl Shutdown<'_> {
     pub(super) async fn observe(&self) -> Observation {
@@ -38,72 +33,19 @@ impl Shutdown<'_> {
                 ..Observation::default()
             };
         }
-        let cluster = self.cluster().await;
-        let (siblings, pending_leave, down) = tokio::join!(
-            self.siblings(&cluster),
-            self.pending_leave(&cluster),
-            self.down_voters(&cluster)
+        let probes_for_stall = !params.is_permanent && self.started.elapsed() >= QUICK_TIMEOUT;
+        let previous = &self.progress.observed;
+        let observed = observe_commits(self.context, &self.local, previous, probes_for_stall).await;
+        let (siblings, pending_leave) = tokio::join!(
+            self.siblings(&observed.cluster),
+            self.pending_leave(&observed.cluster),
         );
-        let cutoff = SystemTime::now() - MAX_SNAPSHOT_AGE;
         Observation {
-            cluster,
             siblings,
             pending_leave,
             is_uninstalled,
-            down,
-            snapshots: self
-                .context
-                .data
-                .snapshots_since(cutoff)
-                .unwrap_or_default(),
-            has_temp_snapshot: self.should_probe_for_stall()
-                && temp_snapshot::size(&std::env::temp_dir(), cutoff).is_some(),
+            ..observed
         }
-    }
-
-    /// Whether to run the probes that only serve to detect a stall. They can be slow, so a shutdown
-    /// that does not have to wait skips them.
-    fn should_probe_for_stall(&self) -> bool {
-        !self.progress.params.is_permanent && self.started.elapsed() >= QUICK_TIMEOUT
-    }
-
-    /// Returns the voters that accept no connections, if that could confirm a stall.
-    async fn down_voters(&self, cluster: &ClusterView) -> ServerAddrs {
-        let mut unresponsive = &cluster.voters() - &cluster.own_addresses;
-        unresponsive.retain(|voter| !cluster.others.contains_key(voter));
-        if !self.should_probe_for_stall()
-            || !matches!(cluster.commit_status(&unresponsive), Commits::StalledAt(_))
-        {
-            return ServerAddrs::new();
-        }
-        let probes = unresponsive
-            .iter()
-            .map(async |voter| (!port::accepts(*voter).await).then_some(*voter));
-        join_all(probes).await.into_iter().flatten().collect()
-    }
-
-    /// Queries this server and its peers, and checks whether the leader's Raft loop is blocked.
-    async fn cluster(&self) -> ClusterView {
-        // Keep querying servers that have left for as long as they respond.
-        let previous_peers = self
-            .progress
-            .observed
-            .cluster
-            .others
-            .keys()
-            .copied()
-            .collect();
-        let mut cluster = self.local.cluster(&previous_peers, CATCH_UP_TIMEOUT).await;
-        let Some(leader) = cluster.leader_status.leader() else {
-            return cluster;
-        };
-        // Do not mistake a connection timeout, such as to a deleted Service, for a blocked leader.
-        if cluster.others.contains_key(&leader)
-            || cluster.is_leader() && self.should_probe_for_stall() && port::accepts(leader).await
-        {
-            cluster.is_leader_blocked = port::is_blocked(&self.local.agent, leader).await;
-        }
-        cluster
     }
 
     /// Whether the servers are being uninstalled: this server has lost both its API access and its

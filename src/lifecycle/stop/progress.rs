@@ -4,6 +4,7 @@
 
 use super::cause::ShutdownMode;
 use super::observation::{LockResult, Observation, PendingLeave, Siblings};
+use super::restore::RestoreDetector;
 use super::stall::StallDetector;
 use super::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE, last_throttle_extension,
@@ -70,7 +71,8 @@ pub struct ShutdownProgress {
     /// When the other voters were last short of a majority. `None` until a voter has lagged during
     /// such a shortfall. From then on, every shortfall updates this time.
     pub last_lag_at: Option<Duration>,
-    stall: StallDetector,
+    pub stall: StallDetector,
+    pub restore: RestoreDetector,
     /// Whether any observation found the first ordinal down. It may have come back since.
     pub first_ordinal_was_down: bool,
     /// Whether another server has been the leader at any time during this shutdown.
@@ -163,6 +165,7 @@ impl ShutdownProgress {
             self.last_lag_at = Some(now);
         }
         self.stall.update(&observed, now);
+        self.restore.update(&observed, now);
         self.observed = observed;
     }
 

@@ -2,6 +2,9 @@
 //! pure. The [cause](super::cause) selects a mode, and [`next_step`] applies the first matching
 //! rule of that mode. The mode `Stop` never waits, so it has no rules.
 //!
+//! In the other two modes, a leader that is [restoring a snapshot](super::restore) neither
+//! transfers leadership nor stops while there is time to wait.
+//!
 //! # Restart: the server keeps its vote
 //!
 //! | situation | step |
@@ -207,10 +210,18 @@ impl ShutdownProgress {
 
 /// Applies the first matching rule from the tables in the module docs.
 pub fn next_step(progress: &ShutdownProgress) -> ShutdownStep {
-    match progress.params.mode {
+    let step = match progress.params.mode {
         _ if progress.keep_vote_reason.is_some() => wait_for_majority(progress),
         ShutdownMode::Leave => leave(progress),
         ShutdownMode::Restart | ShutdownMode::Stop => restart(progress),
+    };
+    match step {
+        ShutdownStep::TransferLeadership(_) | ShutdownStep::Finish(_)
+            if progress.restore.is_in_progress() && progress.now < progress.lock_deadline() =>
+        {
+            ShutdownStep::Wait
+        }
+        step => step,
     }
 }
 

@@ -6,10 +6,12 @@
 //! - An idle cluster, or a slow one whose majority still makes progress.
 //! - Logs that convene cannot read. They neither start nor end a stall.
 //! - A snapshot that is being written, restored or installed.
-//! - A blocked leader, if it is another server. A follower cannot tell whether the leader's disk
-//!   hangs or it is restoring a snapshot, and restarting the follower would fix neither.
+//! - Another server that is a blocked leader, as long as a majority has its whole log. A follower
+//!   cannot tell whether the leader's disk hangs or it is restoring a snapshot, and restarting the
+//!   follower would fix neither.
 
 use super::observation::Observation;
+use super::unchanged::Unchanged;
 use crate::lifecycle::view::Commits;
 use convene_consul::LogPosition;
 use std::time::Duration;
@@ -19,32 +21,11 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Like [`LEADER_TIMEOUT`], for a follower. It is longer so that a faulty leader is replaced first.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A log position, and when it was first observed.
-#[derive(Debug, Clone, Copy)]
-struct UnchangedLog {
-    position: LogPosition,
-    since: Duration,
-}
-
-impl UnchangedLog {
-    /// Records `position` in `slot`, and returns for how long the log has been at that position.
-    fn track(slot: &mut Option<Self>, position: LogPosition, now: Duration) -> Duration {
-        slot.take_if(|previous| previous.position != position);
-        now.saturating_sub(
-            slot.get_or_insert(Self {
-                position,
-                since: now,
-            })
-            .since,
-        )
-    }
-}
-
 /// Tracks how long commits have been stalled.
 #[derive(Debug, Clone, Default)]
 pub struct StallDetector {
-    majority_log: Option<UnchangedLog>,
-    own_log: Option<UnchangedLog>,
+    majority_log: Unchanged<LogPosition>,
+    own_log: Unchanged<LogPosition>,
     is_stalled: bool,
 }
 
@@ -55,20 +36,19 @@ impl StallDetector {
         let Some(own_position) = cluster.last_log else {
             return;
         };
-        let own_stalled_for = UnchangedLog::track(&mut self.own_log, own_position, now);
+        let own_stalled_for = self.own_log.track(own_position, now);
         match cluster.commit_status(&observed.down) {
             Commits::StalledAt(position)
                 if !is_snapshot_in_progress(observed, position.min(own_position)) =>
             {
-                let majority_stalled_for =
-                    UnchangedLog::track(&mut self.majority_log, position, now);
+                let majority_stalled_for = self.majority_log.track(position, now);
                 self.is_stalled = if cluster.is_leader() {
                     majority_stalled_for >= LEADER_TIMEOUT
                 } else {
                     majority_stalled_for.min(own_stalled_for) >= FOLLOWER_TIMEOUT
                 };
             }
-            Commits::StalledAt(_) | Commits::Working => self.majority_log = None,
+            Commits::StalledAt(_) | Commits::Working => self.majority_log = Unchanged::default(),
             Commits::Unknown => {}
         }
     }
@@ -81,10 +61,14 @@ impl StallDetector {
 
 /// Whether a snapshot is incomplete, or lies beyond `position`. An ordinary snapshot covers only
 /// committed entries, so one beyond the stalled log is still being restored or installed.
+///
+/// Consul's scratch file can outlive a failed backup, so it counts only while it can explain the
+/// stall: when this server is a blocked leader, whose disk the file may saturate.
 fn is_snapshot_in_progress(observed: &Observation, position: LogPosition) -> bool {
-    observed.has_temp_snapshot
+    let cluster = &observed.cluster;
+    observed.has_temp_snapshot && cluster.is_leader() && cluster.is_leader_blocked
         || observed
             .snapshots
             .iter()
-            .any(|snapshot| snapshot.is_partial || (snapshot.term, snapshot.index) > position)
+            .any(|snapshot| snapshot.is_partial || snapshot.position() > position)
 }

@@ -525,6 +525,8 @@ const ELECTION: ObservationChange = |it| {
     RESIGNED(it);
     it.cluster.leader_status = LeaderStatus::NoLeader;
 };
+const HAS_SCRATCH_FILE: ObservationChange = |it| it.has_temp_snapshot = true;
+const DEVICE_WRITES: ObservationChange = |it| *it.sectors_written.get_or_insert(0) += 1;
 const RESTORING: ObservationChange = |it| it.snapshots = vec![snapshot(13, true)];
 /// The leader has restored a snapshot, which the followers are still installing.
 const RESTORED: ObservationChange = |it| {
@@ -617,6 +619,29 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
             30,
         ),
         (
+            "a new leader is blocked because it cannot commit",
+            &[no_leave, (0, STALLED_OTHER_LEADER), (0, LEADER_BLOCKED)],
+            no_quorum,
+            30,
+        ),
+        (
+            "a backup left its scratch file on the leader",
+            &[no_leave, stalled, (0, HAS_SCRATCH_FILE)],
+            no_quorum,
+            10,
+        ),
+        (
+            "a backup left its scratch file on a follower",
+            &[
+                no_leave,
+                (0, STALLED_OTHER_LEADER),
+                (0, LEADER_BLOCKED),
+                (0, HAS_SCRATCH_FILE),
+            ],
+            no_quorum,
+            30,
+        ),
+        (
             "leaders keep resigning",
             &repeated_resignations,
             no_quorum,
@@ -659,9 +684,25 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         .into_iter()
         .chain((0..15).map(|round| (round * 8, replicates_one_entry)))
         .collect();
-    let uploading: ObservationChange = |it| it.has_temp_snapshot = true;
-    let cases: [(_, &[_]); 10] = [
-        ("snapshot upload", &[no_leave, stalled, (0, uploading)]),
+    let cases: [(_, &[_]); 11] = [
+        (
+            "snapshot upload",
+            &[
+                no_leave,
+                stalled,
+                (0, LEADER_BLOCKED),
+                (0, HAS_SCRATCH_FILE),
+            ],
+        ),
+        (
+            "snapshot install from a blocked leader",
+            &[
+                no_leave,
+                (0, STALLED_OTHER_LEADER),
+                (0, LEADER_BLOCKED),
+                (0, RESTORING),
+            ],
+        ),
         (
             "idle follower",
             &[no_leave, (0, ONE_IS_DOWN), (0, one_refuses_connections)],
@@ -716,17 +757,79 @@ fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
         (0, IS_LEADER),
         (0, LEADER_BLOCKED),
         (0, RESTORING),
+        (20, DEVICE_WRITES),
         (40, RESTORED),
         (80, installed),
     ];
+    for lock in [LockResult::Taken, held_by_other()] {
+        assert_eq!(simulate(rollout(), lock, &restore), (Restart, 82));
+    }
     assert_eq!(
-        simulate(rollout(), held_by_other(), &restore),
-        (Restart, 82)
-    );
-    assert_eq!(
-        simulate(scale_down(), held_by_other(), &restore),
+        simulate(scale_down(), LockResult::Taken, &restore),
         (Leave, 82)
     );
+    // A leader that leaves requests the lock only after its restore, so it waits for the holder.
+    assert_eq!(
+        simulate(scale_down(), held_by_other(), &restore),
+        (Leave, 108)
+    );
+}
+
+#[test]
+fn leader_waits_for_its_restore_only_while_that_makes_progress() {
+    let (no_leave, leads, restoring) = ((0, NO_PENDING_LEAVE), (0, IS_LEADER), (0, RESTORING));
+    let grows: ObservationChange = |it| it.snapshots[0].bytes += 1;
+    let completes: ObservationChange = |it| it.snapshots[0].is_partial = false;
+    let fails: ObservationChange = |it| it.snapshots.clear();
+    let ordinary: ObservationChange = |it| it.snapshots = vec![snapshot(9, true)];
+    let earlier_term: ObservationChange = |it| it.snapshots[0].term = 0;
+    let unknown_logs: ObservationChange = |it| {
+        for status in it.cluster.others.values_mut() {
+            status.last_log = None;
+        }
+    };
+    let endless: Vec<_> = [no_leave, leads, restoring]
+        .into_iter()
+        .chain((1..12).map(|round| (round * 10, grows)))
+        .collect();
+    let cases: &[(_, &[_], _)] = &[
+        ("no progress", &[no_leave, leads, restoring], 30),
+        ("grows", &[no_leave, leads, restoring, (20, grows)], 50),
+        (
+            "fsync",
+            &[no_leave, leads, restoring, (20, DEVICE_WRITES)],
+            50,
+        ),
+        (
+            "other writes after the fsync",
+            &[
+                no_leave,
+                leads,
+                restoring,
+                (10, completes),
+                (20, DEVICE_WRITES),
+            ],
+            40,
+        ),
+        ("fails", &[no_leave, leads, restoring, (4, fails)], 4),
+        ("outlasts the grace period", &endless, 115),
+        ("ordinary snapshot", &[no_leave, leads, (0, ordinary)], 0),
+        (
+            "leftover",
+            &[no_leave, leads, restoring, (0, earlier_term)],
+            0,
+        ),
+        (
+            "unknown logs",
+            &[no_leave, leads, restoring, (0, unknown_logs)],
+            0,
+        ),
+        ("follower", &[no_leave, restoring], 0),
+    ];
+    for (case, changes, second) in cases {
+        let outcome = simulate(rollout(), LockResult::Taken, changes);
+        assert_eq!(outcome, (Restart, *second), "{case}");
+    }
 }
 
 fn scale_down() -> ShutdownParams {
@@ -786,6 +889,7 @@ fn is_any_shutdown_late(surplus: u64) -> bool {
         NO_PENDING_LEAVE,
         FIVE_VOTERS,
         TWO_VOTERS,
+        RESTORING,
     ];
     let mut random = fastrand::Rng::with_seed(1);
     (5..=120).flat_map(|grace| [grace; 16]).any(|grace| {
