@@ -46,6 +46,7 @@ pub struct Cli {
         long,
         env = "CONVENE_LOG_FORMAT",
         default_value = "auto",
+        hide_possible_values = true,
         global = true
     )]
     pub log_format: LogFormat,
@@ -207,6 +208,7 @@ pub struct CheckArgs {
     /// The check to run. `ready` passes if a server is a healthy voter, or a client has joined the
     /// cluster. `live` passes if the agent responds, or is starting or stopping. `joined` passes if
     /// the agent reports a leader
+    #[arg(hide_possible_values = true)]
     pub what: Probe,
     #[command(flatten)]
     pub data_dir: DataDirArg,
@@ -219,7 +221,13 @@ pub struct DiscoverArgs {
     #[command(flatten)]
     pub data_dir: DataDirArg,
     /// Output format: table or json
-    #[arg(long, short, env = "CONVENE_OUTPUT", default_value = "table")]
+    #[arg(
+        long,
+        short,
+        env = "CONVENE_OUTPUT",
+        default_value = "table",
+        hide_possible_values = true
+    )]
     pub output: Output,
 }
 

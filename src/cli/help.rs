@@ -97,6 +97,27 @@ mod tests {
     use super::*;
     use crate::cli;
 
+    /// The reference shows only the help text, so that text lists the values, and clap must not.
+    #[test]
+    fn help_lists_the_values_of_each_enum_once() {
+        let mut root_command = cli::command();
+        root_command.build();
+        let commands = root_command.get_subcommands();
+        for argument in commands.flat_map(Command::get_arguments) {
+            let values = argument.get_possible_values();
+            if values.is_empty() || !argument.get_action().takes_values() {
+                continue;
+            }
+            let help = argument.get_help().unwrap().to_string();
+            let is_in_help = values.iter().all(|value| help.contains(value.get_name()));
+            assert_eq!(
+                argument.is_hide_possible_values_set(),
+                is_in_help,
+                "{argument}"
+            );
+        }
+    }
+
     #[test]
     fn every_subcommand_has_a_short_summary_and_a_valid_example() {
         let mut root_command = cli::command();

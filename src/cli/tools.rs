@@ -19,7 +19,13 @@ pub struct DoctorArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,
     /// Output format: table or json
-    #[arg(long, short, env = "CONVENE_OUTPUT", default_value = "table")]
+    #[arg(
+        long,
+        short,
+        env = "CONVENE_OUTPUT",
+        default_value = "table",
+        hide_possible_values = true
+    )]
     pub output: Output,
     /// Show only the leader and the voters, refreshed every two seconds
     #[arg(long, short, env = "CONVENE_WATCH")]

@@ -55,7 +55,12 @@ pub struct StartArgs {
     pub create_data_dir: bool,
     /// What to do if the volume belongs to another server. The only value is fresh, which archives
     /// the data and joins as an empty server [default: refuse to start]
-    #[arg(long, env = "CONVENE_ADOPT_VOLUME", value_name = "HOW")]
+    #[arg(
+        long,
+        env = "CONVENE_ADOPT_VOLUME",
+        value_name = "HOW",
+        hide_possible_values = true
+    )]
     pub adopt_volume: Option<AdoptVolume>,
 }
 
@@ -67,6 +72,7 @@ pub struct ShutdownArgs {
         long,
         env = "CONVENE_LEAVE",
         value_name = "WHEN",
+        hide_possible_values = true,
         default_value = "auto"
     )]
     pub leave: Leave,
