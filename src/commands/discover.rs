@@ -21,7 +21,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let is_agent_running = running_command.is_some();
     let config = Config::for_discovery(&args.discovery, running_command, state.as_ref(), &data_dir);
     log_config_warnings(&config);
-    let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await.ok());
+    let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await);
     let service = peers::service_addresses(&config, &kube, &config.pod_name)
         .await
         .unwrap_or_default();

@@ -83,7 +83,7 @@ impl Context {
         let mut this = Self {
             config,
             data,
-            kube: KubeApi(kube),
+            kube: kube.map_or_else(KubeApi::without_credentials, |kube| KubeApi(Ok(kube))),
             events,
             start_blocker: watch::Sender::new(None),
             pvc: OnceCell::new(),

@@ -4,14 +4,19 @@
 
 use convene_kubernetes::{Error, Kube, Object};
 
-/// The Kubernetes client, or `None` if there are no credentials.
-pub struct KubeApi(pub Option<Kube>);
+/// The Kubernetes client, or the reason why there is none.
+pub struct KubeApi(pub Result<Kube, Error>);
 
 impl KubeApi {
+    /// Returns the client of a Pod that has no credentials.
+    pub fn without_credentials() -> Self {
+        Self(Err(Error::NoAccess(
+            "mount the service account's token".to_owned(),
+        )))
+    }
+
     pub fn client(&self) -> Result<&Kube, Error> {
-        self.0
-            .as_ref()
-            .ok_or_else(|| Error::NoAccess("mount the service account's token".to_owned()))
+        self.0.as_ref().map_err(Clone::clone)
     }
 
     pub async fn get<K: Object>(&self, name: &str) -> Result<Option<K>, Error> {

@@ -120,9 +120,13 @@ impl Config {
             running_command.is_some() || state.is_some_and(|state| state.agent_client.is_some());
         let mut config = Self::from_running_or_saved(args, running_command, state, data_dir);
         // Without an agent or a state file, connect to the servers with the Consul CLI's TLS
-        // settings, such as `CONSUL_CACERT`.
+        // settings, such as `CONSUL_CACERT`. The name in their certificates depends on the
+        // datacenter, which is unknown here, so verify only the CA. No token is sent then.
         if !has_api_settings && config.agent_client.tls != Tls::default() {
-            config.agent_client.rpc_tls = Some(config.agent_client.tls.clone());
+            config.agent_client.rpc_tls = Some(Tls {
+                unverified: true,
+                ..config.agent_client.tls.clone()
+            });
         }
         config
     }

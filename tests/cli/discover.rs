@@ -133,6 +133,34 @@ fn datacenter_is_taken_from_the_local_agent() {
 }
 
 #[test]
+fn no_datacenter_is_foreign_without_a_local_agent() {
+    let peer = LocalServer::new("a");
+    let mut responses = healthy(&peer);
+    responses["/v1/catalog/datacenters"] = json!(["eu-west"]);
+    serve_peer(peer.ip, responses);
+    let source = format!("--discover=static:{}", peer.ip);
+    let (_, found) = discover(&mut LocalServer::new("workstation"), &[&source]);
+    assert_eq!(found["peers"][0]["status"], "InCluster", "{found:#}");
+}
+
+#[test]
+fn unusable_kubeconfig_is_named_and_only_a_pod_is_told_to_mount_a_token() {
+    for (namespace, is_in_pod) in [("", false), ("demo", true)] {
+        let mut server = LocalServer::new("a");
+        let missing = server.file("missing-kubeconfig").display().to_string();
+        server.in_namespace(namespace).set("KUBECONFIG", &missing);
+        let (_, found) = discover(&mut server, &["--discover=k8s:app=consul"]);
+        let failure = found["failures"][0].as_str().unwrap();
+        assert!(failure.contains(&missing), "{failure}");
+        assert_eq!(
+            failure.contains("automountServiceAccountToken"),
+            is_in_pod,
+            "{failure}"
+        );
+    }
+}
+
+#[test]
 fn service_without_the_server_port_is_reported_as_not_running() {
     let peer = new_ip();
     // This socket's backlog is full, so new connections time out, as they do for a Service that

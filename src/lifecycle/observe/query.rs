@@ -105,9 +105,9 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
         return Ok(PeerStatus::Uninitialized);
     }
     let leader = connection.leader().await?;
-    // The local datacenter may be set in a config file that convene cannot read. In that case, skip
-    // the comparison.
-    let knows_datacenter = !config.lacks_agent_files() || config.agent.text("datacenter").is_some();
+    // The local datacenter may be set in a config file that convene cannot read, or there may be no
+    // local agent at all. In these cases, skip the comparison.
+    let knows_datacenter = !config.has_unread_files || config.agent.text("datacenter").is_some();
     if knows_datacenter
         && let Ok(Some(peer_datacenter)) = connection.datacenter().await
         && peer_datacenter != config.agent_client.datacenter()

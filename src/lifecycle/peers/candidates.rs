@@ -108,8 +108,8 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         .as_ref()
         .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
     // Look up the Pods through the Kubernetes API only if the StatefulSet can be read. Otherwise,
-    // `sibling` gets `KubeApi(None)`, which fails every request, and falls back to DNS.
-    let mut pod_api = &KubeApi(None);
+    // `sibling` gets a client that fails every request, and falls back to DNS.
+    let mut pod_api = &KubeApi::without_credentials();
     let (mut first_ordinal, mut error_suffix) = (0, String::new());
     let mut discovery = Discovery::default();
     match kube.get(&ordinal.stateful_set).await {
@@ -321,7 +321,7 @@ fn pod_dns_name(config: &Config, pod: &str) -> Option<String> {
 /// Finds the Pods that match a selector.
 async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
     let mut discovery = Discovery::default();
-    match list_pods(kube, selector).await {
+    match list_pods(config, kube, selector).await {
         Ok(pods) => {
             let namespace = selector.namespace.as_ref().or(config.namespace.as_ref());
             let is_own_namespace = namespace.is_some() && namespace == config.namespace.as_ref();
@@ -355,16 +355,27 @@ async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) 
     discovery
 }
 
-async fn list_pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError> {
-    let kube = kube.client().map_err(|error| {
-        format!("{error}, which a selector needs: set automountServiceAccountToken: true")
-    })?;
+/// Lists the Pods that match a selector. Outside a Pod, the credentials come from a kubeconfig, so
+/// the errors do not mention a ServiceAccount.
+async fn list_pods(
+    config: &Config,
+    kube: &KubeApi,
+    selector: &Selector,
+) -> Result<Vec<Pod>, AnyError> {
+    let is_in_pod = config.namespace.is_some();
+    let kube = match kube.client() {
+        Err(error) if is_in_pod => {
+            let fix = "A selector needs the API: set automountServiceAccountToken: true";
+            return Err(format!("{error}. {fix}").into());
+        }
+        kube => kube?,
+    };
     let kube = selector
         .namespace
         .as_ref()
         .map_or_else(|| kube.clone(), |namespace| kube.in_namespace(namespace));
     match kube.list(&selector.labels, &selector.fields).await {
-        Err(error) if error.is_forbidden() => {
+        Err(error) if error.is_forbidden() && is_in_pod => {
             let namespace = &kube.namespace;
             let fix = format!("give the ServiceAccount a Role in namespace {namespace}");
             Err(format!("{error}; {fix} with the rule {LIST_RULE}").into())
