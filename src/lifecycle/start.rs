@@ -39,11 +39,11 @@ use advertise::Advertised;
 use commit::{record_start, state_to_persist};
 use convene_report::{Failure, Reason};
 use decide::{
-    Decision, Rule, StartFacts, StartPlan, decide, servers_with_data, should_suggest_start_now,
-    start_now,
+    Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, servers_with_data,
+    should_suggest_start_now, start_now,
 };
 use observation::observe;
-use progress::WaitReporter;
+use progress::{LastResorts, WaitReporter};
 use render::write_config;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -175,11 +175,11 @@ async fn wait_for_start<'a>(
         };
         let blocker = identity::explain(blocker, &context.config, &facts);
         progress.set_cause(find_cause(context, &facts, blocker.reason).await);
-        if should_suggest_start_now(&facts, &blocker) {
-            progress.wait_and_suggest_start_now(blocker).await;
-        } else {
-            progress.wait(blocker).await;
-        }
+        let last_resorts = LastResorts {
+            repair: destructive_repair(&facts, &blocker),
+            start_now: should_suggest_start_now(&facts, &blocker),
+        };
+        progress.wait_with(blocker, last_resorts).await;
     }
 }
 
@@ -199,6 +199,10 @@ async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -
     match reason {
         Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, kube).await,
         Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
+        // These waits end only when discovery finds a server of the existing cluster.
+        Reason::ClusterMarkerExists | Reason::NoLeader | Reason::VolumeOutdated => {
+            wiring::diagnose_discovery(config, &facts.discovery, true)
+        }
         _ => None,
     }
 }
@@ -238,7 +242,11 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
         if is_start_forced(context, &blocker).await? {
             return Ok(advertise::without_service(config, Vec::new()));
         }
-        progress.wait_and_suggest_start_now(blocker).await;
+        let last_resorts = LastResorts {
+            repair: None,
+            start_now: true,
+        };
+        progress.wait_with(blocker, last_resorts).await;
     }
 }
 

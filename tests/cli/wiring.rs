@@ -4,6 +4,7 @@
 use crate::common::commands::{init, spawn_init};
 use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::serve_agent;
+use crate::common::setup::{MARKER, single_server};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
@@ -135,6 +136,19 @@ fn first_warning_names_the_cause_and_does_not_offer_start_now() {
         assert!(message.contains(setting), "{message}");
         assert!(!message.contains("start-now"), "{message}");
     }
+}
+
+#[test]
+fn mistyped_selector_is_the_cause_when_an_empty_server_waits_for_its_cluster() {
+    let (kubernetes, mut server) = single_server();
+    kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
+    let command = agent(&server);
+    let options = ["--expect=3", "--discover=k8s:app=typo"];
+    spawn_init(&mut server, &options, &command);
+    let wait = server.until_logged("ClusterMarkerExists");
+    assert_eq!(wait["cause"], "NoServerFound", "{wait}");
+    assert!(server.count_mentioning("ClusterMarkerExists", "app=typo") > 0);
+    assert!(!server.output().contains("delete configmap"));
 }
 
 #[test]

@@ -252,12 +252,8 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
         (false, true) => join(facts),
         (false, false) if facts.marker.has_cluster() => wait(
             Reason::ClusterMarkerExists,
-            format!(
-                "waiting for another server to start with the cluster's data. This volume is \
-                 empty, but the cluster marker shows that a cluster exists. If the data of all \
-                 servers is permanently lost, delete the marker: kubectl delete configmap {}",
-                marker_name(facts.identity.stateful_set.unwrap_or("STATEFULSET"))
-            ),
+            "waiting for another server to start with the cluster's data. This volume is empty, \
+             but the cluster marker shows that a cluster exists",
         ),
         (false, false) => wait_for_starting_servers(facts).unwrap_or_else(|| bootstrap(facts)),
     }
@@ -350,6 +346,32 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
         _ => true,
     };
     would_help && start_now(facts, blocker).is_some()
+}
+
+/// Returns the destructive repair that ends the wait for `blocker` if another server's data is
+/// permanently lost. Blockers never contain one, because most waits are routine.
+pub fn destructive_repair(facts: &StartFacts<'_>, blocker: &Failure) -> Option<String> {
+    let discovery = &facts.discovery;
+    match blocker.reason {
+        Reason::ClusterMarkerExists => Some(format!(
+            "If the data of all servers is permanently lost, save any keys of your own from the \
+             marker, and delete it: kubectl delete configmap {}",
+            marker_name(facts.identity.stateful_set?)
+        )),
+        Reason::PredecessorListed => Some(format!(
+            "If the leader does not remove that peer, as with autopilot's min_quorum, remove it \
+             yourself: consul operator raft remove-peer -id={}",
+            discovery
+                .listed_id(facts.node_name)
+                .map_or("ID, with the ID from list-peers", String::as_str)
+        )),
+        Reason::LeadersDiffer | Reason::PeerUnknown => Some(format!(
+            "If that server is permanently lost, remove it: consul operator raft remove-peer \
+             -address={}",
+            join::dissenting_voter(discovery)?
+        )),
+        _ => None,
+    }
 }
 
 /// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node

@@ -18,10 +18,39 @@ const EVENT_DELAY: Duration = Duration::from_secs(5);
 /// How often the Event is republished. Kubernetes deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
+/// How long a wait must last before a step that can lose data is suggested. Routine waits, such as
+/// for the other Pods to start or for a replaced disk's Raft peer to be removed, are shorter.
+const LAST_RESORT_DELAY: Duration = Duration::from_secs(60);
+
+/// The steps that could end a wait, but can lose data.
+#[derive(Default)]
+pub(super) struct LastResorts {
+    /// See [`super::decide::destructive_repair`].
+    pub repair: Option<String>,
+    /// Whether creating the [`START_NOW`] file would help.
+    pub start_now: bool,
+}
+
+impl LastResorts {
+    /// Returns the steps to suggest after `waited`. A repair assumes that another server is lost,
+    /// so it is withheld if the wait has a known cause, which may hide healthy servers.
+    fn due(self, waited: Duration, has_cause: bool) -> Self {
+        if waited < LAST_RESORT_DELAY {
+            return Self::default();
+        }
+        Self {
+            repair: self.repair.filter(|_| !has_cause),
+            ..self
+        }
+    }
+}
+
 /// Reports one wait during startup. The *blocker* is the failure that explains the wait. Dropping
 /// the reporter clears the blocker.
 pub(super) struct WaitReporter<'a> {
     context: &'a Context,
+    /// When the wait started, for any reason.
+    started: Instant,
     /// The current reason for waiting, first observed at `since`.
     reason: Option<Reason>,
     since: Instant,
@@ -36,6 +65,7 @@ impl<'a> WaitReporter<'a> {
         let now = Instant::now();
         Self {
             context,
+            started: now,
             reason: None,
             since: now,
             cause: None,
@@ -56,13 +86,7 @@ impl<'a> WaitReporter<'a> {
 
     /// Reports a blocker, and sleeps until the next retry.
     pub(super) async fn wait(&mut self, blocker: Failure) {
-        self.report_and_sleep(blocker, "").await;
-    }
-
-    /// Like [`Self::wait`], but also explains how to force the start by creating the [`START_NOW`]
-    /// file.
-    pub(super) async fn wait_and_suggest_start_now(&mut self, blocker: Failure) {
-        self.report_and_sleep(blocker, &self.start_now_help()).await;
+        self.wait_with(blocker, LastResorts::default()).await;
     }
 
     /// Returns the instructions for forcing the start.
@@ -106,7 +130,8 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    async fn report_and_sleep(&mut self, mut blocker: Failure, start_now_help: &str) {
+    /// Like [`Self::wait`], but the message ends with those `last_resorts` that are due.
+    pub(super) async fn wait_with(&mut self, mut blocker: Failure, last_resorts: LastResorts) {
         if let Some(cause) = &self.cause {
             // Blocker messages normally start with "waiting", so this reads "Still waiting ...".
             blocker.message = format!("{cause}. Still {blocker}");
@@ -115,7 +140,14 @@ impl<'a> WaitReporter<'a> {
             .start_blocker
             .send_replace(Some(blocker.clone()));
         let Failure { reason, message } = blocker;
-        let message = message + self.service_mesh_hint(reason) + start_now_help;
+        let mut message = message + self.service_mesh_hint(reason);
+        let last_resorts = last_resorts.due(self.started.elapsed(), self.cause.is_some());
+        if let Some(repair) = last_resorts.repair {
+            message += &format!(". {repair}");
+        }
+        if last_resorts.start_now {
+            message += &self.start_now_help();
+        }
         let now = Instant::now();
         if self.reason != Some(reason) {
             self.reason = Some(reason);
@@ -141,5 +173,27 @@ impl<'a> WaitReporter<'a> {
 impl Drop for WaitReporter<'_> {
     fn drop(&mut self) {
         self.context.start_blocker.send_replace(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_resorts_wait_a_minute_and_a_known_cause_rules_out_the_repair() {
+        for (seconds, has_cause, expected) in [
+            (0, false, (false, false)),
+            (59, true, (false, false)),
+            (60, false, (true, true)),
+            (3600, true, (false, true)),
+        ] {
+            let all = LastResorts {
+                repair: Some(String::new()),
+                start_now: true,
+            };
+            let due = all.due(Duration::from_secs(seconds), has_cause);
+            assert_eq!((due.repair.is_some(), due.start_now), expected, "{seconds}");
+        }
     }
 }

@@ -122,9 +122,7 @@ fn start_now_restores_the_node_id_of_an_empty_server() {
     lose_volume(&kubernetes, &mut second);
     first.until_no_leader();
     start(&mut second, &consul);
-    second.until("the start-now hint", || {
-        (second.count_mentioning("NoLeader", "start-now") > 0).then_some(())
-    });
+    second.until_logged("NoLeader");
     fs::write(second.data.join("convene/start-now"), "").unwrap();
     until_ready_again(&second);
     assert_eq!(fs::read(second.data.join("node-id")).unwrap(), id);

@@ -4,7 +4,7 @@ use super::vote::vote;
 use super::{Decision, Rule, StartFacts, wait};
 use crate::lifecycle::cluster::ledger::VolumeRecord;
 use crate::lifecycle::cluster::marker::MarkerStatus;
-use crate::lifecycle::peers::{Peer, PeerView};
+use crate::lifecycle::peers::{Discovery, Peer, PeerView};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
@@ -24,7 +24,7 @@ pub fn join(facts: &StartFacts<'_>) -> Decision {
     if has_majority_removed_this_server(facts, view) {
         return Decision::Start(Rule::Join.start());
     }
-    wait_for_removal(facts, leader_peer, view, leader)
+    wait_for_removal(facts, leader_peer, leader)
 }
 
 /// Whether `view` still lists this server. Raft matches a voter by node ID or else by address, so
@@ -82,24 +82,14 @@ fn has_majority_removed_this_server(facts: &StartFacts<'_>, leader_view: &PeerVi
 }
 
 /// Returns the decision for a server that cannot join this leader's cluster yet.
-fn wait_for_removal(
-    facts: &StartFacts<'_>,
-    leader_peer: &Peer,
-    leader_view: &PeerView,
-    leader: SocketAddr,
-) -> Decision {
+fn wait_for_removal(facts: &StartFacts<'_>, leader_peer: &Peer, leader: SocketAddr) -> Decision {
     let views = || facts.discovery.peers_with_cluster();
-    let voters = leader_view.possible_voters();
     if let Some((listing_peer, _)) = views().find(|(_, view)| lists_this_server(facts, view)) {
-        let listed_id = facts.discovery.listed_id(facts.node_name);
-        let id_or_placeholder = listed_id.map_or("ID, with the ID from list-peers", String::as_str);
         let blocker = Failure::new(
             Reason::PredecessorListed,
             format!(
                 "waiting for the leader to remove this server's old Raft peer, since the server \
-                 starts without its earlier data. {} still lists that peer. If this takes longer \
-                 than a minute, as with autopilot's min_quorum, remove the peer yourself: consul \
-                 operator raft remove-peer -id={id_or_placeholder}",
+                 starts without its earlier data. {} still lists that peer",
                 listing_peer.name
             ),
         );
@@ -116,21 +106,21 @@ fn wait_for_removal(
     } else {
         Reason::PeerUnknown
     };
-    let dissenting_voter = voters
-        .iter()
-        .find(|voter| {
-            facts
-                .discovery
-                .views_at(voter)
-                .all(|view| view.leader != Some(leader))
-        })
-        .map_or_else(String::new, ToString::to_string);
+    let voter = dissenting_voter(&facts.discovery)
+        .map(|voter| voter.to_string())
+        .unwrap_or_default();
     wait(
         reason,
-        format!(
-            "waiting until a majority of the voters reports leader {leader}: {dissenting_voter} \
-             does not. If that server is permanently lost, remove it: consul operator raft \
-             remove-peer -address={dissenting_voter}"
-        ),
+        format!("waiting until a majority of the voters reports leader {leader}: {voter} does not"),
     )
+}
+
+/// Returns a voter that is unresponsive, or does not report the leader.
+pub fn dissenting_voter(discovery: &Discovery) -> Option<SocketAddr> {
+    let (_, leader_view, leader) = discovery.leader()?;
+    leader_view.possible_voters().into_iter().find(|voter| {
+        discovery
+            .views_at(voter)
+            .all(|view| view.leader != Some(leader))
+    })
 }

@@ -1011,6 +1011,40 @@ fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
 }
 
 #[test]
+fn destructive_repair_is_separate_from_the_blocker() {
+    for (peers, reason, command) in [
+        (
+            vec![podless_peer(0)],
+            Reason::ClusterMarkerExists,
+            "delete configmap consul-server-cluster",
+        ),
+        (
+            two_peers_listing(&[0, 1, 2]),
+            Reason::PredecessorListed,
+            "remove-peer -id=",
+        ),
+        (
+            vec![in_cluster(0, Some(0), &[0, 1]), podless_peer(1)],
+            Reason::PeerUnknown,
+            "remove-peer -address=10.0.0.1:8300",
+        ),
+    ] {
+        let scenario = StartScenario {
+            marker: formed_marker(),
+            peers,
+            ..StartScenario::default()
+        };
+        scenario.with_facts(|facts| {
+            let blocker = decide(facts).blocker();
+            assert_eq!(blocker.reason, reason);
+            assert!(!blocker.message.contains(command), "{blocker}");
+            let repair = destructive_repair(facts, &blocker).unwrap();
+            assert!(repair.contains(command), "{repair}");
+        });
+    }
+}
+
+#[test]
 fn only_a_member_with_current_data_skips_unresponsive_peers() {
     type ScenarioChange = fn(&mut StartScenario);
     let cases: [(&str, ScenarioChange, bool); 10] = [
