@@ -1,9 +1,10 @@
 //! `convene discover`: prints the other servers as a table or as JSON, and exits with 1 if there
-//! are none. Alongside a running agent, it also reports misconfigurations that keep the agent from
-//! joining them (`lifecycle::wiring`). `convene doctor` parses these reports.
+//! are none. Alongside a running agent, it also reports misconfigurations of its discovery and
+//! its ACL token (`lifecycle::wiring`). `convene doctor` parses these reports.
 
 use super::{find_agent, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
+use crate::lifecycle::context::agent_client;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{self, Discovery, Peer};
 use crate::lifecycle::wiring;
@@ -80,7 +81,8 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     Ok(code.into())
 }
 
-/// Looks for misconfigurations that keep the local agent from joining the cluster.
+/// Looks for misconfigurations that keep the local agent from joining the cluster or, once it has
+/// joined, that will do harm at its next restart or lost disk.
 async fn diagnose_agent(
     config: &Config,
     kube: &KubeApi,
@@ -91,8 +93,22 @@ async fn diagnose_agent(
     if config.role == Role::Server {
         problems.extend(wiring::api_unavailable(config, kube).await);
     }
-    // An agent that reports a leader has joined the cluster, so skip the remaining checks.
+    // In HashiCorp's chart, the token comes from the Kubernetes API.
+    let is_token_readable = problems.is_empty() || config.bootstrap_token_secret().is_none();
     if let Ok(Some(_)) = config.agent_client.leader().await {
+        if config.role == Role::Server {
+            let agent = agent_client(config, kube).await;
+            if is_token_readable {
+                problems.extend(wiring::diagnose_token(&agent).await);
+            }
+            if let Ok(raft_peers) = agent.raft_peers().await {
+                problems.extend(wiring::diagnose_sources(
+                    config,
+                    discovery,
+                    raft_peers.len(),
+                ));
+            }
+        }
         return problems;
     }
     if config.role == Role::Client

@@ -226,18 +226,23 @@ impl Context {
         kube.get(name).await
     }
 
-    /// Returns the client for Consul's APIs. If the user configured no ACL token, the client uses
-    /// the bootstrap token from the Secret of HashiCorp's Helm chart.
+    /// Calls [`agent_client`], which rereads the token's Secret.
     pub async fn agent_client(&self) -> AgentClient {
-        let mut agent_client = self.config.agent_client.clone();
-        if let Some(name) = self.config.bootstrap_token_secret()
-            && let Ok(Some(secret)) = self.kube.get::<Secret>(&name).await
-        {
-            let token = secret
-                .data
-                .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
-            agent_client.token = token.map(|token| TokenSource::Inline(credentials::Secret(token)));
-        }
-        agent_client
+        agent_client(&self.config, &self.kube).await
     }
+}
+
+/// Returns the client for Consul's APIs. If the user configured no ACL token, the client uses the
+/// bootstrap token from the Secret of HashiCorp's Helm chart.
+pub async fn agent_client(config: &Config, kube: &KubeApi) -> AgentClient {
+    let mut agent_client = config.agent_client.clone();
+    if let Some(name) = config.bootstrap_token_secret()
+        && let Ok(Some(secret)) = kube.get::<Secret>(&name).await
+    {
+        let token = secret
+            .data
+            .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
+        agent_client.token = token.map(|token| TokenSource::Inline(credentials::Secret(token)));
+    }
+    agent_client
 }

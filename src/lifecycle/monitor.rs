@@ -100,8 +100,12 @@ impl Monitor {
 
     /// Logs a warning and publishes it as an Event in the background.
     fn warn(&self, Failure { reason, message }: Failure) {
-        // The agent may just be starting slowly, which does not merit an Event.
-        if reason == Reason::AgentUnavailable {
+        // The agent may just be starting slowly, or the token may still be being created. Neither
+        // merits an Event.
+        if matches!(
+            reason,
+            Reason::AgentUnavailable | Reason::TokenMissing | Reason::TokenUnknown
+        ) {
             return warn!(%reason, "{message}");
         }
         let events = self.context.events.clone();

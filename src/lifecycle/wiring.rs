@@ -1,5 +1,5 @@
 //! Diagnoses wiring mistakes: errors in the manifest that keep a server from joining or forming a
-//! cluster.
+//! cluster, or that will do harm at its next restart or lost disk.
 //!
 //! The startup wait loop, the monitor, `convene check ready` and `convene discover` all report the
 //! diagnosis from here, and `convene doctor` repeats it. A diagnosis is only reported. It never
@@ -8,6 +8,7 @@
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{Discovery, Peer, PeerStatus};
 use crate::settings::{Config, Role};
+use convene_consul::AgentClient;
 use convene_consul::config::SERVER_PORT;
 use convene_consul::config::source::Source;
 use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
@@ -67,8 +68,7 @@ pub fn diagnose_discovery(
     let found_count = 1 + discovery.peers.iter().filter(has_address).count();
     let has_enough = expected.map_or(found_count > 1, |expected| found_count >= expected as usize);
     if !has_enough && !discovery.failures.is_empty() {
-        let message = format!("discovery failed: {}", discovery.failures.join("; "));
-        return Some(Failure::new(Reason::DiscoveryFailed, message));
+        return Some(discovery_failed(discovery));
     }
     if !discovery.includes_self && !discovery.peers.iter().any(responds) {
         return Some(no_server_found(config, discovery));
@@ -87,6 +87,72 @@ pub fn diagnose_discovery(
         )),
         _ => None,
     }
+}
+
+/// Diagnoses a server that has a leader, but would not find its cluster again after losing its
+/// disk. `raft_peer_count` includes this server.
+///
+/// Reports nothing for a single server, if only Consul can resolve a join address, if a source
+/// returns this server and is therefore correct, or if any peer may be a server of this cluster.
+pub fn diagnose_sources(
+    config: &Config,
+    discovery: &Discovery,
+    raft_peer_count: usize,
+) -> Option<Failure> {
+    let may_find_peer = discovery.peers.iter().any(|peer| {
+        !matches!(
+            peer.status,
+            PeerStatus::NotRunning(_) | PeerStatus::Foreign(_)
+        )
+    });
+    if raft_peer_count < 2
+        || config.has_unresolved_joins
+        || discovery.includes_self
+        || may_find_peer
+    {
+        return None;
+    }
+    if discovery.failures.is_empty() {
+        Some(no_server_found(config, discovery))
+    } else {
+        Some(discovery_failed(discovery))
+    }
+}
+
+/// Tests convene's ACL token by reading the Raft configuration. The leader decides that request,
+/// so a restarted server that has not applied its log yet gets the right result too. Any error
+/// other than a denial is no evidence.
+pub async fn diagnose_token(agent: &AgentClient) -> Option<Failure> {
+    let error = agent.raft_configuration().await.err()?;
+    if !error.is_denied() {
+        return None;
+    }
+    let (reason, problem, fix) = if !agent.has_token() {
+        (
+            Reason::TokenMissing,
+            "convene has no ACL token",
+            "Set CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE. If it refers to a Secret, check that \
+             the Secret exists and has that key",
+        )
+    } else if error.is_unknown_token() {
+        (
+            Reason::TokenUnknown,
+            "Consul does not know convene's ACL token",
+            "Use the token's SecretID, not its AccessorID. After a snapshot restore, only the \
+             tokens in that snapshot exist",
+        )
+    } else {
+        (
+            Reason::TokenMissing,
+            "convene's ACL token lacks the operator permission",
+            "Add operator = \"write\" to the token's policy",
+        )
+    };
+    let message = format!(
+        "{problem}, so restarting the leader pauses writes for an election, and a server becomes \
+         ready before it is a voter. {fix}"
+    );
+    Some(Failure::new(reason, message))
 }
 
 /// Tests whether this Pod can use the Kubernetes API. Missing RBAC permissions and a missing
@@ -156,6 +222,11 @@ async fn gossip_blocked(config: &Config, discovery: &Discovery) -> Option<Failur
     let message =
         format!("other servers are running, but the gossip port {address} is unreachable: {fix}");
     Some(Failure::new(Reason::GossipUnreachable, message))
+}
+
+fn discovery_failed(discovery: &Discovery) -> Failure {
+    let message = format!("discovery failed: {}", discovery.failures.join("; "));
+    Failure::new(Reason::DiscoveryFailed, message)
 }
 
 fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {

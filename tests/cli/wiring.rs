@@ -3,7 +3,7 @@
 
 use crate::common::commands::{init, spawn_init};
 use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
-use crate::common::mock_agent::serve_agent;
+use crate::common::mock_agent::{healthy, serve_agent};
 use crate::common::setup::{MARKER, single_server};
 use serde_json::{Value, json};
 use std::fs;
@@ -26,8 +26,8 @@ fn not_bootstrapped() -> Value {
     json!({"/v1/status/leader": "", "/v1/status/peers": []})
 }
 
-/// Starts a process that has the agent's command line, and a mock of its API.
-fn start_leaderless_agent(server: &mut LocalServer, command: &[String]) {
+/// Starts a process that has the agent's command line. Returns the address for a mock of its API.
+fn start_agent_process(server: &mut LocalServer, command: &[String]) -> SocketAddr {
     // `sh` runs the script that its first argument, `agent`, names.
     fs::write(server.file("agent"), "sleep 600; exit").unwrap();
     let mut shell = Command::new("sh");
@@ -35,8 +35,12 @@ fn start_leaderless_agent(server: &mut LocalServer, command: &[String]) {
     shell.current_dir(server.file(""));
     server.spawn(shell);
     let address = SocketAddr::new(server.ip, 8500);
-    serve_agent(address, not_bootstrapped());
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    address
+}
+
+fn start_leaderless_agent(server: &mut LocalServer, command: &[String]) {
+    serve_agent(start_agent_process(server, command), not_bootstrapped());
 }
 
 fn reason(object: &Value) -> String {
@@ -139,15 +143,16 @@ fn first_warning_names_the_cause_and_does_not_offer_start_now() {
 }
 
 #[test]
-fn mistyped_selector_is_the_cause_when_an_empty_server_waits_for_its_cluster() {
+fn mistyped_source_is_the_cause_when_an_empty_server_waits_for_its_cluster() {
     let (kubernetes, mut server) = single_server();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
     let command = agent(&server);
-    let options = ["--expect=3", "--discover=k8s:app=typo"];
+    let nameserver = format!("--nameserver={}", serve_names(&[("typo.test", &[])]));
+    let options = ["--expect=3", "--discover=dns:typo.test", &nameserver];
     spawn_init(&mut server, &options, &command);
     let wait = server.until_logged("ClusterMarkerExists");
     assert_eq!(wait["cause"], "NoServerFound", "{wait}");
-    assert!(server.count_mentioning("ClusterMarkerExists", "app=typo") > 0);
+    assert!(server.count_mentioning("ClusterMarkerExists", "typo.test") > 0);
     assert!(!server.output().contains("delete configmap"));
 }
 
@@ -211,6 +216,28 @@ fn probe_and_discover_report_the_same_cause() {
         server.until("the probe's diagnosis", || {
             (probe_warnings(&server) == expected).then_some(())
         });
+    }
+}
+
+#[test]
+fn discover_reports_sources_that_miss_the_raft_peers() {
+    let peer = LocalServer::new("consul-server-1");
+    for (source, expected) in [(peer.ip, &[][..]), (new_ip(), &["NoServerFound"])] {
+        let mut server = fake("");
+        let mut command = agent(&server);
+        let options = ["--expect=2", &format!("--discover=static:{source}")];
+        assert_eq!(init(&mut server, &options, &command), 0);
+        command.push(format!(
+            "-config-file={}/convene/agent.json",
+            server.data.display()
+        ));
+        let mut responses = healthy(&server);
+        responses["/v1/status/peers"] = json!([server.ip, peer.ip].map(|ip| format!("{ip}:8300")));
+        if source == peer.ip {
+            serve_peer(peer.ip, responses.clone());
+        }
+        serve_agent(start_agent_process(&mut server, &command), responses);
+        assert_eq!(discovered_problems(&server), expected);
     }
 }
 

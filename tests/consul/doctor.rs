@@ -1,7 +1,9 @@
-//! Tests that the recovery that `convene doctor` recommends works on servers without convene.
+//! Tests what `convene doctor` relies on: the recovery that it recommends, and convene's diagnoses.
 
 use crate::common::cluster::until_voters;
 use crate::common::commands::recover;
+use crate::common::fake_agent::SINGLE_SERVER;
+use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -70,4 +72,44 @@ fn recover_works_on_servers_without_convene() {
         .for_each(|server| start(server, &consul, &join));
     until_voters(first, 3);
     first.until_key("before");
+}
+
+/// `doctor` relays the problems that `convene discover` reports in each Pod.
+#[test]
+#[ignore = "needs consul"]
+fn discover_reports_a_token_that_does_not_work() {
+    const MANAGEMENT: &str = "7f3c1d52-0a51-4c0e-9d55-1b2f3a4c5d6e";
+    const UNKNOWN: &str = "11111111-2222-4333-8444-555555555555";
+    let mut server = LocalServer::new("consul-server-0");
+    let acls = format!(
+        r#"-hcl=acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = "{MANAGEMENT}" }} }}"#
+    );
+    let command = server.consul(&consul_binary(), &["-server", &acls]);
+    server.run(&SINGLE_SERVER, &command);
+    server.until_logged("Ready");
+    let problems = |variable: &str, value: &str| {
+        let mut discover = server.convene(["discover", "--output=json"]);
+        let output = discover.env(variable, value).output().unwrap();
+        let output: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let problems = output["problems"].as_array().unwrap().iter();
+        Value::from_iter(problems.map(|problem| problem["reason"].clone()))
+    };
+    let missing_file = server.file("token").display().to_string();
+    for (variable, value, expected) in [
+        ("CONSUL_HTTP_TOKEN", "", json!(["TokenMissing"])),
+        (
+            "CONSUL_HTTP_TOKEN_FILE",
+            &missing_file,
+            json!(["TokenMissing"]),
+        ),
+        ("CONSUL_HTTP_TOKEN", UNKNOWN, json!(["TokenUnknown"])),
+        ("CONSUL_HTTP_TOKEN", MANAGEMENT, json!([])),
+        // This token exists, but has no permissions.
+        ("CONSUL_HTTP_TOKEN", "anonymous", json!(["TokenMissing"])),
+    ] {
+        // The leader creates the built-in tokens just after its election.
+        server.until(&format!("{expected} for {variable}={value}"), || {
+            (problems(variable, value) == expected).then_some(())
+        });
+    }
 }

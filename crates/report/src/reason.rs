@@ -281,9 +281,13 @@ reasons! {
     /// agent's command, and to its copy in the init container if there is one. For a client, remove
     /// `--expect`.
     NotAServer => Usage,
-    /// ACLs are enabled, and convene has no token. The message lists what convene cannot do without
-    /// one. To do: Give convene [a token](../security.md#tokens).
+    /// ACLs are enabled, and convene has no token, or one that lacks its permissions. To do: Give
+    /// convene [a token](../security.md#tokens).
     TokenMissing => Usage,
+    /// Consul does not know convene's ACL token. To do: Check that it is the token's SecretID, not
+    /// its AccessorID. After a snapshot restore, [create the token
+    /// again](../statefulset.md#the-acl-token).
+    TokenUnknown => Usage,
     /// An environment variable such as `CONSUL_LOCAL_CONFIG` has no effect, because only the
     /// entrypoint of Consul's image reads it. To do: Remove the variable, or move its settings to a
     /// flag or a config file. Before you move them in a running cluster, check that servers that

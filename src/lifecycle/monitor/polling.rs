@@ -18,6 +18,7 @@ const FULL_VOLUME_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// For the member list and the catalog, which are expensive when thousands of clients query them.
 const CLIENT_MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(60);
+const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(30);
 const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to check whether the permission for fast failover has been granted.
 const FAILOVER_PERMISSION_POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -84,6 +85,13 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         (
             Task::QueryPeerDisks,
             peer_disks_interval.filter(|_| cluster.is_leader()),
+        ),
+        (
+            Task::QueryToken,
+            state
+                .voter
+                .is_readiness_recorded()
+                .then_some(TOKEN_POLL_INTERVAL),
         ),
         (Task::ReadService, Some(KUBERNETES_POLL_INTERVAL)),
         (

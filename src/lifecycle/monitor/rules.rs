@@ -55,6 +55,9 @@ const SLOW_FSYNC: Duration = Duration::from_secs(2);
 const MIN_SNAPSHOT_RATE: u64 = 1_000_000;
 /// The upper bound of [`snapshot_delay`].
 const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(900);
+/// How long Consul may deny convene's ACL token before convene warns. The token of a new or
+/// restored cluster is created only once there is a leader, which can take up to a minute.
+const TOKEN_CREATION_TIMEOUT: Duration = Duration::from_secs(90);
 /// The maximum age of the peers' responses when an action depends on them.
 const MAX_RESPONSE_AGE: Duration = Duration::from_secs(3);
 
@@ -412,6 +415,12 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
     {
         warnings.push(state.last_query_error());
     }
+    warnings.extend(
+        state
+            .voter
+            .token_problem_for(TOKEN_CREATION_TIMEOUT)
+            .cloned(),
+    );
     if disk.space() == DiskSpace::Full {
         let message = "the volume is almost full, so Consul may be unable to write its Raft log";
         warnings.push(Failure::new(Reason::VolumeNotWritable, message));

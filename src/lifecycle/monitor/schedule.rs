@@ -27,6 +27,8 @@ pub enum Task {
     Query(Query),
     /// Check whether the catalog lists this client as alive. The query goes to the leader.
     QueryCatalog,
+    /// Check whether Consul accepts convene's ACL token. The query goes to the leader.
+    QueryToken,
     /// Fetch `/disk` from the other servers.
     QueryPeerDisks,
     /// Read the volume's free space, its snapshots and the state file, `convene/state.json`.

@@ -108,6 +108,11 @@ impl MonitorState {
         self.update_serving();
     }
 
+    /// Records why Consul denies convene's requests, or `None` if it did not deny the last one.
+    pub fn record_token_check(&mut self, problem: Option<Failure>) {
+        self.voter.record_token_check(self.now, problem);
+    }
+
     /// Records whether requests reach the leader. `is_leader_untracked` means that they fail
     /// because Consul has dropped a live leader from its internal table of servers.
     pub fn record_forwarding(&mut self, failure: Option<Failure>, is_leader_untracked: bool) {

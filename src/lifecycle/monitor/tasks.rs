@@ -13,6 +13,7 @@ use crate::lifecycle::peers::service_by_api;
 use crate::lifecycle::rejoin::join_running_servers;
 use crate::lifecycle::stop::leadership::{NextLeader, transfer};
 use crate::lifecycle::view::ServerAddrs;
+use crate::lifecycle::wiring;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
@@ -50,6 +51,10 @@ impl Monitor {
         match task {
             Task::Query(query) => self.observer.run_query(query).await,
             Task::QueryCatalog => self.query_catalog().await,
+            Task::QueryToken => {
+                let problem = wiring::diagnose_token(&self.context.agent_client().await).await;
+                self.state().record_token_check(problem);
+            }
             Task::QueryPeerDisks => self.query_peer_disks().await,
             Task::ReadVolume => self.read_volume(),
             Task::ReadService => {

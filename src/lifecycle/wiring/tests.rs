@@ -173,6 +173,40 @@ fn clients_single_servers_and_cloud_auto_join_need_no_peers() {
 }
 
 #[test]
+fn member_of_a_cluster_is_diagnosed_only_if_its_sources_miss_every_peer() {
+    use Reason::{DiscoveryFailed, NoServerFound};
+    let member = || PeerStatus::InCluster(PeerView::default());
+    let foreign = PeerStatus::Foreign(String::new());
+    for (discovery, raft_peer_count, expected) in [
+        (without_self(&[]), 3, Some(NoServerFound)),
+        (without_self(&[REFUSED, foreign]), 3, Some(NoServerFound)),
+        (
+            with_lookup_failure(without_self(&[])),
+            3,
+            Some(DiscoveryFailed),
+        ),
+        (without_self(&[]), 1, None),
+        // DNS does not list the new Pods yet.
+        (discovery_with(&[]), 3, None),
+        (without_self(&[TIMED_OUT]), 3, None),
+        (without_self(&[REFUSED, member()]), 3, None),
+        (with_lookup_failure(without_self(&[member()])), 3, None),
+    ] {
+        let diagnosis = diagnose_sources(&config("dns:consul"), &discovery, raft_peer_count);
+        assert_eq!(
+            diagnosis.map(|failure| failure.reason),
+            expected,
+            "{discovery:?}"
+        );
+    }
+    let cloud = Config {
+        has_unresolved_joins: true,
+        ..config("statefulset")
+    };
+    assert_eq!(diagnose_sources(&cloud, &without_self(&[]), 3), None);
+}
+
+#[test]
 fn only_a_new_cluster_needs_expect() {
     let config = Config {
         expect: None,

@@ -1,6 +1,7 @@
 //! The status and agent endpoints: what an agent knows about its cluster, and joining and leaving.
 
 use super::AgentClient;
+use crate::credentials::load_token;
 use crate::responses::{Leader, Peers};
 use crate::{AgentSelf, Error, Health, Member, percent_encoded};
 use reqwest::Method;
@@ -37,6 +38,11 @@ impl AgentClient {
         // need not exist. The long timeout outlasts Consul's own 7 s of retries.
         let response = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
         response.await.map(drop)
+    }
+
+    /// Whether requests currently carry a token. False while its file is missing or empty.
+    pub fn has_token(&self) -> bool {
+        matches!(self.token.as_ref().map(load_token), Some(Ok(Some(_))))
     }
 
     /// Whether the leader reports that ACLs are disabled, as during a rollout that enables them.

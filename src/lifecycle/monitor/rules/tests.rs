@@ -737,3 +737,30 @@ fn starvation_is_tied_to_the_leaders_term_at_the_restart() {
         assert_eq!(starved_at(&state), expected);
     }
 }
+
+#[test]
+fn denied_token_is_a_warning_only_after_the_time_to_create_it() {
+    let mut state = MonitorState::default();
+    for (second, is_denied, is_reported) in [
+        // The first install.
+        (0, true, false),
+        (60, true, false),
+        (90, false, false),
+        // The token is deleted, and later replaced.
+        (120, true, false),
+        (210, true, true),
+        (240, false, false),
+    ] {
+        state.advance_to(seconds(second));
+        state.record_token_check(is_denied.then(|| Failure::new(Reason::TokenUnknown, "")));
+        let reasons: Vec<_> = warnings(&state)
+            .iter()
+            .map(|warning| warning.reason)
+            .collect();
+        assert_eq!(
+            reasons.contains(&Reason::TokenUnknown),
+            is_reported,
+            "{second}"
+        );
+    }
+}

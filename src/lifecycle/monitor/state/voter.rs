@@ -17,6 +17,9 @@ pub struct VoterHealth {
     /// Active while the leader is missing from Consul's internal table of servers, although gossip
     /// lists the leader as alive.
     leader_untracked: Streak,
+    /// Why Consul denied the last test of convene's ACL token, which the voter check needs.
+    token_problem: Option<Failure>,
+    token_denied: Streak,
     is_readiness_recorded: bool,
     is_done_disabling_cleanup: bool,
 }
@@ -59,6 +62,13 @@ impl VoterHealth {
 
     pub fn leader_untracked_for(&self) -> Duration {
         self.leader_untracked.duration()
+    }
+
+    /// The problem with convene's ACL token, if it has lasted for at least `duration`.
+    pub fn token_problem_for(&self, duration: Duration) -> Option<&Failure> {
+        self.token_problem
+            .as_ref()
+            .filter(|_| self.token_denied.duration() >= duration)
     }
 
     /// Whether convene has persisted that the server is ready, and released the restart lock.
@@ -110,6 +120,11 @@ impl VoterHealth {
         self.forwarding_error = error.filter(|_| !is_stale);
         self.leader_untracked
             .observe(now, is_leader_untracked && !is_stale);
+    }
+
+    pub(super) fn record_token_check(&mut self, now: Duration, problem: Option<Failure>) {
+        self.token_denied.observe(now, problem.is_some());
+        self.token_problem = problem;
     }
 
     pub(super) fn record_leader_change(&mut self) {
