@@ -31,6 +31,7 @@ mod server_port;
 mod services;
 mod setup;
 mod table;
+mod tokens;
 mod wiring;
 mod zones;
 

@@ -377,3 +377,13 @@ pub fn merge<T: Serialize + DeserializeOwned>(object: &mut T, change: &Value) {
     json_patch::merge(&mut value, change);
     *object = typed(value);
 }
+
+/// Makes `convene discover` report `reason` in every Pod.
+pub fn set_diagnosis(view: &mut View, reason: &str) {
+    for server in &mut view.servers {
+        server.diagnoses = Some(vec![Diagnosis {
+            reason: reason.to_owned(),
+            message: "the fix".to_owned(),
+        }]);
+    }
+}

@@ -5,7 +5,7 @@ use super::log_search::SETTLE_TIME;
 use super::{
     Problem, agents, applications, auto_repair, backups, certificates, clients, crashes, disks,
     exposure, foreign, identity, liveness, logs, manifests, pods, role_coverage, secrets,
-    server_port, services, setup, wiring, zones,
+    server_port, services, setup, tokens, wiring, zones,
 };
 use crate::cluster::View;
 
@@ -161,9 +161,17 @@ checks! {
         "The Pods' termination grace period is shorter than `--grace-period`, which convene uses \
          if it cannot read the Pod. Kubernetes can then kill a server while it is leaving, so a \
          scale-down can leave the cluster without a leader.";
-    TokenMissing Warning NotUrgent [Token, Variables] setup::token_missing,
-        "ACLs are enabled, but convene has no token. Servers still start and leave, but with \
+    TokenMissing Warning NotUrgent [Token, Variables] tokens::token_missing,
+        "ACLs are enabled, but convene has no token, or one that lacks its permissions. Servers \
+         still start and leave, but with less protection.";
+    TokenUnknown Warning NotUrgent [ContainerFiles] tokens::token_unknown,
+        "convene's ACL token does not exist in Consul. Servers still start and leave, but with \
          less protection.";
+    NoServerFound Warning Related [ContainerFiles] wiring::no_server_found_while_healthy,
+        "Discovery matches none of the servers, so a server that loses its disk cannot find its \
+         cluster again.";
+    DiscoveryFailed Warning Related [ContainerFiles] wiring::discovery_failed_while_healthy,
+        "Discovery fails, so a server that loses its disk cannot find its cluster again.";
     KubernetesUnavailable Warning Related [ContainerFiles] wiring::api_unavailable_while_healthy,
         "The servers cannot reach the Kubernetes API, so they restart slowly, and without the \
          restart lock.";

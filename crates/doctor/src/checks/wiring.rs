@@ -78,7 +78,18 @@ pub fn discovery_failed(view: &View) -> Option<Finding> {
 }
 
 pub fn no_server_found(view: &View) -> Option<Finding> {
-    reported_with_all_pods_up(view, Reason::NoServerFound)
+    reported_with_all_pods_up(view, Reason::NoServerFound).filter(|_| !all_report_leader(view))
+}
+
+/// Reports a mistyped name or selector in a cluster that formed through Consul's own `retry_join`.
+pub fn no_server_found_while_healthy(view: &View) -> Option<Finding> {
+    reported_with_all_pods_up(view, Reason::NoServerFound).filter(|_| all_report_leader(view))
+}
+
+/// Reports failing discovery in a working cluster, unless an unavailable Kubernetes API explains it.
+pub fn discovery_failed_while_healthy(view: &View) -> Option<Finding> {
+    reported_by_servers(view, Reason::DiscoveryFailed)
+        .filter(|_| all_report_leader(view) && api_unavailable_while_healthy(view).is_none())
 }
 
 pub fn gossip_unreachable(view: &View) -> Option<Finding> {
@@ -157,8 +168,8 @@ fn diagnoses(view: &View, server: &Server) -> Vec<Diagnosis> {
         .collect()
 }
 
-/// Returns one finding for all servers that report `reason`.
-fn reported_by_servers(view: &View, reason: Reason) -> Option<Finding> {
+/// Returns the servers that report `reason`, and the details of their diagnosis.
+pub(super) fn diagnosed_by_servers(view: &View, reason: Reason) -> Option<(Vec<&Server>, String)> {
     let reason = reason.to_string();
     let (servers, messages): (Vec<&Server>, Vec<String>) = view
         .servers
@@ -175,6 +186,12 @@ fn reported_by_servers(view: &View, reason: Reason) -> Option<Finding> {
         .unzip();
     // The servers share a Pod template, so one message is enough.
     let details = format!("{}: {}", servers.first()?.name, messages.first()?);
+    Some((servers, details))
+}
+
+/// Returns one finding for all servers that report `reason`.
+fn reported_by_servers(view: &View, reason: Reason) -> Option<Finding> {
+    let (servers, details) = diagnosed_by_servers(view, reason)?;
     let pods: Vec<_> = servers
         .iter()
         .map(|server| format!("pod/{}", server.name))
@@ -206,13 +223,17 @@ fn found_in_manifest(view: &View, reason: Reason) -> Option<Finding> {
 /// Returns the fix for a wiring mistake that affects `servers`.
 fn fix(view: &View, servers: &[&Server]) -> String {
     const APPLY: &str = "# correct the manifest as described above, and apply it";
+    let mut stuck_servers = servers.to_vec();
     if any_reports_leader(view) {
+        stuck_servers.retain(|server| server.is_down());
+    }
+    if stuck_servers.is_empty() {
         return APPLY.to_owned();
     }
     format!(
         "{APPLY}\n# if you changed the Pod template, replace the Pods: a rollout would wait \
          forever for the first one\n{}",
-        view.delete_pods_command(servers)
+        view.delete_pods_command(&stuck_servers)
     )
 }
 

@@ -35,15 +35,6 @@ fn never_bootstrapped(mut view: View, created: &str) -> View {
     view
 }
 
-fn set_diagnosis(view: &mut View, reason: &str) {
-    for server in &mut view.servers {
-        server.diagnoses = Some(vec![Diagnosis {
-            reason: reason.to_owned(),
-            message: "the fix".to_owned(),
-        }]);
-    }
-}
-
 /// A log with one warning from a waiting server, which names the reason `cause` as its diagnosis.
 fn warning_at(time: &str, cause: &str) -> Vec<LogLine> {
     vec![LogLine {
@@ -128,6 +119,38 @@ fn unavailable_api_is_only_a_warning_in_a_healthy_cluster() {
     let severities = severities(&view, "KubernetesUnavailable");
     assert_eq!(severities, [crate::checks::Severity::Warning]);
     assert!(!advises(&view, "delete pod"));
+}
+
+#[test]
+fn broken_discovery_is_a_warning_until_a_server_needs_it() {
+    use crate::checks::Severity::{Error, Warning};
+    for reason in ["NoServerFound", "DiscoveryFailed"] {
+        let mut view = example(INIT, &[]);
+        for number in 0..3 {
+            patch_pod(
+                &mut view,
+                number,
+                json!({"metadata": {"creationTimestamp": LONG_AGO}}),
+            );
+        }
+        set_diagnosis(&mut view, reason);
+        assert_eq!(severities(&view, reason), [Warning]);
+        assert!(!advises(&view, "delete pod"));
+
+        // This server has lost its disk.
+        let server = &mut view.servers[1];
+        (server.agent, server.state) = (Known::default(), PodState::Down(String::new()));
+        server.diagnoses = None;
+        server.init = Some(InitContainer {
+            name: "convene".to_owned(),
+            runs_convene: true,
+            log: warning_at(JUST_NOW, reason),
+        });
+        let (check, finding) = findings(&view).remove(0);
+        assert_eq!((check.reason, check.severity), (reason, Error));
+        let delete_command = format!("delete pod {}", view.servers[1].name);
+        assert!(finding.fix.ends_with(&delete_command), "{finding:?}");
+    }
 }
 
 #[test]

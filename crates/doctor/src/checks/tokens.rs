@@ -1,0 +1,105 @@
+//! Checks of convene's ACL token. Only convene can test its token, so these checks report the
+//! diagnosis that it made in the Pod.
+
+use super::check::Finding;
+use super::wiring::diagnosed_by_servers;
+use super::{logs, setup};
+use crate::cluster::View;
+use crate::cluster::objects::joined_command;
+use convene_report::Reason;
+
+/// Prefers the finding from the manifest, whose fix adds the token. That finding also covers
+/// servers whose convene is too old to test its token.
+pub fn token_missing(view: &View) -> Option<Finding> {
+    // A single server transfers no leadership, and has no promotion to wait for.
+    setup::token_missing(view)
+        .or_else(|| reported(view, Reason::TokenMissing).filter(|_| view.servers.len() > 1))
+}
+
+/// Yields to [`logs::token_unknown`]. `consul-secure` recreates unknown tokens, and gives the
+/// agent the same token as convene, so that check reports the token if it stays unknown.
+pub fn token_unknown(view: &View) -> Option<Finding> {
+    if view.objects.consul_secure_pod.is_some() || logs::token_unknown(view).is_some() {
+        return None;
+    }
+    reported(view, Reason::TokenUnknown)
+}
+
+/// Reports nothing if a start script sets the token, because `kubectl exec` does not inherit the
+/// script's variables, or if a new installation may still be creating the token.
+fn reported(view: &View, reason: Reason) -> Option<Finding> {
+    let is_set_by_script = joined_command(&view.objects.container).contains("CONSUL_HTTP_TOKEN");
+    let is_created_later = view.objects.consul_secure_pod.is_some() || view.is_hashicorps_chart();
+    let is_new = view
+        .servers
+        .iter()
+        .any(|server| view.has_changed_recently(server));
+    if is_set_by_script || is_created_later && is_new {
+        return None;
+    }
+    let (servers, details) = diagnosed_by_servers(view, reason)?;
+    let fix = format!(
+        "# store a working token in the Secret: docs/statefulset.md#the-acl-token\n\
+         # the Pods read CONSUL_HTTP_TOKEN only at their start, so then restart them\n{}",
+        view.delete_pods_command(&servers)
+    );
+    Some(view.finding(details, fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::checks::fixtures::*;
+
+    /// A cluster with ACLs whose manifest refers to a token, and whose servers report `reason`.
+    fn cluster_reporting(reason: &str) -> View {
+        let mut view = example_cluster(3);
+        enable_acls(&mut view);
+        let secret = json!({"name": "convene-token", "key": "token", "optional": true});
+        let variable = json!({"name": "CONSUL_HTTP_TOKEN", "valueFrom": {"secretKeyRef": secret}});
+        let variables = view.objects.container.env.get_or_insert_default();
+        variables.push(typed(variable));
+        set_diagnosis(&mut view, reason);
+        view
+    }
+
+    fn set_just_ready(view: &mut View) {
+        let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": JUST_NOW});
+        patch_pod(view, 0, json!({"status": {"conditions": [ready]}}));
+    }
+
+    #[test]
+    fn token_that_convene_cannot_use_is_reported_right_after_a_rollout() {
+        for reason in ["TokenMissing", "TokenUnknown"] {
+            let mut view = cluster_reporting(reason);
+            set_just_ready(&mut view);
+            assert_eq!(reported_checks(&view), [reason]);
+            // An older convene does not test its token.
+            for server in &mut view.servers {
+                server.diagnoses = Some(Vec::new());
+            }
+            assert_eq!(reported_checks(&view), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn token_that_consul_secure_is_creating_is_not_reported() {
+        for (reason, later) in [
+            ("TokenMissing", &["TokenMissing"][..]),
+            ("TokenUnknown", &[]),
+        ] {
+            let mut view = cluster_reporting(reason);
+            add_consul_secure(&mut view);
+            assert_eq!(reported_checks(&view), later);
+            set_just_ready(&mut view);
+            assert_eq!(reported_checks(&view), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn token_of_a_start_script_is_unknown() {
+        let mut view = cluster_reporting("TokenMissing");
+        let script = "CONSUL_HTTP_TOKEN=$(cat /vault/token) exec /convene/convene run -- consul";
+        set_args(&mut view, &["sh", "-c", script]);
+        assert!(!reported_checks(&view).contains(&"TokenMissing"));
+    }
+}
