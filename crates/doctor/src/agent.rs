@@ -29,6 +29,8 @@ pub struct AgentState {
     /// Whether the cluster commits writes that are sent to this server, according to
     /// `test_write`.
     pub commits_writes: Option<bool>,
+    /// The error of the test write, if it failed.
+    pub write_error: Option<String>,
     /// Whether ACLs denied the test write.
     pub is_write_denied: bool,
     /// Whether the test write failed because the leader is missing from the table of servers that
@@ -174,6 +176,7 @@ impl AgentState {
             leader,
             peers,
             commits_writes,
+            write_error: write_result.as_ref().err().map(ToString::to_string),
             is_leader_untracked: is_leader_untracked(&write_result),
             is_write_denied: write_result.is_err_and(|error| error.is_denied()),
             last_log: parsed_self.as_ref().and_then(AgentSelf::last_log_position),

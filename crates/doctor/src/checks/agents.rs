@@ -9,6 +9,7 @@ use super::wiring::has_not_formed;
 use crate::cluster::{RaftRole, Server, View, Voter, WriteAvailability, names};
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
+use std::collections::BTreeSet;
 
 /// Consul versions that close idle connections between agents after a few seconds, so that the next
 /// write on the connection fails. 2.1.0 is assumed to be affected, because its release notes
@@ -51,8 +52,12 @@ pub fn no_leader(view: &View) -> Option<Finding> {
     let may_have_leader = match view.writes() {
         WriteAvailability::Accepted => true,
         WriteAvailability::Refused | WriteAvailability::SeveralLeaders => false,
-        // If no server is reachable, there may still be a leader.
-        WriteAvailability::Unknown => view.agents().next().is_none(),
+        // There may be a leader if no server is reachable, or if all reachable servers report the
+        // same one and only the test write was inconclusive.
+        WriteAvailability::Unknown => {
+            let leaders: BTreeSet<_> = view.agents().map(|(_, agent)| agent.leader).collect();
+            leaders.len() <= 1 && !leaders.contains(&None)
+        }
     };
     // Report nothing if one of these more specific checks explains the missing leader.
     let more_specific_checks = [

@@ -7,7 +7,7 @@ use super::{
     exposure, foreign, identity, liveness, logs, manifests, pods, role_coverage, secrets,
     server_port, services, setup, tokens, wiring, zones,
 };
-use crate::cluster::View;
+use crate::cluster::{View, WriteAvailability};
 
 macro_rules! checks {
     ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
@@ -285,6 +285,15 @@ pub fn examine(view: &View) -> DoctorReport {
             CheckOutcome::Yes(finding) => report.findings.push((check, finding)),
             CheckOutcome::Unknown(reasons) => report.not_checked.extend(reasons),
         }
+    }
+    if view.writes() == WriteAvailability::Unknown
+        && let Some(error) = view
+            .agents()
+            .find_map(|(_, agent)| agent.write_error.as_ref())
+    {
+        report
+            .not_checked
+            .push(format!("whether Consul accepts writes: {error}"));
     }
     let settling_names = view.settling_servers().join(", ");
     if !settling_names.is_empty() {

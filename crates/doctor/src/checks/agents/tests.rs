@@ -225,3 +225,23 @@ fn slow_pods_show_events_instead_of_suggesting_rescue() {
         assert!(show::report(&view, &examine(&view)).contains("AttachVolume"));
     }
 }
+
+#[test]
+fn inconclusive_write_is_not_a_missing_leader_while_the_servers_agree() {
+    let mut view = example_cluster(3);
+    for agent in agents(&mut view) {
+        agent.commits_writes = None;
+        agent.write_error = Some("rate limit exceeded".to_owned());
+    }
+    assert_eq!(reported_checks(&view), [""; 0]);
+    let not_checked = examine(&view).not_checked;
+    assert!(
+        not_checked
+            .iter()
+            .any(|why| why.contains("rate limit exceeded"))
+    );
+    for leader in [None, Some(address(1))] {
+        agent(&mut view, 1).leader = leader;
+        assert_eq!(reported_checks(&view), ["NoLeader"]);
+    }
+}
