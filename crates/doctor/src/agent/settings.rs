@@ -50,6 +50,8 @@ pub struct Settings {
     pub server_port: u16,
     /// The TLS files for server RPC. `None` if RPC does not use TLS.
     pub rpc_tls: Option<Tls>,
+    /// The name that a server's certificate must have: `server.DATACENTER.DOMAIN`.
+    pub rpc_server_name: String,
 }
 
 impl Settings {
@@ -90,6 +92,7 @@ impl Settings {
             api_tls: (!has_http).then(|| config.tls("https")),
             server_port: config.port("ports.server").unwrap_or(SERVER_PORT),
             rpc_tls: config.rpc_tls(),
+            rpc_server_name: config.rpc_server_name(),
         }
     }
 }

@@ -65,13 +65,34 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
         let suspects = servers_with_suspect_certificate(view);
         format!(
             "# put a valid certificate into {}, signed by a CA that all servers trust. If you \
-             have the CA files, create one with: consul tls cert create -server\n\
+             have the CA files, create one with: {}\n\
              # then restart the servers that use it\n{}",
             certificate_locations(view, &suspects),
+            create_certificate_command(view),
             view.delete_pods_command(&suspects)
         )
     };
     Some(view.finding(details.join("\n"), fix))
+}
+
+/// Returns the command that issues a certificate for the servers' datacenter and domain. It names
+/// the CA files, because Consul would otherwise derive their names from the domain.
+fn create_certificate_command(view: &View) -> String {
+    let name = view
+        .servers
+        .iter()
+        .filter(|server| server.disk.get().is_some())
+        .map(|server| &server.settings.rpc_server_name)
+        .find(|name| {
+            name.chars()
+                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        });
+    let (datacenter, domain) = name
+        .and_then(|name| name.strip_prefix("server.")?.split_once('.'))
+        .unwrap_or(("DATACENTER", "DOMAIN"));
+    format!(
+        "consul tls cert create -server -dc={datacenter} -domain={domain} -ca=CA_FILE -key=CA_KEY_FILE"
+    )
 }
 
 /// Returns the servers whose certificates may be invalid: those with an expired certificate or
@@ -235,5 +256,24 @@ pub(super) mod tests {
         let remaining: k8s_openapi::jiff::SignedDuration = remaining.parse().unwrap();
         disk(view, 1).certificate_expiry = Some(view.now + remaining);
         disk(view, 1).certificate_lifetime = lifetime.parse().ok();
+    }
+
+    #[test]
+    fn suggested_certificate_has_the_datacenter_and_domain_of_the_servers() {
+        for (domain, expected) in [
+            ("-domain=cluster.local.", "-dc=eu1 -domain=cluster.local "),
+            ("-domain=$(DOMAIN)", "-dc=DATACENTER -domain=DOMAIN "),
+        ] {
+            let mut view = example_cluster(3);
+            for server in &mut view.servers {
+                server.settings = Settings::read(["agent", "-datacenter=eu1", domain], []);
+            }
+            log(
+                &mut view,
+                "agent.server.raft: error=\"x509: certificate is not valid\"",
+            );
+            assert_eq!(reported_checks(&view), ["CertificateRejected"]);
+            assert!(advises(&view, expected), "{:?}", findings(&view));
+        }
     }
 }
