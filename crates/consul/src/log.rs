@@ -38,6 +38,8 @@ pub enum LogPattern {
     FileForbidden,
     /// Startup failed because `server_metadata.json` is too old or corrupt.
     ServerMetadataRejected,
+    /// Like `ServerMetadataRejected`, but only if the file is corrupt.
+    ServerMetadataCorrupt,
     /// Startup failed because recovery from `raft/peers.json` failed.
     BadPeersJson,
     /// The agent crashed on a chunked log entry while recovering from `peers.json`, or convene
@@ -88,6 +90,7 @@ impl LogPattern {
                 &["refusing to rejoin cluster"],
                 &["error reading server metadata"],
             ],
+            Self::ServerMetadataCorrupt => &[&["error reading server metadata"]],
             Self::BadPeersJson => &[&["recovery failed"]],
             Self::ChunkedEntry => &[
                 &["panic: failed to decode request", "eof"],

@@ -1,11 +1,12 @@
 //! Explains why a container exited: an OOM kill, or an error in its last log lines.
 
 use super::check::Finding;
-use super::fixes::doubled;
+use super::fixes::{commented_out, doubled};
 use super::liveness::probe_kills_servers;
 use crate::cluster::slow::missing_object;
 use crate::cluster::{PodState, Server, View};
 use crate::collect::pod::{is_out_of_memory, last_termination};
+use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Event;
@@ -62,6 +63,31 @@ pub(super) fn was_oom_killed(view: &View, server: &Server) -> bool {
             (terminated.finished_at.iter()).any(|end| view.is_within(OOM_REPORT_WINDOW, end.0));
         is_out_of_memory(terminated) && (is_recent || server.state != PodState::Running)
     })
+}
+
+/// Returns the details and the fix if Consul refuses to start because of `server_metadata.json`.
+/// It logs that error for a minute before it exits, so the container may be running.
+pub(super) fn rejected_metadata(view: &View, server: &Server) -> Option<(String, String)> {
+    if !server.is_down() || !server.has_logged(LogPattern::ServerMetadataRejected) {
+        return None;
+    }
+    let file = format!("{}/server_metadata.json", view.objects.data_path());
+    let remove = view.exec(&server.name, &format!("rm {}", quoted(&file)));
+    let retry_hint = "# the container runs for a minute after each restart, so retry if this fails";
+    if server.has_logged(LogPattern::ServerMetadataCorrupt) {
+        return Some((
+            format!("Consul cannot read {file}, which holds only a timestamp"),
+            format!("{retry_hint}\n{remove}"),
+        ));
+    }
+    Some((
+        format!("according to {file}, it was down for longer than server_rejoin_age_max"),
+        format!(
+            "{}\n# or, only if the data of this server still belongs to this cluster\n{retry_hint}\n{}",
+            view.rescue_command(),
+            commented_out(&remove)
+        ),
+    ))
 }
 
 /// Returns why a server is down, if the cause is known and unrelated to its data.
@@ -184,6 +210,39 @@ pub(super) mod tests {
         // This OOM kill is older than `OOM_REPORT_WINDOW`.
         |view| set_oom_killed(view, "2026-01-01T11:40:00Z"),
     )];
+
+    #[test]
+    fn rejected_server_metadata_is_named_but_removed_only_if_corrupt() {
+        for (error, is_removed) in [
+            (
+                "error reading server metadata: unexpected end of JSON input",
+                true,
+            ),
+            (
+                "refusing to rejoin cluster because server has been offline",
+                false,
+            ),
+        ] {
+            for is_running in [true, false] {
+                let mut view = example_cluster(3);
+                crash(
+                    &mut view,
+                    &format!("[ERROR] agent: startup error: error={error:?}"),
+                );
+                if is_running {
+                    set_container_state(&mut view, json!({"running": {}}), json!({}));
+                }
+                assert_eq!(reported_checks(&view), ["PodNotRunning"]);
+                let fix = findings(&view).remove(0).1.fix;
+                let command = fix.lines().last().unwrap();
+                assert!(
+                    command.ends_with("rm /consul/data/server_metadata.json"),
+                    "{fix}"
+                );
+                assert_eq!(command.starts_with("kubectl"), is_removed, "{fix}");
+            }
+        }
+    }
 
     /// Marks a running server as previously OOM-killed at `time`.
     fn set_oom_killed(view: &mut View, time: &str) {

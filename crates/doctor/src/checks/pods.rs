@@ -1,7 +1,7 @@
 //! Checks of the servers' Pods.
 
 use super::check::Finding;
-use super::crashes::{exit_message, was_oom_killed};
+use super::crashes::{exit_message, rejected_metadata, was_oom_killed};
 use super::disks::{conflicting_volume_affinity, data_permission_error};
 use super::fixes::commented_out;
 use super::log_search::{SETTLE_TIME, not_ready_since};
@@ -84,6 +84,9 @@ pub fn not_running(view: &View) -> Option<Finding> {
             || was_oom_killed(view, server)
         {
             return None;
+        }
+        if let Some(details_and_fix) = rejected_metadata(view, server) {
+            return Some(details_and_fix);
         }
         let why = why_not_running(view, server)?;
         // The scheduler uses the first wording before Kubernetes 1.34, and the second since then.
