@@ -4,7 +4,7 @@
 //! recognize comments by default, and would pass a trailing one to the command as arguments.
 
 use super::check::Finding;
-use super::log_search::SETTLE_TIME;
+use super::log_search::{SETTLE_TIME, merge_shared};
 use crate::cluster::objects::dedicated_claim;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::cluster::{Server, View, WriteAvailability};
@@ -69,7 +69,7 @@ impl View {
                 continue;
             };
             objects.push(format!("{kind}/{}", server.name));
-            details.push(format!("{}: {detail}", server.name));
+            details.push((server, detail));
             // The fixes of several servers often have lines in common. Print those only once.
             let earlier_lines = fixes.clone();
             fixes.extend(
@@ -81,7 +81,7 @@ impl View {
         objects.first()?;
         Some(Finding::new(
             objects.join(" "),
-            details.join("\n"),
+            merge_shared(details).join("\n"),
             fixes.join("\n"),
         ))
     }

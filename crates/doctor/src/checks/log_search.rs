@@ -2,7 +2,7 @@
 //! lasted. A log line is *unresolved* if the agent has not completed an anti-entropy sync since
 //! logging it.
 
-use crate::cluster::{Server, View};
+use crate::cluster::{Server, View, names};
 use convene_consul::log::LogPattern;
 use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::unmet_condition;
@@ -25,13 +25,40 @@ pub fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
 
 /// Returns each server's latest unresolved error, prefixed with the server's name.
 pub fn last_errors(view: &View) -> Vec<String> {
-    view.servers
-        .iter()
-        .filter_map(|server| {
-            let line = view.recent_log_line(server, LogPattern::Error)?;
-            Some(format!("{}: {}", server.name, line.text))
-        })
+    merge_shared(view.servers.iter().filter_map(|server| {
+        let line = view.recent_log_line(server, LogPattern::Error)?;
+        Some((server, line.text.clone()))
+    }))
+}
+
+/// Formats each server's text as `NAME: TEXT`. A text that several servers share appears once,
+/// after all of their names.
+pub(super) fn merge_shared<'a>(
+    texts: impl IntoIterator<Item = (&'a Server, String)>,
+) -> Vec<String> {
+    let mut groups: Vec<(Vec<&Server>, String)> = Vec::new();
+    for (server, text) in texts {
+        let group = groups
+            .iter_mut()
+            .find(|(_, other)| timeless_words(other).eq(timeless_words(&text)));
+        match group {
+            Some((servers, _)) => servers.push(server),
+            None => groups.push((vec![server], text)),
+        }
+    }
+    groups
+        .into_iter()
+        .map(|(servers, text)| format!("{}: {text}", names(servers)))
         .collect()
+}
+
+/// Splits a text into words, without the times in a quoted log line. Unlike other times, such as a
+/// certificate's expiry, a log's timestamps have fractional seconds.
+fn timeless_words(text: &str) -> impl Iterator<Item = &str> {
+    text.split([' ', '"']).filter(|word| {
+        let is_log_time = word.contains('.') && word.parse::<Timestamp>().is_ok();
+        !is_log_time && !word.starts_with("waited_s=")
+    })
 }
 
 impl View {

@@ -363,3 +363,33 @@ fn hashicorp_chart_cluster() -> View {
         json!({"metadata": {"name": "hashi-server", "labels": labels}, "spec": spec});
     healthy_cluster(stateful_set, vec![typed(headless)], vec![typed(budget)])
 }
+
+#[test]
+fn error_that_several_servers_share_is_reported_once() {
+    let mut view = example_cluster(3);
+    let status = json!({
+        "name": "consul",
+        "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+        "lastState": {"terminated": {"exitCode": 1}},
+    });
+    for (number, error) in ["shared", "different", "shared"].into_iter().enumerate() {
+        patch_pod(
+            &mut view,
+            number,
+            json!({"status": {"containerStatuses": [status]}}),
+        );
+        let text = format!("2026-01-01T11:59:5{number}.123Z [ERROR] agent: {error}");
+        let time = JUST_NOW.parse().unwrap();
+        view.servers[number].log = Known::Is(vec![LogLine { time, text }]);
+        view.servers[number].agent = Known::default();
+    }
+    assert_eq!(reported_checks(&view), ["NoLeader", "PodNotRunning"]);
+    for (_, finding) in findings(&view) {
+        let lines = finding.message.lines().skip(1);
+        let servers: Vec<_> = lines.map(|line| line.split_once(':').unwrap().0).collect();
+        assert_eq!(
+            servers,
+            ["consul-server-0, consul-server-2", "consul-server-1"]
+        );
+    }
+}
