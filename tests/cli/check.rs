@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use support::http::{accept, serve};
+use support::http::{accept, close, serve};
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
@@ -28,10 +28,9 @@ fn server() -> (LocalServer, SocketAddr) {
 
 #[track_caller]
 fn assert_check(server: &mut LocalServer, probe: &str, code: i32, prefix: &str) {
-    let before = server.output().len();
     server.spawn(server.convene(["check", probe]));
     assert_eq!(server.wait_for_exit(), code, "{probe}: {}", server.output());
-    let line = server.output().split_off(before);
+    let line = server.output_since_start();
     assert!(line.starts_with(prefix), "{probe}: {line}");
 }
 
@@ -191,11 +190,10 @@ impl Follower {
     }
 
     fn restart(&mut self) {
-        // Close the old socket first.
-        self.port = None;
-        // A process that another test is starting can hold that socket for a moment.
-        let open = || TcpListener::bind((self.server.ip, 8300)).ok();
-        self.port = Some(self.server.until("a free server port", open));
+        if let Some(old) = self.port.take() {
+            close(old);
+        }
+        self.port = Some(TcpListener::bind((self.server.ip, 8300)).unwrap());
     }
 
     /// Asserts the result of `convene check ready` while the agent's applied index is `index` and

@@ -3,21 +3,16 @@
 use crate::common::commands::init;
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::healthy;
-use nix::sys::socket::{
-    AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, listen, socket,
-};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::mpsc::channel;
-use std::time::Duration;
 use support::dns::serve_names;
-use support::http::accept;
+use support::http::{accept, blackhole};
 use support::kubernetes::Kubernetes;
 use support::rpc::{serve_peer, serve_peer_recording};
 use support::server::{LocalServer, new_ip};
-use support::wait::until;
+use support::wait::{in_parallel, until};
 
 /// Runs `convene discover`, and returns the exit code and the output.
 fn discover(server: &mut LocalServer, options: &[&str]) -> (i32, Value) {
@@ -163,26 +158,8 @@ fn unusable_kubeconfig_is_named_and_only_a_pod_is_told_to_mount_a_token() {
 #[test]
 fn service_without_the_server_port_is_reported_as_not_running() {
     let peer = new_ip();
-    // This socket's backlog is full, so new connections time out, as they do for a Service that
-    // lacks the port.
-    let full = socket(
-        AddressFamily::Inet,
-        SockType::Stream,
-        SockFlag::empty(),
-        None,
-    )
-    .unwrap();
-    bind(
-        full.as_raw_fd(),
-        &SockaddrIn::from(SocketAddrV4::new(peer.to_string().parse().unwrap(), 8300)),
-    )
-    .unwrap();
-    listen(&full, Backlog::new(0).unwrap()).unwrap();
-    let _waiting: Vec<_> = (0..3)
-        .map(|_| {
-            TcpStream::connect_timeout(&SocketAddr::new(peer, 8300), Duration::from_millis(50))
-        })
-        .collect();
+    // Connections time out, as they do for a Service that lacks the port.
+    let _blackhole = blackhole(peer, 8300);
     for serf_responds in [false, true] {
         if serf_responds {
             accept(SocketAddr::new(peer, 8301), drop);
@@ -245,9 +222,7 @@ fn kubernetes_api_is_reached_through_https_proxy() {
         .set("NO_PROXY", ".internal,10.0.0.0/8");
     discover(&mut server, &["--discover=k8s:app=consul"]);
     assert!(
-        receiver
-            .recv()
-            .unwrap()
+        until("a request to the proxy", || receiver.try_recv().ok())
             .starts_with("CONNECT kubernetes.example:6443 ")
     );
 }
@@ -283,15 +258,16 @@ fn nxdomain_for_every_name_is_a_failure_not_an_empty_result() {
 }
 
 #[test]
-#[ignore = "slow: each source waits for servers to appear"]
+#[ignore = "slow: waits for servers to appear"]
 fn empty_result_names_the_source() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let nameserver = format!("--nameserver={}", serve_names(&[("consull.test", &[])]));
-    for (source, name) in [
+    let cases = [
         ("--discover=dns:consull.test", "consull.test"),
         ("--discover=srv:consull.test", "consull.test"),
         ("--discover=k8s:app=consull", "app=consull"),
-    ] {
+    ];
+    in_parallel(cases, |(source, name)| {
         let mut server = LocalServer::new("consul-server-0");
         server.in_kubernetes(&kubernetes);
         let (code, found) = discover(&mut server, &[source, &nameserver]);
@@ -310,7 +286,7 @@ fn empty_result_names_the_source() {
             0
         );
         assert_eq!(server.count_mentioning("NoServerFound", name), 1);
-    }
+    });
 }
 
 /// Consul would block that read until there is a leader, and the election may need the server that

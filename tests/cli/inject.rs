@@ -859,7 +859,10 @@ fn crlf_line_endings_are_preserved() {
 fn run(manifest: &[u8]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_convene"));
     command.env_clear().args(["inject", "--image", IMAGE]);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(manifest).unwrap();
     let output = child.wait_with_output().unwrap();

@@ -1,6 +1,7 @@
 //! Tests that `convene doctor` and `rescue` can reach the Kubernetes API whenever the real
 //! `kubectl` can, and also without `kubectl`.
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
@@ -140,15 +141,14 @@ fn socket_of_proxy(argument: &str) -> Option<String> {
 #[test]
 #[ignore = "needs kubectl"]
 fn proxy_socket_is_private_and_the_proxy_exits_with_convene() {
-    let (workstation, _) = workstation();
+    let (mut workstation, _) = workstation();
     let flag = format!("--kubeconfig={}", workstation.file("config").display());
-    let mut doctor = workstation.convene(["doctor", "--watch", &flag]);
-    let mut doctor = doctor.stdout(std::process::Stdio::null()).spawn().unwrap();
+    workstation.spawn(workstation.convene(["doctor", "--watch", &flag]));
     let socket = until("the proxy", || socket_of_proxy(&flag));
     let directory = Path::new(&socket).parent().unwrap();
     let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(directory).unwrap());
-    doctor.kill().unwrap();
-    doctor.wait().unwrap();
+    workstation.signal(Signal::SIGKILL);
+    workstation.wait_for_exit();
     assert_eq!(mode & 0o777, 0o700);
     until("the proxy to exit", || {
         (socket_of_proxy(&flag).is_none() && !directory.exists()).then_some(())

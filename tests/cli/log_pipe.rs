@@ -2,15 +2,14 @@
 
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::Value;
-use std::fs::{self, Permissions};
 use std::io::Write;
-use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
+use support::command::write_script;
 use support::http::request;
-use support::server::LocalServer;
+use support::server::{LocalServer, new_port};
 
 fn run(server: &LocalServer, options: &[&str], agent: &[String]) -> Command {
     let mut command = server.convene(["run"]);
@@ -35,10 +34,7 @@ fn full_pipe() -> (UnixStream, OwnedFd) {
 fn full_pipe_blocks_neither_probes_nor_exit() {
     // The agent exits when its stdin is closed.
     let server = fake("read -r _; exit 3");
-    let port = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0))
-        .and_then(|listener| listener.local_addr())
-        .unwrap()
-        .port();
+    let port = new_port();
     let (_reader, writer) = full_pipe();
     let mut convene = run(&server, &[&format!("--probe-port={port}")], &agent(&server))
         .stdin(Stdio::piped())
@@ -77,8 +73,7 @@ fn log_is_flushed_before_exec_and_before_exit() {
     let (mut broken, mut missing) = (agent(&server), agent(&server));
     broken[0] = server.file("consul").display().to_string();
     missing[0] = server.file("missing/consul").display().to_string();
-    fs::write(&broken[0], "#!/missing/interpreter\n").unwrap();
-    fs::set_permissions(&broken[0], Permissions::from_mode(0o755)).unwrap();
+    write_script(&server.file("consul"), "#!/missing/interpreter\n");
     for (options, agent, is_prepared, last) in [
         (&["--exec"][..], &agent(&server), true, "FromAgent"),
         (&["--exec"], &broken, true, "CommandNotFound"),

@@ -3,27 +3,18 @@
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::mock_agent::{healthy, serve_agent};
 use serde_json::{Value, json};
-use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use support::http::{accept, exchange, request};
-use support::server::{LocalServer, new_ip};
+use support::server::{LocalServer, new_ip, new_port};
 
 const AGENT_SCRIPT: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";
-
-/// Returns a port that is free on all addresses of this machine.
-fn free_port() -> u16 {
-    TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0))
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port()
-}
 
 /// Starts a server with a fake agent, and returns it with the address of its HTTP probes. The fake
 /// agent has no HTTP API, so a test can start a mock in its place.
 pub fn start(options: &[&str], command: &[&str]) -> (LocalServer, SocketAddr) {
     let mut server = fake(AGENT_SCRIPT);
     server.in_namespace("demo");
-    let port = free_port();
+    let port = new_port();
     server.set("CONVENE_PROBE_PORT", &port.to_string());
     let default_command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     if command.is_empty() {
@@ -81,10 +72,11 @@ fn probes_reflect_agent_health() {
     server.until("the server to start", || {
         server.output().contains("up\n").then_some(())
     });
-    assert_eq!(
-        get_probe(probes, "/ready"),
-        (503, "AgentUnavailable".to_owned())
-    );
+    server.until("the first check of the agent", || {
+        let (status, reason) = get_probe(probes, "/ready");
+        assert_eq!(status, 503);
+        (reason == "AgentUnavailable").then_some(())
+    });
     assert_eq!(get_probe(probes, "/live").0, 200);
     let mut responses = healthy(&server);
     responses["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
@@ -128,7 +120,7 @@ fn passthrough_command_also_gets_probes() {
 #[test]
 fn probes_listen_only_on_the_given_address() {
     let mut server = fake("");
-    let probes = SocketAddr::new(server.ip, free_port());
+    let probes = SocketAddr::new(server.ip, new_port());
     server.set("CONVENE_PROBE_PORT", &probes.to_string());
     server.run(&[], &["sh", "-c", "exec sleep 60"]);
     server.until("the probe port", || request(probes, "GET", "/live", ""));

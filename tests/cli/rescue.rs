@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use support::command::run;
+use support::command::{run, write_script};
 use support::http::{MockRequest, serve};
 use support::kubernetes::Kubernetes;
 use support::server::new_ip;
@@ -74,8 +74,7 @@ impl MockCluster {
             kubernetes,
         };
         fs::write(this.path("kubeconfig"), this.kubernetes.kubeconfig()).unwrap();
-        fs::write(this.path("kubectl"), KUBECTL).unwrap();
-        fs::set_permissions(this.path("kubectl"), fs::Permissions::from_mode(0o755)).unwrap();
+        write_script(&this.path("kubectl"), KUBECTL);
         let mounts = json!([{"name": "data", "mountPath": "."}]);
         let container = json!({"name": "consul", "image": "consul:1.22.6", "args": ["agent"], "volumeMounts": mounts});
         let spec = json!({

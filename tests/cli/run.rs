@@ -21,7 +21,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
-use support::http::serve;
+use support::http::{blackhole, serve};
 use support::server::{LocalServer, descendants, has_exited, new_ip};
 
 #[test]
@@ -155,7 +155,7 @@ fn second_signal_stops_a_leaving_agent() {
     server.run(&SINGLE_SERVER, &command);
     until_up(&server);
     server.signal(Signal::SIGTERM);
-    leaves.recv().unwrap();
+    server.until("a leave request", || leaves.try_recv().ok());
     server.signal(Signal::SIGINT);
     assert_eq!(server.wait_for_exit(), 0);
 }
@@ -318,7 +318,7 @@ fn search_domains_alone_do_not_indicate_a_pod() {
 fn unresponsive_address_does_not_block_other_joins() {
     let mut server = fake("exec sleep 600");
     let (unresponsive, other) = (new_ip(), new_ip());
-    let _blackhole = failover::blackhole(unresponsive, 8301);
+    let _blackhole = blackhole(unresponsive, 8301);
     let (sender, joins) = mpsc::channel();
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         if let Some(address) = request.path.strip_prefix("/v1/agent/join/") {

@@ -49,12 +49,8 @@ impl TerminatingLeader {
                 counter.fetch_add(usize::from(request.path.ends_with(NAME)), SeqCst);
                 Some(api.handle(request))
             });
-        // Another test's snapshot file in the shared temporary directory would look like a restore
-        // in progress, and hide the stalled log.
-        let temp_dir = server.file("").display().to_string();
         server
             .in_kubernetes(&counting)
-            .set("TMPDIR", &temp_dir)
             .set("CONSUL_HTTP_ADDR", &address.to_string());
         let this = Self {
             kubernetes,

@@ -4,6 +4,7 @@ use crate::common::commands::init;
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use std::fs;
 use std::os::unix::fs::symlink;
+use support::command::run;
 
 #[test]
 fn first_start_keeps_a_symlinked_raft_directory() {
@@ -23,8 +24,7 @@ fn install_does_not_write_through_a_symlink() {
     let other = server.file("other");
     fs::write(&other, "unchanged").unwrap();
     symlink(&other, server.data.join("convene.new")).unwrap();
-    let status = server.convene(["install"]).arg(&server.data).status();
-    assert!(status.unwrap().success());
+    run(server.convene(["install"]).arg(&server.data)).unwrap();
     assert!(fs::read(other).unwrap() == b"unchanged");
     assert!(!server.data.join("convene").is_symlink());
 }

@@ -1,8 +1,18 @@
 //! Helpers that start Consul servers and wait for them to form a cluster.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
+use support::agent::ids;
 use support::server::LocalServer;
+
+/// Long election timeouts. Any test that depends on who the leader is needs them, because with the
+/// usual ones a busy machine can cause an election at any time.
+pub const SLOW_ELECTIONS: &str = "-hcl=performance { raft_multiplier = 5 }";
+
+/// Disables dead server cleanup. On a busy machine, autopilot would eventually remove a server that
+/// is temporarily down.
+pub const NO_DEAD_SERVER_CLEANUP: &str = "-hcl=autopilot { cleanup_dead_servers = false }";
 
 /// Returns three servers that are not started yet, and the flags they need to discover each other.
 pub fn three_servers() -> ([LocalServer; 3], [String; 2]) {
@@ -46,12 +56,12 @@ pub fn retry_joins(servers: &[LocalServer]) -> Vec<String> {
 
 /// Rotates the servers so that the leader comes first.
 pub fn sort_leader_first(servers: &mut [LocalServer]) {
-    let leader = servers[0].until("a leader", || servers[0].leader());
+    let leader = servers[0].until_leader();
     let at = servers.iter().position(|server| server.ip == leader);
     servers.rotate_left(at.unwrap());
 }
 
-/// Waits until each server has logged that it is ready.
+/// Waits until each server has logged that it is ready since its latest start.
 pub fn until_all_ready(servers: &[LocalServer]) {
     for server in servers {
         server.until_logged("Ready");
@@ -61,7 +71,7 @@ pub fn until_all_ready(servers: &[LocalServer]) {
 /// Waits until a server is ready for the second time.
 pub fn until_ready_again(server: &LocalServer) {
     server.until("a second Ready", || {
-        (server.count("Ready") == 2).then_some(())
+        (server.count("Ready") >= 2).then_some(())
     });
 }
 
@@ -76,11 +86,26 @@ pub fn form_three_servers(consul: &Path) -> ([LocalServer; 3], [String; 2]) {
     (servers, options)
 }
 
-/// Waits until a server reports a leader and exactly this many voters.
+/// Waits until the leader lists exactly this many voters, and this server has that configuration
+/// too. A new server reports a leader before it has received any of the log.
+#[track_caller]
 pub fn until_voters(server: &LocalServer, voters: usize) {
+    let agent = server.agent();
     server.until(&format!("{voters} voters"), || {
-        (server.leader().is_some() && server.voters().len() == voters).then_some(())
+        agent.leader()?;
+        let (listed, local) = (agent.voters()?, agent.local_voters()?);
+        let is_same = BTreeSet::from_iter(ids(&listed)) == BTreeSet::from_iter(ids(&local));
+        (listed.len() == voters && is_same).then_some(())
     });
+}
+
+/// Writes a KV entry, and waits until all of these servers have it.
+#[track_caller]
+pub fn put_on_all(servers: &[LocalServer], key: &str, value: &str) {
+    servers[0].put(key, value);
+    for server in servers {
+        server.until(key, || server.agent().has_value(key, value).then_some(()));
+    }
 }
 
 /// Waits until `convene check ready` succeeds.

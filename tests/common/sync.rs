@@ -146,5 +146,5 @@ impl Node {
 pub fn start(agent: &mut LocalServer, consul: &Path, flags: &[&str]) {
     let base_flags = ["-server", "-bootstrap-expect=1", "-node=agent"];
     agent.run_plain(consul, &[&base_flags, flags].concat());
-    agent.until("a leader", || agent.leader());
+    agent.until_leader();
 }

@@ -2,12 +2,12 @@
 //! Kubernetes, each script is one step of a Job.
 
 use serde_json::json;
-use std::fs::{self, Permissions};
+use std::fs;
 use std::net::TcpStream;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use support::command::{consul_binary, run};
+use support::command::{consul_binary, run, write_script};
 use support::server::{LocalServer, new_ip};
 use support::wait::until;
 
@@ -92,9 +92,7 @@ impl Job {
 
     /// Installs a script that shadows the system command `name` on the steps' PATH.
     fn command(&self, name: &str, script: &str) {
-        let file = self.file(name);
-        fs::write(&file, format!("#!/bin/sh\n{script}")).unwrap();
-        fs::set_permissions(&file, Permissions::from_mode(0o755)).unwrap();
+        write_script(&self.file(name), &format!("#!/bin/sh\n{script}"));
     }
 
     fn file(&self, name: &str) -> PathBuf {

@@ -1,7 +1,7 @@
 //! Tests that a real agent's statistics show whether its Raft configuration is committed.
 
-use crate::common::cluster::{retry_joins, start_plain, until_voters};
-use crate::consul::run::pods::{NO_DEAD_SERVER_CLEANUP, node_id};
+use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, retry_joins, start_plain, until_voters};
+use crate::consul::run::pods::node_id;
 use convene::lifecycle::cluster::committed::{RaftSample, committed_peers};
 use std::net::SocketAddr;
 use support::command::consul_binary;

@@ -2,7 +2,9 @@
 //! lock.
 
 use super::run::pods::{Pods, TOKEN, make_leader, status};
-use crate::common::cluster::{start, three_servers, until_all_ready, until_ready, until_voters};
+use crate::common::cluster::{
+    SLOW_ELECTIONS, start, three_servers, until_all_ready, until_ready, until_voters,
+};
 use crate::common::commands::{init, start_agent};
 use crate::common::fake_agent::until_printed;
 use crate::common::setup::stop_all;
@@ -10,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Output, Stdio};
-use support::command::consul_binary;
+use support::command::{consul_binary, run};
 use support::server::{LocalServer, descendants};
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
@@ -30,10 +32,7 @@ fn scale_down_after_a_rollout_keeps_a_leader() {
     // After a rollout, server 0 can be last in the Raft configuration, so Consul picks another
     // server as the next leader.
     make_leader(&pods.servers[1]);
-    let hook = pods.servers[0]
-        .convene(["leave", "--leave=always"])
-        .status();
-    assert!(hook.unwrap().success());
+    run(&mut pods.servers[0].convene(["leave", "--leave=always"])).unwrap();
     pods.servers[0].wait_for_exit();
     pods.start(0);
     pods.until_healthy(&[]);
@@ -100,8 +99,7 @@ fn run_completes_an_interrupted_leave() {
     let [remaining_server, others @ ..] = &mut pods.servers[..] else {
         unreachable!()
     };
-    let key = format!("kept?token={TOKEN}");
-    remaining_server.put(&key, "value");
+    remaining_server.put("kept", "value");
     make_leader(remaining_server);
     for server in others.iter() {
         server.signal(Signal::SIGTERM);
@@ -117,11 +115,8 @@ fn run_completes_an_interrupted_leave() {
         raft_peers(remaining_server),
         json!([format!("{}:8300", remaining_server.ip)])
     );
-    assert_eq!(
-        remaining_server.get(&format!("/v1/kv/{key}"))[0]["Key"],
-        "kept"
-    );
-    remaining_server.put(&key, "another");
+    remaining_server.until_key("kept");
+    remaining_server.put("kept", "another");
 }
 
 /// Starts three agents with ACLs enabled, each after a `convene init` that has no token.
@@ -156,6 +151,7 @@ fn run_hooks(servers: &[LocalServer]) -> Vec<Output> {
         .map(|server| {
             server
                 .convene(["leave"])
+                .stdout(Stdio::piped())
                 .stderr(Stdio::piped())
                 .spawn()
                 .unwrap()
@@ -192,8 +188,11 @@ fn hooks_without_a_token_leave_by_signal_with_the_leader_last() {
 #[ignore = "needs consul"]
 fn agent_that_skips_leave_on_interrupt_is_not_signalled() {
     let consul = consul_binary();
-    let mut servers = three_without_token(&consul, &["-hcl=skip_leave_on_interrupt = true"]);
-    let leader = servers[0].until("a leader", || servers[0].leader());
+    let mut servers = three_without_token(
+        &consul,
+        &["-hcl=skip_leave_on_interrupt = true", SLOW_ELECTIONS],
+    );
+    let leader = servers[0].until_leader();
     // The first ordinal would not leave anyway.
     servers[1..].sort_by_key(|server| server.ip == leader);
     let follower = &servers[1];

@@ -73,7 +73,7 @@ fn hook_without_a_state_file_recognizes_the_service_address() {
             kubernetes.delete(&service);
         }
         start_with(&mut server, &consul, &["--exec".to_owned()], &[ACLS]);
-        server.until("a leader", || server.leader());
+        server.until_leader();
         fs::remove_file(server.data.join(STATE)).unwrap();
         kubernetes.terminate(&server.name);
         let hook = server.convene(["leave"]).output().unwrap();

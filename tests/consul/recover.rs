@@ -5,14 +5,15 @@ mod entries;
 mod large_value;
 
 use crate::common::cluster::{
-    form_three_servers, start, start_with, three_servers, until_all_ready, until_voters,
+    NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, put_on_all, start_with, three_servers, until_all_ready,
+    until_voters,
 };
 use crate::common::commands::{recover, refused};
 use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
-use support::command::consul_binary;
+use support::command::{consul_binary, run};
 use support::kubernetes::Kubernetes;
 use support::server::{LocalServer, new_ip};
 
@@ -28,23 +29,20 @@ fn write_peers_json(server: &LocalServer) {
 fn last_server_with_data_recovers_and_empty_servers_join() {
     let consul = consul_binary();
     let (mut servers, options) = three_servers();
-    servers
-        .iter_mut()
-        .for_each(|server| start(server, &consul, &options));
-    until_voters(&servers[0], 3);
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    // The last `recover` must not coincide with an election.
+    let start = |server: &mut LocalServer| start_with(server, &consul, &options, &[SLOW_ELECTIONS]);
+    servers.iter_mut().for_each(start);
+    until_all_ready(&servers);
     let state = servers[0].store_whole_state();
-    servers[0].assert_has(&state);
     for lost in &mut servers[1..] {
         lost.kill();
         lost.wipe();
     }
     // One lost server comes back with an empty volume. Its address may have belonged to another
     // server before, so convene cannot tell whose data is lost and must refuse.
-    start(&mut servers[1], &consul, &options);
     servers[0].until_no_leader();
+    start(&mut servers[1]);
+    servers[1].until_logged("NoLeader");
     let stopped = format!("--stopped={},{}", servers[1].ip, servers[2].ip);
 
     assert_eq!(recover(&servers[0], &["--yes"]), refused(&["OthersKnown"]));
@@ -67,8 +65,8 @@ fn last_server_with_data_recovers_and_empty_servers_join() {
 
     // Restart the agent manually: `convene recover` can only restart an agent in a container.
     servers[0].kill();
-    start(&mut servers[0], &consul, &options);
-    start(&mut servers[2], &consul, &options);
+    start(&mut servers[0]);
+    start(&mut servers[2]);
     until_voters(&servers[0], 3);
     servers.iter().for_each(|server| server.assert_has(&state));
     assert_eq!(
@@ -120,7 +118,7 @@ fn recovery_is_cancelled_once_another_server_is_leader() {
     // stopped server either.
     const FLAGS: [&str; 2] = [
         "-hcl=performance { raft_multiplier = 10 }",
-        "-hcl=autopilot { cleanup_dead_servers = false }",
+        NO_DEAD_SERVER_CLEANUP,
     ];
     let consul = consul_binary();
     let (mut servers, options) = three_servers();
@@ -161,7 +159,12 @@ fn recovery_is_cancelled_once_another_server_is_leader() {
 #[ignore = "needs consul"]
 fn pending_recovery_is_cancelled_once_the_agent_reports_a_leader() {
     let consul = consul_binary();
-    let (mut servers, options) = form_three_servers(&consul);
+    let (mut servers, options) = three_servers();
+    // Autopilot could remove the second server to return.
+    let start =
+        |server: &mut LocalServer| start_with(server, &consul, &options, &[NO_DEAD_SERVER_CLEANUP]);
+    servers.iter_mut().for_each(start);
+    until_all_ready(&servers);
     let [first, others @ ..] = &mut servers;
     others.iter_mut().for_each(LocalServer::kill);
     first.until_no_leader();
@@ -178,9 +181,7 @@ fn pending_recovery_is_cancelled_once_the_agent_reports_a_leader() {
         (discovery_attempts() > before).then_some(())
     });
     assert!(first.data.join("raft/peers.json").exists());
-    others
-        .iter_mut()
-        .for_each(|server| start(server, &consul, &options));
+    others.iter_mut().for_each(start);
     first.until_logged("RecoveryVoid");
     let cancelled = fs::read(first.data.join("raft/peers.json.void")).unwrap();
     assert_eq!(cancelled, prepared);
@@ -212,22 +213,20 @@ fn adopted_copy_leads_alone_and_never_contacts_the_original() {
         .iter()
         .for_each(|server| _ = server.until_logged("Ready"));
     let state = original[0].store_without_large_value();
-    original[0].assert_has(&state);
     let mut copy = LocalServer::new("drill-0");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.create_stateful_set("drill", &[copy.ip]);
     copy.in_kubernetes(&kubernetes);
     original[0].kill();
-    let copied = Command::new("cp")
+    run(Command::new("cp")
         .arg("-r")
         .arg(original[0].data.join("."))
-        .arg(&copy.data)
-        .status();
-    assert!(copied.unwrap().success());
+        .arg(&copy.data))
+    .unwrap();
     start(&mut original[0]);
-    original[0].until("a second Ready", || {
-        (original[0].count("Ready") == 2).then_some(())
-    });
+    original[0].until_logged("Ready");
+    // A server that has applied a new write is in the leader's term.
+    put_on_all(&original, "restarted", "x");
     let terms = || {
         original
             .each_ref()

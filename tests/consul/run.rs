@@ -19,9 +19,9 @@ mod unchanged;
 
 use crate::common::fake_agent::SINGLE_SERVER;
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
 use support::command::consul_binary;
 use support::server::LocalServer;
+use support::wait::DEADLINE;
 
 /// Consul sends `READY=1` once it has joined a cluster, but systemd accepts the notification only
 /// from a service's main process.
@@ -32,9 +32,7 @@ fn notifies_systemd_when_the_agent_has_joined() {
     let mut server = LocalServer::new("consul-server-0");
     let path = server.file("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket
-        .set_read_timeout(Some(Duration::from_secs(60)))
-        .unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
     server.set("NOTIFY_SOCKET", &path.display().to_string());
     let command = server.consul(&consul, &["-server", &format!("-retry-join={}", server.ip)]);
     server.run(&SINGLE_SERVER, &command);

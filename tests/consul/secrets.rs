@@ -69,6 +69,7 @@ fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
     let token = cluster.until_token_rotated("");
     let ca = |cluster: &SecretsHarness| cluster.value(CA_BUNDLE, "ca.pem");
     let before = ca(&cluster);
+    cluster.secrets.kill();
     for name in [
         "ca-key",
         "gossip",

@@ -2,7 +2,7 @@
 //! is a leader.
 
 use crate::cli::settings::{client_cert_warnings, until_client_cert_warning};
-use crate::common::cluster::{start, three_servers, until_voters};
+use crate::common::cluster::{SLOW_ELECTIONS, start, three_servers, until_voters};
 use crate::common::commands::init;
 use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::json;
@@ -76,7 +76,7 @@ fn templated_address_is_looked_up_from_consul() {
         server.set("POD_IP", "");
         let template = template(server.ip);
         let addresses = [format!("-bind={template}"), format!("-client={template}")];
-        let more = ["-server", &addresses[0], &addresses[1]];
+        let more = ["-server", SLOW_ELECTIONS, &addresses[0], &addresses[1]];
         let command = server.consul(&consul, &more);
         let given = [
             format!("-bind={}", server.ip),
@@ -91,7 +91,7 @@ fn templated_address_is_looked_up_from_consul() {
     servers
         .iter()
         .for_each(|server| _ = server.until_logged("Ready"));
-    let ip = servers[0].until("a leader", || servers[0].leader());
+    let ip = servers[0].until_leader();
     let mut servers = servers.iter_mut();
     let leader = servers.find(|server| server.ip == ip).unwrap();
     let output = leader.convene(["check", "ready"]).output().unwrap();
@@ -125,7 +125,10 @@ fn server_without_pod_ip_leaves() {
     let consul = consul_binary();
     let mut servers = on_one_host(3, &consul);
     let last = &mut servers[2];
-    let output = last.convene(["leave", "--leave=always"]).output().unwrap();
+    let output = last
+        .convene(["leave", "--leave=always", "--grace-period=120s"])
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     until_voters(&servers[0], 2);
 }
@@ -138,9 +141,7 @@ fn exactly_one_survivor_may_recover_without_pod_ip() {
     let (remaining, lost) = servers.split_at_mut(2);
     lost.iter_mut().for_each(LocalServer::kill);
     for server in remaining.iter() {
-        server.until("the loss of the leader", || {
-            server.leader().is_none().then_some(())
-        });
+        server.until_no_leader();
     }
     let stopped = format!("--stopped={},{}", lost[0].name, lost[1].name);
     let may_recover = |server: &LocalServer| {

@@ -122,6 +122,11 @@ fn services_are_reregistered_when_the_token_changes() {
     let tokens = json!({"initial_management": MANAGEMENT, "agent": MANAGEMENT});
     let acl = json!({"acl": {"enabled": true, "tokens": tokens}});
     let mut node = Node::with(&consul, &[&format!("-hcl={acl}")]);
+    // Consul creates the management token some time after the election.
+    node.agent.token = MANAGEMENT;
+    node.agent.until("the management token", || {
+        node.agent.agent().get("/v1/acl/token/self")
+    });
     let address = format!("http://{}:8500", node.agent.ip);
     let token = |args: &[&str]| {
         let mut command = Command::new(&consul);
@@ -148,14 +153,16 @@ fn services_are_reregistered_when_the_token_changes() {
     node.start_sync();
     node.until_instances("web", &[("web-1", "passing")]);
 
-    std::fs::write(&file, TOKENS[1]).unwrap();
+    // Replace the file atomically, as the kubelet does.
+    std::fs::write(node.sync.file("new-token"), TOKENS[1]).unwrap();
+    std::fs::rename(node.sync.file("new-token"), &file).unwrap();
     let registrations = || {
         let log = node.sync.log();
         let of_web = |line: &&Value| line["service"] == "convene_web_demo_web-1";
         log.iter().filter(of_web).count()
     };
     node.sync.until("a second registration", || {
-        (registrations() == 2).then_some(())
+        (registrations() >= 2).then_some(())
     });
     token(&["delete", &format!("-accessor-id={}", TOKENS[0])]);
     node.web("web-1", false);

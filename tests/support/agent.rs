@@ -106,6 +106,17 @@ impl AgentApi {
         self.request_json(Method::GET, path, "")
     }
 
+    /// Like [`Self::get`], but waits out timeouts and server errors, such as those of an election.
+    /// `None` therefore means that the object does not exist, or that access is denied.
+    #[track_caller]
+    pub fn read(&self, path: &str) -> Option<Value> {
+        until(path, || match self.send(Method::GET, path, "")? {
+            (200, body) => Some(serde_json::from_slice(&body).ok()),
+            (403 | 404, _) => Some(None),
+            _ => None,
+        })
+    }
+
     /// Returns the status code of a GET request, or `None` if there is no response.
     pub fn status(&self, path: &str) -> Option<u16> {
         Some(self.send(Method::GET, path, "")?.0)
@@ -122,6 +133,12 @@ impl AgentApi {
         // Require a known leader, because an agent that has not heard from one yet forwards even
         // stale reads instead of serving them locally.
         self.leader().is_some() && self.get(&format!("/v1/kv/{key}?stale")).is_some()
+    }
+
+    /// Like [`Self::has`], but also compares the value.
+    pub fn has_value(&self, key: &str, value: &str) -> bool {
+        let path = format!("/v1/kv/{key}?stale&raw");
+        self.leader().is_some() && self.send(Method::GET, &path, "") == Some((200, value.into()))
     }
 
     /// Returns the address of the leader that this agent reports.

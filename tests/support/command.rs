@@ -45,6 +45,14 @@ pub fn cluster(arguments: &[&str]) {
     run(Command::new(variable("CLUSTER")).args(arguments)).unwrap();
 }
 
+/// Writes an executable file. A child process writes it, because any process that another test
+/// spawns meanwhile would inherit this process's descriptor, and executing the file would then fail
+/// with ETXTBSY.
+pub fn write_script(path: &Path, text: &str) {
+    let write = r#"printf %s "$1" >"$0" && chmod 755 "$0""#;
+    run(Command::new("sh").args(["-c", write]).arg(path).arg(text)).unwrap();
+}
+
 /// Runs a command to completion and returns its stdout.
 ///
 /// # Errors

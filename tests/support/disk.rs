@@ -51,6 +51,7 @@ impl LoopDisk {
             .arg(&self.path)
             .arg(THAW_AFTER_S)
             .stdin(Stdio::piped())
+            .stderr(Stdio::null())
             .process_group(0)
             .spawn()?;
         let frozen = Frozen(thaw_process);

@@ -1,8 +1,12 @@
 //! A minimal HTTP server and client: no TLS, one request per connection.
 
+use crate::wait::runtime;
+use nix::sys::socket::{Shutdown, shutdown};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -16,10 +20,41 @@ pub struct MockRequest {
     pub body: String,
 }
 
-/// Calls `on_connection` for every connection, one at a time, until the test process exits.
+/// Calls `on_connection` for every connection until the test process exits. The calls run
+/// concurrently, so that a slow or suspended client delays no other.
 pub fn accept(address: SocketAddr, on_connection: impl Fn(TcpStream) + Send + Sync + 'static) {
-    let listener = TcpListener::bind(address).unwrap();
-    thread::spawn(move || listener.incoming().flatten().for_each(on_connection));
+    accept_next(TcpListener::bind(address).unwrap(), Arc::new(on_connection));
+}
+
+/// The thread that accepts a connection also handles it. On a busy machine, waiting for a new
+/// thread to be scheduled would use up much of convene's shorter timeouts.
+fn accept_next(listener: TcpListener, on_connection: Arc<dyn Fn(TcpStream) + Send + Sync>) {
+    thread::spawn(move || {
+        let stream = listener.incoming().flatten().next().unwrap();
+        accept_next(listener, Arc::clone(&on_connection));
+        on_connection(stream);
+    });
+}
+
+/// Closes a port immediately. After a mere drop, it stays open in any process that another test is
+/// spawning, until that process calls `exec`.
+pub fn close(listener: TcpListener) {
+    shutdown(listener.as_raw_fd(), Shutdown::Both).unwrap();
+}
+
+/// Makes a port unresponsive until the result is dropped. Linux drops new connections while a
+/// listener's backlog is full.
+pub fn blackhole(ip: IpAddr, port: u16) -> impl Sized {
+    let address = SocketAddr::new(ip, port);
+    let runtime = runtime();
+    let _entered = runtime.enter();
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(address).unwrap();
+    let listener = socket.listen(0).unwrap().into_std().unwrap();
+    // If this fails, a connection from convene has already filled the backlog.
+    let filler = TcpStream::connect_timeout(&address, Duration::from_secs(1));
+    (listener, filler)
 }
 
 /// Starts an HTTP server. `handler` returns the status code and JSON body, or `None` to close the
@@ -71,10 +106,10 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
 
 fn respond(mut stream: &TcpStream, status: u16, body: &str) -> std::io::Result<()> {
     let length = body.len();
-    write!(
-        stream,
+    let response = format!(
         "HTTP/1.1 {status} -\r\nContent-Type: application/json\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
-    )
+    );
+    stream.write_all(response.as_bytes())
 }
 
 /// Sends a request and returns the status code and body, or `None` if there is no response.

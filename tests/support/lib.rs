@@ -15,6 +15,7 @@
     reason = "as in tests"
 )]
 
+mod address;
 pub mod agent;
 pub mod bench;
 pub mod command;

@@ -1,6 +1,6 @@
 //! A mock of a Consul server's RPC port. Tests specify the responses in the format of the HTTP API.
 
-use super::http::accept;
+use super::http::{accept, close};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -47,6 +47,7 @@ pub fn serve_peer_until(
         for stream in listener.incoming().flatten().take_while(|_| !has_exited()) {
             let _ = handle_connection(stream, &responses, |_| ());
         }
+        close(listener);
     });
 }
 
@@ -84,9 +85,10 @@ fn handle_connection(
         };
         let response_header =
             json!({"ServiceMethod": method, "Seq": request_header["Seq"], "Error": error});
-        for value in [response_header, response.unwrap_or_default()] {
-            stream.write_all(&rmp_serde::to_vec_named(&value).unwrap())?;
-        }
+        // A second write would wait for the client's delayed ACK.
+        let parts = [response_header, response.unwrap_or_default()]
+            .map(|value| rmp_serde::to_vec_named(&value).unwrap());
+        stream.write_all(&parts.concat())?;
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Runs a Consul server or client under `convene` as a local process, with its own loopback
 //! address, data directory and environment.
 
-use crate::agent::AgentApi;
+pub use crate::address::{new_ip, new_port};
+use crate::agent::{AgentApi, SharedToken};
 use crate::command::convene;
 use crate::kubernetes::{Kubernetes, NAMESPACE};
 use crate::wait::until;
@@ -14,7 +15,6 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -29,54 +29,46 @@ disable_update_check = true
 "#;
 /// The directory with fake agents and wrappers.
 pub const BIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bin");
-/// How many /24 loopback networks each test process can use.
-const NETWORKS: u16 = 8;
+/// The files that receive the output of a server's processes.
+const LOGS: [&str; 2] = ["stdout", "stderr"];
+/// How many lines of each log a failed test prints.
+const LOG_TAIL_LINES: usize = 12;
 
-/// Returns a loopback address that no other test uses, even in another process.
-pub fn new_ip() -> IpAddr {
-    // The process ID selects the networks, and a counter selects the address within them.
-    static NEXT_NUMBER: AtomicU16 = AtomicU16::new(0);
-    let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
-    assert!(
-        number < NETWORKS * 254,
-        "out of loopback addresses: increase NETWORKS"
-    );
-    let network = std::process::id() * u32::from(NETWORKS) + u32::from(number / 254);
-    IpAddr::from([
-        127,
-        1 + (network / 256 % 250) as u8,
-        (network % 256) as u8,
-        1 + (number % 254) as u8,
-    ])
-}
-
-/// A Consul server or client. Dropping it kills its processes, and prints their output if the test
-/// is panicking.
+/// A Consul server or client. Dropping it kills its processes. If the test has failed, it also
+/// prints the end of their logs and keeps its directory.
 pub struct LocalServer {
     pub name: String,
     pub ip: IpAddr,
     pub data: PathBuf,
+    /// The ACL token of the test's own requests. convene does not get it.
+    pub token: &'static str,
     directory: TempDir,
     variables: Vec<(String, String)>,
     process: Option<Child>,
+    /// The lengths of stdout and stderr when the latest process started.
+    log_offsets: [usize; 2],
 }
 
 impl LocalServer {
     /// Creates a server with an empty volume, without starting it.
     pub fn new(name: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::with_prefix("convene-").unwrap();
         // The agent may run as another user, so the directory must be world-readable.
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
         let data = directory.path().join("data");
         fs::create_dir(&data).unwrap();
+        // In a shared TMPDIR, another test's snapshot would look like a restore in progress.
+        fs::create_dir(directory.path().join("scratch")).unwrap();
         fs::write(directory.path().join("tuning.hcl"), TUNING).unwrap();
         Self {
             name: name.to_owned(),
             ip: new_ip(),
             data,
+            token: "",
             directory,
             variables: Vec::new(),
             process: None,
+            log_offsets: [0; 2],
         }
     }
 
@@ -120,6 +112,7 @@ impl LocalServer {
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         // `kubectl` keeps its cache in `HOME`.
         command.env("HOME", self.directory.path());
+        command.env("TMPDIR", self.file("scratch"));
         command
             .env("POD_NAME", &self.name)
             .env("POD_IP", self.ip.to_string());
@@ -169,6 +162,7 @@ impl LocalServer {
     /// Starts a command as this server's process.
     pub fn spawn(&mut self, mut command: Command) {
         assert!(self.process.is_none(), "{} is already running", self.name);
+        self.log_offsets = LOGS.map(|name| self.read_log(name, 0).len());
         let open = |name: &str| {
             File::options()
                 .create(true)
@@ -187,10 +181,15 @@ impl LocalServer {
 
     /// Waits for the process to exit. Returns its exit code, or the negated signal number if a
     /// signal terminated it.
+    #[track_caller]
     pub fn wait_for_exit(&mut self) -> i32 {
         use std::os::unix::process::ExitStatusExt;
-        let mut process = self.process.take().unwrap();
-        let status = self.until("process exit", || process.try_wait().unwrap());
+        // Keep the process until it has exited, so that it is killed if the wait times out.
+        let process = self.process.as_mut().unwrap();
+        let status = until(&format!("{}: process exit", self.name), || {
+            process.try_wait().unwrap()
+        });
+        self.process = None;
         status
             .code()
             .unwrap_or_else(|| -status.signal().unwrap_or_default())
@@ -216,7 +215,7 @@ impl LocalServer {
     /// Kills convene and its agent, like a power loss.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            let pids = descendants(Pid::from_raw(process.id().cast_signed()));
+            let pids = suspend_all(Pid::from_raw(process.id().cast_signed()));
             pids.iter().for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
             process.wait().unwrap();
             // The agent's ports are not released until its last thread has exited.
@@ -266,17 +265,25 @@ impl LocalServer {
 
     /// Returns everything that convene and the agent printed.
     pub fn output(&self) -> String {
-        ["stdout", "stderr"]
-            .map(|name| fs::read_to_string(self.file(name)).unwrap_or_default())
-            .concat()
+        LOGS.map(|name| self.read_log(name, 0)).concat()
+    }
+
+    /// Like [`Self::output`], but omits what this server's earlier processes printed.
+    pub fn output_since_start(&self) -> String {
+        LOGS.iter()
+            .zip(self.log_offsets)
+            .map(|(name, offset)| self.read_log(name, offset))
+            .collect()
+    }
+
+    fn read_log(&self, name: &str, offset: usize) -> String {
+        let bytes = fs::read(self.file(name)).unwrap_or_default();
+        String::from_utf8_lossy(&bytes)[offset..].to_owned()
     }
 
     /// Returns convene's JSON log lines.
     pub fn log(&self) -> Vec<Value> {
-        let text = fs::read_to_string(self.file("stderr")).unwrap_or_default();
-        text.lines()
-            .filter_map(|line| serde_json::from_str(line).ok())
-            .collect()
+        json_lines(&self.read_log("stderr", 0))
     }
 
     /// Returns the first log line with this reason.
@@ -284,12 +291,15 @@ impl LocalServer {
         self.log().into_iter().find(|line| line["reason"] == reason)
     }
 
-    /// Waits for a log line with this reason and returns it. Panics immediately if the process
-    /// exits without logging it.
+    /// Waits until the latest process has logged a line with this reason, and returns that line.
+    /// Panics immediately if the process exits without logging it.
+    #[track_caller]
     pub fn until_logged(&self, reason: &str) -> Value {
         self.until(reason, || {
             let was_running = self.is_running();
-            let line = self.logged(reason);
+            let line = json_lines(&self.read_log("stderr", self.log_offsets[1]))
+                .into_iter()
+                .find(|line| line["reason"] == reason);
             assert!(
                 was_running || line.is_some(),
                 "{} exited without logging {reason}",
@@ -300,6 +310,7 @@ impl LocalServer {
     }
 
     /// Polls `condition` until it returns a value. A timeout reports this server's name.
+    #[track_caller]
     pub fn until<T>(&self, what: &str, condition: impl FnMut() -> Option<T>) -> T {
         until(&format!("{}: {what}", self.name), condition)
     }
@@ -319,26 +330,34 @@ impl LocalServer {
 
     /// Returns a client of this server's agent.
     pub fn agent(&self) -> AgentApi {
-        AgentApi::new(self.ip, 8500, REQUEST_TIMEOUT)
+        AgentApi {
+            token: SharedToken::new(self.token),
+            ..AgentApi::new(self.ip, 8500, REQUEST_TIMEOUT)
+        }
     }
 
-    /// Sends a GET request to the agent. Returns null if it fails.
+    /// Sends one GET request to the agent. Returns null if it fails, as it can during an election.
     pub fn get(&self, path: &str) -> Value {
         self.agent().get(path).unwrap_or_default()
     }
 
-    /// Stores one object of each kind; see [`WholeState`].
+    /// Stores one object of each kind, and waits until this server has them; see [`WholeState`].
     pub fn store_whole_state(&self) -> WholeState {
-        self.store_without_large_value()
-            .with_large_value(&self.agent())
+        let agent = self.agent();
+        let state = self.store_without_large_value().with_large_value(&agent);
+        agent.catch_up();
+        state
     }
 
     /// Like [`Self::store_whole_state`], but omits the chunked KV value, which a recovery cannot
     /// preserve once the agent has stopped.
     pub fn store_without_large_value(&self) -> WholeState {
-        self.until("the test data to be stored", || {
-            WholeState::store(Acls::Off, &self.agent())
-        })
+        let agent = self.agent();
+        let state = self.until("the test data to be stored", || {
+            WholeState::store(Acls::Off, &agent)
+        });
+        agent.catch_up();
+        state
     }
 
     /// Asserts that this server's local state contains all of `state`.
@@ -347,13 +366,17 @@ impl LocalServer {
         state.assert_on(&[self.agent()]);
     }
 
-    /// Writes a KV entry, retrying until Consul acknowledges it. On a busy machine, an election can
-    /// start at any time.
+    /// Writes a KV entry, and waits until this server has it. Consul's acknowledgement only means
+    /// that some majority has it. The write is retried, because an election can start at any time.
+    #[track_caller]
     pub fn put(&self, key: &str, value: &str) {
-        self.until(key, || self.agent().put(key, value).then_some(()));
+        let agent = self.agent();
+        self.until(key, || agent.put(key, value).then_some(()));
+        self.until(key, || agent.has_value(key, value).then_some(()));
     }
 
     /// Waits until this server's local state contains the KV entry.
+    #[track_caller]
     pub fn until_key(&self, key: &str) {
         self.until(key, || self.agent().has(key).then_some(()));
     }
@@ -363,10 +386,17 @@ impl LocalServer {
         self.agent().leader()
     }
 
-    /// Waits until this server reports no leader.
+    /// Waits until this server reports a leader, and returns its address.
+    #[track_caller]
+    pub fn until_leader(&self) -> IpAddr {
+        self.until("a leader", || self.leader())
+    }
+
+    /// Waits until this server reports no leader. A request that fails does not count.
+    #[track_caller]
     pub fn until_no_leader(&self) {
         self.until("the loss of the leader", || {
-            self.leader().is_none().then_some(())
+            (self.get("/v1/status/leader") == "").then_some(())
         });
     }
 
@@ -381,10 +411,37 @@ impl LocalServer {
 impl Drop for LocalServer {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("--- output of {} ---\n{}", self.name, self.output());
+            self.directory.disable_cleanup(true);
+            for name in LOGS {
+                let log = self.read_log(name, 0);
+                let lines: Vec<&str> = log.lines().collect();
+                let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+                if !tail.is_empty() {
+                    let path = self.file(name);
+                    println!("--- {}, end of {} ---\n{tail}", self.name, path.display());
+                }
+            }
         }
         self.kill();
     }
+}
+
+fn json_lines(text: &str) -> Vec<Value> {
+    text.lines().flat_map(serde_json::from_str).collect()
+}
+
+/// Suspends a process and all of its descendants, and returns them. Otherwise one of them could
+/// start another process after they have been listed.
+fn suspend_all(pid: Pid) -> Vec<Pid> {
+    let mut suspended = Vec::new();
+    while let Some(next) = descendants(pid)
+        .into_iter()
+        .find(|pid| !suspended.contains(pid))
+    {
+        let _ = kill(next, Signal::SIGSTOP);
+        suspended.push(next);
+    }
+    suspended
 }
 
 /// Returns a process and all of its descendants.

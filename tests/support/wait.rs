@@ -9,11 +9,24 @@ use std::time::{Duration, Instant};
 /// recover from an address change.
 pub const DEADLINE: Duration = Duration::from_secs(300);
 
-/// Polls `find` every 20 ms until it returns a value. Panics after [`DEADLINE`].
+/// Polls `find` until it returns a value. Panics after [`DEADLINE`].
+///
+/// `find` must look for a state that lasts, because a busy machine can miss a brief one. The
+/// interval grows from 20 to 200 ms, so that long waits leave the CPU to the agents.
 #[track_caller]
-pub fn until<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
-    let result = within(DEADLINE, Duration::from_millis(20), find);
-    result.unwrap_or_else(|| panic!("timed out after {DEADLINE:?} waiting for: {what}"))
+pub fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
+    loop {
+        if let Some(found) = find() {
+            return found;
+        }
+        let waited = started.elapsed();
+        assert!(
+            waited < DEADLINE,
+            "timed out after {DEADLINE:?} waiting for: {what}"
+        );
+        thread::sleep((waited / 10).clamp(Duration::from_millis(20), Duration::from_millis(200)));
+    }
 }
 
 /// Polls `find` until it returns a value or `limit` has elapsed.

@@ -80,10 +80,7 @@ impl WholeState {
         assert!(!agents.is_empty());
         for agent in agents {
             agent.catch_up();
-            // Retry once, because a request can time out on a busy machine.
-            if !self.missing_kinds(agent).is_empty() {
-                assert_eq!(self.missing_kinds(agent), [""; 0], "{}", agent.address);
-            }
+            assert_eq!(self.missing_kinds(agent), [""; 0], "{}", agent.address);
         }
     }
 
@@ -91,7 +88,7 @@ impl WholeState {
     fn missing_kinds(&self, agent: &AgentApi) -> Vec<&'static str> {
         let mut missing_kinds = Vec::new();
         for (kind, stored) in &self.0 {
-            let actual = agent.get(&format!("{}?stale", kind.read_path));
+            let actual = agent.read(&format!("{}?stale", kind.read_path));
             if !actual.is_some_and(|actual| contains(&actual, stored)) {
                 missing_kinds.push(kind.name);
             }

@@ -4,6 +4,7 @@ use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use crate::common::setup::single_server;
 use serde_json::json;
 use std::net::SocketAddr;
+use support::http::close;
 use support::server::new_ip;
 
 #[test]
@@ -53,7 +54,7 @@ fn briefly_closing_port_is_not_mistaken_for_a_service_mesh() {
     std::thread::spawn(move || {
         drop(listener.accept());
         let last = listener.accept();
-        drop(listener);
+        close(listener);
         drop(last);
     });
     let mut server = fake("exit 7");

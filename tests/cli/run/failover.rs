@@ -5,8 +5,8 @@ use crate::common::fake_agent::{fake, run_fake};
 use crate::common::mock_agent::{healthy, serve_agent};
 use crate::common::setup::api;
 use serde_json::{Value, json};
-use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::{IpAddr, SocketAddr};
+use support::http::blackhole;
 use support::kubernetes::{Kubernetes, NAMESPACE};
 use support::server::{LocalServer, new_ip};
 
@@ -51,24 +51,6 @@ fn running_with(
         .set("CONSUL_HTTP_ADDR", &api.to_string());
     run_fake(&mut server, flags);
     (server, ips)
-}
-
-/// Makes a port unresponsive until the result is dropped. Linux drops new connections while a
-/// listener's backlog is full.
-pub fn blackhole(ip: IpAddr, port: u16) -> impl Sized {
-    let address = SocketAddr::new(ip, port);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()
-        .unwrap();
-    let _entered = runtime.enter();
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind(address).unwrap();
-    let listener = socket.listen(0).unwrap().into_std().unwrap();
-    // If this fails, a connection from convene has already filled the backlog.
-    let filler = TcpStream::connect_timeout(&address, Duration::from_secs(1));
-    (listener, filler)
 }
 
 /// The permission that enables fast failover.
@@ -138,13 +120,16 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "False", "True"]);
 
+    leader.until_logged("ServerSilent");
     assert_eq!(warnings(&leader), ["ServerSilent"]);
 
     leader.until("a refusal", || {
         (forbidden.failed_request_count() > 0).then_some(())
     });
     for (kubernetes, server, _blocked) in &others {
-        assert!(kubernetes.access_reviews() > 0);
+        server.until("an access review", || {
+            (kubernetes.access_reviews() > 0).then_some(())
+        });
         assert_eq!(readiness(kubernetes, 2), "True");
         assert_eq!(failover_event_count(kubernetes), 0);
         assert_eq!(warnings(server), Vec::<Value>::new());

@@ -14,21 +14,24 @@ use support::http::request;
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
 use support::server::new_ip;
+use support::wait::{in_parallel, until};
 
-/// Returns the type of the first Event with this reason, which must exist.
+/// Waits for an Event with this reason, and returns its type.
+#[track_caller]
 pub fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
-    let (_, list) = request(kubernetes.address, "GET", "/api/v1/events", "").unwrap();
-    let list: Value = serde_json::from_str(&list).unwrap();
-    let mut events = list["items"].as_array().unwrap().iter();
-    events.find(|event| event["reason"] == reason).unwrap()["type"].clone()
+    until(&format!("the Event {reason}"), || {
+        let (_, list) = request(kubernetes.address, "GET", "/api/v1/events", "")?;
+        let list: Value = serde_json::from_str(&list).unwrap();
+        let mut events = list["items"].as_array().unwrap().iter();
+        Some(events.find(|event| event["reason"] == reason)?["type"].clone())
+    })
 }
 
 #[test]
-#[ignore = "slow: runs nine shutdowns in sequence"]
 fn shutdown_cause_is_derived_from_kubernetes() {
     const POD: &str = "pods/consul-server-0";
     let deleted = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-    for (object, change, cause, plan) in [
+    let cases = [
         (POD, json!({}), "ContainerRestarted", "Stop"),
         (POD, deleted(), "PodDeleted", "Restart"),
         (
@@ -53,7 +56,8 @@ fn shutdown_cause_is_derived_from_kubernetes() {
         (STATEFUL_SET, json!({}), "Unknown", "Restart"),
         (STATEFUL_SET, json!({}), "NoAccess", "Restart"),
         (POD, json!({}), "TornDown", "Stop"),
-    ] {
+    ];
+    in_parallel(cases, |(object, change, cause, plan)| {
         let (kubernetes, mut server) = single_server();
         server.set("FAKE_AGENT", RUN_UNTIL_SIGTERM);
         run_fake(&mut server, &[]);
@@ -79,7 +83,7 @@ fn shutdown_cause_is_derived_from_kubernetes() {
             (&line["cause"], &line["plan"]),
             (&json!(cause), &json!(plan))
         );
-    }
+    });
 }
 
 #[test]
@@ -409,7 +413,5 @@ fn start_now_overrides_the_wait_for_one_start() {
     assert_eq!(server.rendered_config()["bootstrap_expect"], 0);
     assert_eq!(event_type(&kubernetes, "WaitOverridden"), "Warning");
     server.run(&[], &agent(&server));
-    server.until("the next wait", || {
-        (server.count("ClusterMarkerExists") == 2).then_some(())
-    });
+    server.until_logged("ClusterMarkerExists");
 }

@@ -73,18 +73,16 @@ fn service_mesh_that_intercepts_a_peer_is_reported() {
     accept(SocketAddr::new(peer, 8300), drop);
     serve(SocketAddr::new(peer, 8500), |_| Some((503, Value::Null)));
     let mut server = fake("exit 7");
+    // Outside Kubernetes, the wait for the peer would end after 2 s.
+    server.in_namespace("demo");
     server.run(
         &["--expect=2", &format!("--discover=static:{peer}")],
         &agent(&server),
     );
-    let line = server.until_logged("PeerUnknown");
-    assert!(
-        line["message"]
-            .as_str()
-            .unwrap()
-            .contains("traffic.sidecar.istio.io/excludeInboundPorts"),
-        "{line}"
-    );
+    server.until("the service mesh hint", || {
+        let hint = "traffic.sidecar.istio.io/excludeInboundPorts";
+        (server.count_mentioning("PeerUnknown", hint) > 0).then_some(())
+    });
     assert_eq!(server.stop(), 143);
 }
 

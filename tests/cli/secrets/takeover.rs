@@ -132,7 +132,7 @@ fn gossip_secret_without_a_key_blocks_only_a_new_cluster() {
     cluster.write(SERVER_TOKEN_SECRET, "token.hcl", "");
     cluster.start_secrets();
     cluster.until_value(SERVER_TLS_SECRET, "tls.crt");
-    assert!(cluster.secrets.logged("SecretUnusable").is_some());
+    cluster.secrets.until_logged("SecretUnusable");
 }
 
 #[test]

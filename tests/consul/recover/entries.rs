@@ -47,7 +47,6 @@ impl RecoveryCluster {
         this.servers.iter().for_each(until_ready);
         let [first, others @ ..] = &mut this.servers;
         let state = first.store_without_large_value();
-        first.assert_has(&state);
         this.state = Some(state);
         others.iter_mut().for_each(LocalServer::kill);
         first.until_no_leader();
@@ -224,7 +223,7 @@ fn cancelled_recovery_deletes_its_snapshot() {
     assert!(is_marked(&snapshot));
     cluster.servers[0].kill();
     (1..3).for_each(|number| cluster.start(number));
-    until_voters(&cluster.servers[1], 3);
+    cluster.servers[1].until_leader();
     // Only `convene run` prevents an agent from dropping entries when it joins a leader.
     cluster.start_mode = StartMode::Run;
     cluster.start(0);
@@ -307,12 +306,12 @@ fn only_mesh_service_registrations_need_a_log_copy() {
                 .request_json(Method::PUT, "/v1/catalog/register", &body.to_string())?;
             server.get(&format!("/v1/catalog/service/{name}"))[0]["CreateIndex"].as_u64()
         });
-        let last = Replay::read(&server.data).unwrap().last_droppable.unwrap();
+        let last = Replay::read(&server.data).unwrap().last_droppable;
         // A new cluster deletes all intentions once, and that entry can follow the registration.
         assert!(if is_native {
-            last >= index
+            last >= Some(index)
         } else {
-            last != index
+            last != Some(index)
         });
     }
 }

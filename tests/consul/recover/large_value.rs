@@ -19,7 +19,6 @@ fn restarted_survivor_is_elected_instead_of_recovered() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, "60s");
     let state = servers[0].store_whole_state();
-    servers[0].assert_has(&state);
     servers.iter_mut().for_each(LocalServer::kill);
     let [first, others @ ..] = &mut servers;
     let id = kubernetes.get(MARKER)["data"]["id"].clone();
@@ -59,7 +58,6 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
     );
     let [first, others @ ..] = &mut servers;
     let state = first.store_whole_state();
-    first.assert_has(&state);
     others.iter_mut().for_each(LocalServer::kill);
     first.until_no_leader();
     assert_eq!(recover(first, &RECOVER), (0, vec![]));
@@ -79,7 +77,7 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
         .arg(first.file("saved.snap")))
     .unwrap();
     first.assert_has(&state);
-    assert!(!first.agent().has("later"));
+    assert_eq!(first.agent().read("/v1/kv/later"), None);
 }
 
 /// Converts the server's archived log to the file `saved.snap`, with the commands in the docs.

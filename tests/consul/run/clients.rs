@@ -67,7 +67,7 @@ fn client_rejoins_after_its_predecessor_failed_to_leave() {
         client.in_namespace("demo");
         let command = client.consul(&consul, &[&format!("-retry-join={}", server.ip)]);
         client.run(&[], &command);
-        client.until("a leader", || client.leader());
+        client.until_leader();
     }
     until_printed(&new, "minority in name conflict");
     old.kill();

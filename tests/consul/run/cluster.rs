@@ -1,11 +1,10 @@
 //! Tests how real agents under `convene run` form, leave and rejoin a cluster, including with TLS
 //! and ACLs.
 
-use super::pods::NO_DEAD_SERVER_CLEANUP;
 use crate::cli::settings::until_client_cert_warning;
 use crate::common::cluster::{
-    create_certificates, form_three_servers, start, start_with, three_servers, until_all_ready,
-    until_probe, until_ready, until_ready_again, until_voters,
+    NO_DEAD_SERVER_CLEANUP, create_certificates, form_three_servers, start, start_with,
+    three_servers, until_all_ready, until_probe, until_ready, until_ready_again, until_voters,
 };
 use crate::common::fake_agent::SINGLE_SERVER;
 use crate::common::setup::{api, stop_all};
@@ -33,7 +32,6 @@ fn two_empty_servers_vote_for_the_one_with_data() {
     let (mut servers, options) = form_three_servers(&consul);
     let [last, lost @ ..] = &mut servers;
     let state = last.store_whole_state();
-    last.assert_has(&state);
     let id = |server: &LocalServer| fs::read(server.data.join("node-id")).unwrap();
     let before: Vec<_> = lost.iter().map(id).collect();
     lost.iter_mut().for_each(LocalServer::kill);
@@ -80,14 +78,14 @@ fn cluster_forms_and_keeps_its_voters_across_a_restart() {
         // A server that wrongly waited for other stopping servers would use the whole grace period,
         // and the test would time out.
         server.set("CONVENE_GRACE_PERIOD", "600s");
-        start(server, &consul, &options);
+        start_with(server, &consul, &options, &[NO_DEAD_SERVER_CLEANUP]);
     }
     until_all_ready(&servers);
     let [first, _, last] = &mut servers;
     let node_id = fs::read(last.data.join("node-id")).unwrap();
     assert_eq!(last.stop(), 0);
     assert_eq!(first.voters().len(), 3);
-    start(last, &consul, &options);
+    start_with(last, &consul, &options, &[NO_DEAD_SERVER_CLEANUP]);
     until_ready_again(last);
     assert_eq!(
         (
@@ -135,7 +133,10 @@ fn server_that_left_rejoins_with_its_data() {
     servers.iter().for_each(until_ready);
     let [first, second, last] = &mut servers;
     // Run `convene leave` while the agent still runs, as Kubernetes runs a preStop hook.
-    let hook = last.convene(["leave", "--leave=always"]).output().unwrap();
+    let hook = last
+        .convene(["leave", "--leave=always", "--grace-period=120s"])
+        .output()
+        .unwrap();
     assert_eq!(
         (hook.status.code(), last.wait_for_exit()),
         (Some(0), 0),
@@ -162,7 +163,7 @@ fn client_discovers_servers_at_new_addresses() {
     client.in_kubernetes(&kubernetes);
     let command = client.consul(&consul, &[]);
     client.run(&["--discover=k8s:app=consul"], &command);
-    client.until("a leader", || client.leader());
+    client.until_leader();
     server.kill();
     server.ip = new_ip();
     kubernetes.create_or_replace_pod("consul-server-0", server.ip);

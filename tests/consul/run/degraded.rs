@@ -1,8 +1,10 @@
 //! Tests that convene does not disrupt working agents when it cannot query them as usual.
 
-use super::pods::{NO_DEAD_SERVER_CLEANUP, Pods, make_leader};
+use super::pods::{Pods, make_leader};
 use crate::cli::run::kubernetes::event_type;
-use crate::common::cluster::create_certificates;
+use crate::common::cluster::{
+    NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, create_certificates, until_probe,
+};
 use crate::common::fake_agent::SINGLE_SERVER;
 use crate::common::setup::{LOCK, delete, form, installed, stop_all};
 use nix::sys::signal::{Signal, kill};
@@ -19,9 +21,6 @@ use support::server::{LocalServer, descendants};
 use support::wait::{in_parallel, repeat_during, runtime};
 
 pub const PROBE_PORT: u16 = 8510;
-
-/// Long election timeouts, which keep leadership stable even on a busy machine.
-pub const SLOW_ELECTIONS: &str = "-hcl=performance { raft_multiplier = 5 }";
 
 const FEW_CONNECTIONS: &str = "-hcl=limits { http_max_conns_per_client = 10 }";
 
@@ -42,13 +41,6 @@ pub fn probe(server: &LocalServer, path: &str) -> Option<(u16, String)> {
 fn until_passes(server: &LocalServer, path: &str) {
     server.until(path, || {
         probe(server, path).filter(|(status, _)| *status == 200)
-    });
-}
-
-fn until_check_passes(server: &LocalServer, what: &str) {
-    server.until(what, || {
-        let output = server.convene(["check", what]).output().unwrap();
-        output.status.success().then_some(())
     });
 }
 
@@ -136,7 +128,7 @@ fn server_stays_ready_if_its_certificate_files_become_unusable() {
         });
         until_passes(&server, "/ready");
         if !requires_client_cert {
-            until_check_passes(&server, "ready");
+            until_probe(&server, "ready");
         }
     });
 }
@@ -170,7 +162,7 @@ fn server_with_unreachable_api_stays_ready_and_waits_for_peers_on_shutdown() {
         until_agent_unavailable(limited, "8500");
         until_passes(limited, "/ready");
         until_passes(limited, "/live");
-        until_check_passes(limited, "ready");
+        until_probe(limited, "ready");
 
         suspended.signal_all(Signal::SIGSTOP);
         kubernetes.terminate(&limited.name);
@@ -205,7 +197,7 @@ fn rate_limited_client_stays_joined() {
     // Rediscovery would start within 25 s, and it is the only path to a restart.
     sleep(Duration::from_secs(25));
     until_passes(&client, "/joined");
-    until_check_passes(&client, "joined");
+    until_probe(&client, "joined");
     assert_eq!(client.count("NoLeader"), discovery_attempts);
 }
 

@@ -1,8 +1,9 @@
 //! Tests real servers whose disks hang or fill up.
 
-use super::degraded::{PROBE_PORT, SLOW_ELECTIONS, probe, with_probes};
+use super::degraded::{PROBE_PORT, probe, with_probes};
 use super::new_address::STAYS_ALIVE;
-use super::pods::{NO_DEAD_SERVER_CLEANUP, Pods, TOKEN, make_leader};
+use super::pods::{Pods, TOKEN, make_leader};
+use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -62,7 +63,7 @@ impl DiskCluster {
                 .set("CONVENE_GRACE_PERIOD", "1h");
         });
         let cluster = Self { disks, pods };
-        put(&cluster.pods.servers[0], "before", "value");
+        cluster.pods.servers[0].put("before", "value");
         cluster.until_healthy("before");
         make_leader(&cluster.pods.servers[0]);
         cluster
@@ -75,8 +76,8 @@ impl DiskCluster {
                 (probe(server, "/ready")?.0 == 200 && probe(server, "/serving")?.0 == 200)
                     .then_some(())
             });
-            put(server, "accepted", "value");
-            until_key(server, key);
+            server.put("accepted", "value");
+            server.until_key(key);
         }
     }
 
@@ -138,27 +139,9 @@ impl DiskCluster {
     }
 }
 
-fn put(server: &LocalServer, key: &str, value: &str) {
-    server.put(&format!("{key}?token={TOKEN}"), value);
-}
-
 /// Attempts one large write. Three of them fill a WAL segment.
 fn try_large_write(server: &LocalServer) -> bool {
-    let path = format!("/v1/kv/large?token={TOKEN}");
-    let api = SocketAddr::new(server.ip, 8500);
-    request(api, "PUT", &path, &"x".repeat(400_000)).is_some_and(|(status, _)| status == 200)
-}
-
-fn until_key(server: &LocalServer, key: &str) {
-    server.until(key, || {
-        // An agent that has had no leader contact yet forwards even a stale read.
-        server.leader()?;
-        has_key(server, key).then_some(())
-    });
-}
-
-fn has_key(server: &LocalServer, key: &str) -> bool {
-    server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"))[0]["Key"] == key
+    server.agent().put("large", &"x".repeat(400_000))
 }
 
 fn until_probe_fails(server: &LocalServer, path: &str, reason: &str) {
@@ -202,7 +185,7 @@ fn leader_with_a_hung_disk_is_replaced_and_rejoins() {
 
     make_leader(leader);
     let frozen = cluster.disks[0].freeze().unwrap();
-    put(follower, "meanwhile", "value");
+    follower.put("meanwhile", "value");
     until_probe_fails(leader, "/serving", "DiskHangs");
     // The killed agent's ports are still open. Probe repeatedly, since the first results are
     // cached.
@@ -219,7 +202,7 @@ fn leader_with_a_hung_disk_is_replaced_and_rejoins() {
 /// Creates the files of a snapshot restore that Raft started at `started` and is still fsyncing.
 fn simulate_restore(server: &LocalServer, megabytes: u64, started: SystemTime) {
     let term = server.until("its term", || {
-        let agent = server.get(&format!("/v1/agent/self?token={TOKEN}"));
+        let agent = server.get("/v1/agent/self");
         agent["Stats"]["raft"]["term"].as_str().map(str::to_owned)
     });
     let started = started.duration_since(UNIX_EPOCH).unwrap().as_millis();
@@ -249,7 +232,7 @@ fn restore_in_progress_delays_the_kill_but_a_leftover_does_not() {
         (0, 0)
     );
     leader.until_logged("AgentRestarted");
-    put(follower, "meanwhile", "value");
+    follower.put("meanwhile", "value");
     drop(frozen);
     cluster.until_healthy("meanwhile");
 }
@@ -297,7 +280,7 @@ fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
         unreachable!()
     };
     let frozen = cluster.disks[2].freeze().unwrap();
-    put(leader, "meanwhile", "value");
+    leader.put("meanwhile", "value");
     stopping.signal(Signal::SIGTERM);
     until_probe_fails(hung, "/serving", "NotStoring");
     until_probe_fails(hung, "/ready", "NotStoring");
@@ -307,7 +290,7 @@ fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
         output.stdout.starts_with(b"NotStoring").then_some(())
     });
     assert!(!has_exited(stopping.pid()));
-    put(leader, "later", "value");
+    leader.put("later", "value");
 
     drop(frozen);
     assert_eq!(
@@ -336,7 +319,7 @@ fn servers_stay_ready_and_running_when_all_disks_hang() {
         assert_eq!(server.count("NotStoring"), 0);
         assert_eq!(probe(server, "/serving").unwrap().0, 200);
         server.until_logged("DiskHangs");
-        until_key(server, "before");
+        server.until_key("before");
     }
     drop(leader);
     drop(followers);
@@ -351,7 +334,7 @@ fn single_server_with_a_hung_disk_runs_until_sigterm() {
     let server = &mut cluster.pods.servers[0];
     let frozen = cluster.disks[0].freeze().unwrap();
     until_metric(server, "convene_disk_wait_seconds", 8);
-    until_key(server, "before");
+    server.until_key("before");
     // A restart normally writes to the volume, which would block here.
     server.signal(Signal::SIGTERM);
     server.until("the agent to exit", || {
@@ -372,7 +355,7 @@ fn follower_catches_up_after_its_disk_was_full() {
     cluster.disks[2].fill(TOO_FEW_BYTES).unwrap();
     full.until_logged("VolumeNotWritable");
     until_sealed(full, leader);
-    put(leader, "meanwhile", "value");
+    leader.put("meanwhile", "value");
     assert_eq!(cluster.restarts(), [0, 0, 0]);
     let is_stuck = cluster.is_replication_stuck(&[2]);
     cluster.disks[2].make_space().unwrap();
@@ -386,7 +369,7 @@ fn leader_with_stuck_replication_to_one_follower_transfers_leadership() {
     let cluster = DiskCluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
     let leader = &cluster.pods.servers[0];
     let is_stuck = cluster.fill_under_load(&[2]);
-    put(leader, "meanwhile", "value");
+    leader.put("meanwhile", "value");
     cluster.until_healthy("meanwhile");
     assert!(leader.count("ReplicationStuck") <= usize::from(is_stuck));
     assert_eq!(cluster.restarts(), [0, 0, 1]);
@@ -397,7 +380,7 @@ fn leader_with_stuck_replication_to_one_follower_transfers_leadership() {
 fn leader_with_stuck_replication_to_all_followers_restarts() {
     let cluster = DiskCluster::formed(3, "20s");
     let is_stuck = cluster.fill_under_load(&[1, 2]);
-    put(&cluster.pods.servers[0], "after", "value");
+    cluster.pods.servers[0].put("after", "value");
     cluster.until_healthy("after");
     cluster.assert_restarts(is_stuck, [1, 1]);
 }
@@ -438,14 +421,14 @@ fn almost_full_volume_without_failed_writes_causes_no_restart() {
     until_metric(survivor, "convene_volume_free_bytes", 64 << 20);
     // convene samples the log index once a second, and must observe it growing.
     for _ in 0..10 {
-        put(survivor, "after", "value");
+        survivor.put("after", "value");
         sleep(Duration::from_secs(1));
     }
     lost.iter_mut().for_each(LocalServer::kill);
     until_probe_fails(survivor, "/ready", "NoLeader");
     // With a sealed log, the agent would be restarted after 15 s.
     sleep(Duration::from_secs(20));
-    survivor.until("the key", || has_key(survivor, "after").then_some(()));
+    assert!(survivor.agent().read("/v1/kv/after?stale").is_some());
     assert_eq!(survivor.count("AgentRestarted"), 0);
 }
 

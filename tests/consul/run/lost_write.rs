@@ -42,16 +42,9 @@ fn fail_until_b_is_empty(
 
 /// Waits until A and C agree on whether X exists, and returns the result.
 fn keeps_x(a: &LocalServer, c: &LocalServer) -> bool {
-    let has_x = |server: &LocalServer| {
-        let address = std::net::SocketAddr::new(server.ip, 8500);
-        match support::http::request(address, "GET", "/v1/kv/x?consistent", "")?.0 {
-            200 => Some(true),
-            404 => Some(false),
-            _ => None,
-        }
-    };
+    let has_x = |server: &LocalServer| server.agent().read("/v1/kv/x?consistent").is_some();
     a.until("an agreement on X", || {
-        has_x(a).filter(|has| has_x(c) == Some(*has))
+        Some(has_x(a)).filter(|has| has_x(c) == *has)
     })
 }
 

@@ -1,9 +1,9 @@
 //! Tests, with real agents, how a server that returns at a new address gets its old address out of
 //! its peers' gossip.
 
-use super::pods::{NO_DEAD_SERVER_CLEANUP, status};
+use super::pods::status;
 use super::stale_data;
-use crate::common::cluster::{three_servers, until_all_ready};
+use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, three_servers, until_all_ready};
 use crate::common::commands::init;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -227,7 +227,9 @@ fn suspect_member_is_kept_if_it_accepts_connections_or_has_another_node_id() {
     assert_eq!(status(first, &original.name), ALIVE);
 
     assert_eq!(launcher.init(&mut copy_of(original)), ["OldAddressLeft"]);
-    assert_eq!(status(first, &original.name), FAILED);
+    first.until("the failure", || {
+        (status(first, &original.name) == FAILED).then_some(())
+    });
 }
 
 /// Forwards gossip's UDP packets, but not its TCP connections.

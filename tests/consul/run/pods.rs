@@ -2,7 +2,7 @@
 //! that change.
 
 use super::new_address::STAYS_SUSPECT;
-use crate::common::cluster::{until_all_ready, until_ready, until_voters};
+use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, until_all_ready, until_ready, until_voters};
 use crate::common::commands::init;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -12,10 +12,6 @@ use std::path::PathBuf;
 use support::command::consul_binary;
 use support::http::request;
 use support::server::{LocalServer, new_ip};
-
-/// Disables dead server cleanup. On a busy machine, autopilot would eventually remove a server that
-/// is temporarily down.
-pub const NO_DEAD_SERVER_CLEANUP: &str = "-hcl=autopilot { cleanup_dead_servers = false }";
 
 /// The management token for tests that enable ACLs. It is not passed to convene.
 pub const TOKEN: &str = "5d1f4c0a-93b7-4e26-8c11-0a6b7f2e9d34";
@@ -46,6 +42,7 @@ impl Pods {
             server
                 .in_namespace("demo")
                 .set("CONVENE_GRACE_PERIOD", "120s");
+            server.token = TOKEN;
             prepare(&mut server);
             server
         };
@@ -168,7 +165,6 @@ fn lost_majority_at_new_addresses_votes_for_the_survivor_and_reports_it() {
     // The second empty server must recognize the first one, whose agent may already be running.
     let mut pods = Pods::formed(consul, 4, &[NO_DEAD_SERVER_CLEANUP]);
     pods.servers[0].put("kept", "value");
-    pods.servers[0].until_key("kept");
     pods.kill_and_move(&[1, 2, 3].map(|number| (number, new_ip())));
     pods.servers[1..].iter().for_each(LocalServer::wipe);
     pods.start(1);

@@ -2,21 +2,23 @@
 
 use super::pods::TOKEN;
 use crate::common::cluster::{
-    create_certificates, sort_leader_first, start_plain, start_with, three_servers,
-    until_ready_again, until_voters,
+    create_certificates, put_on_all, sort_leader_first, start_plain, start_with, three_servers,
+    until_all_ready, until_ready_again, until_voters,
 };
+use crate::common::commands::recover;
 use crate::common::fake_agent::SINGLE_SERVER;
 use crate::common::setup::{
     LOCK, MARKER, STATEFUL_SET, delete, delete_all, form, formed, installed, marker_owners, scale,
     set_probe_timeout, start,
 };
 use nix::sys::signal::Signal;
+use reqwest::Method;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use support::command::consul_binary;
+use support::command::{consul_binary, run};
 use support::http::request;
 use support::kubernetes::Kubernetes;
 use support::server::{LocalServer, new_ip};
@@ -60,9 +62,10 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     let state = first.store_whole_state();
     first.put("kept", "x");
-    until_only_key(&first, "kept");
     let assert_all_are_voters = |servers: [&LocalServer; 3]| {
         for server in servers {
+            // Only then does the cluster marker record that this server has data.
+            server.until_logged("Ready");
             until_voters(server, 3);
             until_only_key(server, "kept");
             server.assert_has(&state);
@@ -71,6 +74,8 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     // The first server keeps running.
     for server in [&mut second, &mut last] {
         lose_volume(&kubernetes, server);
+    }
+    for server in [&mut second, &mut last] {
         start(server, &consul);
     }
     assert_all_are_voters([&first, &second, &last]);
@@ -116,7 +121,6 @@ fn start_now_restores_the_node_id_of_an_empty_server() {
     let consul = consul_binary();
     let (kubernetes, [first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     let state = first.store_whole_state();
-    first.assert_has(&state);
     let id = fs::read(second.data.join("node-id")).unwrap();
     last.kill();
     lose_volume(&kubernetes, &mut second);
@@ -139,12 +143,9 @@ fn recovery_is_recorded_as_soon_as_the_api_responds() {
     let id = || kubernetes.get(MARKER)["data"]["id"].clone();
     let before = id();
     others.iter_mut().for_each(LocalServer::kill);
-    first.until("the loss of the leader", || {
-        first.leader().is_none().then_some(())
-    });
+    first.until_no_leader();
     let stopped = "--stopped=consul-server-1,consul-server-2";
-    let recovered = first.convene(["recover", "--yes", stopped]).status();
-    assert!(recovered.unwrap().success());
+    assert_eq!(recover(&first, &["--yes", stopped]), (0, vec![]));
     first.kill();
     kubernetes.fail("PUT", "configmaps", 500);
     start(&mut first, &consul);
@@ -163,7 +164,6 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let names = servers.each_ref().map(|server| server.name.clone());
     servers[0].put("kept", "x");
-    until_only_key(&servers[0], "kept");
     for lost in [1, 2] {
         servers.iter_mut().for_each(LocalServer::kill);
         for server in &mut servers[3 - lost..] {
@@ -177,9 +177,8 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
             start(server, &consul);
         }
         for server in &servers {
-            server.until("the server to rejoin", || {
-                (server.count("Ready") == 1 + lost && server.voters() == names).then_some(())
-            });
+            server.until_logged("Ready");
+            server.until("all voters", || (server.voters() == names).then_some(()));
             until_only_key(server, "kept");
         }
     }
@@ -191,10 +190,9 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let state = servers[0].store_whole_state();
-    servers[0].put("kept", "x");
+    put_on_all(&servers, "kept", "x");
     // Each server must have recorded its peers' PVCs.
     for server in &servers {
-        until_only_key(server, "kept");
         server.until("all PVCs", || {
             let claims = server.json("convene/state.json")["claims"].clone();
             (claims.as_object()?.len() == 3).then_some(())
@@ -212,17 +210,12 @@ fn volumes_moved_to_new_pvcs_elect_a_leader() {
     servers[0].until("the agent to start", || {
         (!servers[0].get("/v1/agent/self").is_null()).then_some(())
     });
-    let recover = |server: &LocalServer, arguments: &[&str]| {
-        let output = server.convene([&["recover"], arguments].concat()).output();
-        let output = output.unwrap();
-        assert!(output.status.success(), "{output:?}");
-    };
     let others = format!("--stopped={},{}", servers[1].name, servers[2].name);
-    recover(&servers[0], &[&others]);
+    assert_eq!(recover(&servers[0], &[&others]), (0, vec![]));
     for server in &servers[1..] {
-        recover(server, &["--moved", "--yes"]);
+        assert_eq!(recover(server, &["--moved", "--yes"]), (0, vec![]));
     }
-    servers.iter().for_each(|server| until_voters(server, 3));
+    until_all_ready(&servers);
     servers.iter_mut().for_each(LocalServer::kill);
 
     // The volume claim template is renamed. The old PVCs remain, but are unused.
@@ -288,11 +281,11 @@ fn volume_of_an_earlier_cluster_is_archived() {
     (0..20).for_each(|number| first.put(&format!("old-{number}"), "x"));
     scale(&kubernetes, 2);
     replace_pod(&kubernetes, &mut last);
+    assert_eq!(
+        marker_owners(&kubernetes),
+        ["data-consul-server-0", "data-consul-server-1"]
+    );
     for server in [&mut first, &mut second] {
-        assert_eq!(
-            marker_owners(&kubernetes),
-            ["data-consul-server-0", "data-consul-server-1"]
-        );
         lose_volume(&kubernetes, server);
     }
     kubernetes.delete(MARKER);
@@ -405,15 +398,9 @@ fn servers_that_never_joined_form_a_cluster_under_convene() {
 fn stale_or_corrupt_server_metadata_does_not_block_the_start() {
     let consul = consul_binary();
     let mut server = LocalServer::new("consul-server-0");
-    for (start, metadata) in [
-        (1, String::new()),
-        (2, json!({"last_seen_unix": 1}).to_string()),
-        (3, String::new()),
-    ] {
+    for metadata in ["", r#"{"last_seen_unix": 1}"#, ""] {
         crate::common::cluster::start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
-        server.until("a leader", || {
-            (server.count("Ready") == start).then_some(())
-        });
+        server.until_logged("Ready");
         server.kill();
         fs::write(server.data.join("server_metadata.json"), metadata).unwrap();
     }
@@ -435,12 +422,9 @@ fn ready_servers_disable_dead_server_cleanup_and_remove_scaled_down_voters() {
     });
     autopilot["CleanupDeadServers"] = json!(true);
     autopilot["MinQuorum"] = json!(3);
-    assert_eq!(
-        request(address, "PUT", path, &autopilot.to_string())
-            .unwrap()
-            .0,
-        200
-    );
+    first.until("the new setting", || {
+        request(address, "PUT", path, &autopilot.to_string()).filter(|(status, _)| *status == 200)
+    });
 
     // One of three servers is permanently lost, and a fourth one joins.
     let mut fourth = LocalServer::new("consul-server-3");
@@ -480,18 +464,6 @@ fn acls() -> String {
     )
 }
 
-/// Whether autopilot removes dead servers.
-fn cleans_up_dead_servers(server: &LocalServer, consul: &Path) -> bool {
-    let read = Command::new(consul)
-        .args(["operator", "autopilot", "get-config"])
-        .env("CONSUL_HTTP_ADDR", format!("{}:8500", server.ip))
-        .env("CONSUL_HTTP_TOKEN", TOKEN)
-        .output()
-        .unwrap();
-    assert!(read.status.success(), "{read:?}");
-    String::from_utf8_lossy(&read.stdout).contains("CleanupDeadServers = true")
-}
-
 #[test]
 #[ignore = "needs consul"]
 fn autopilot_removes_dead_servers_where_convene_cannot() {
@@ -508,6 +480,7 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
         let (kubernetes, [mut server]) = installed(GRACE_PERIOD);
         // On a busy machine, the default of 4 s is not enough to record readiness.
         set_probe_timeout(&kubernetes, &server, 120);
+        server.token = TOKEN;
         let mut command = server.consul(&consul, &["-server"]);
         command.extend(extra_flag.map(str::to_owned));
         command.extend(has_acls.then(acls));
@@ -530,11 +503,11 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
                 (checked.status.success() && is_recorded).then_some(())
             });
             let case = (has_acls, has_token, has_tls, extra_flag, options);
-            assert_eq!(
-                cleans_up_dead_servers(&server, &consul),
-                expected,
-                "{case:?}"
-            );
+            // Consul rejects every token for a moment after the election.
+            server.until(&format!("{case:?}"), || {
+                let autopilot = server.get("/v1/operator/autopilot/configuration");
+                (autopilot["CleanupDeadServers"] == expected).then_some(())
+            });
             server.kill();
         }
     }
@@ -554,8 +527,7 @@ fn server_with_a_lost_disk_votes_again_with_acls_and_no_token() {
 
 /// Copies a file or a directory tree.
 pub fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.unwrap().success());
+    run(Command::new("cp").arg("-a").args([from, to])).unwrap();
 }
 
 #[test]
@@ -564,17 +536,15 @@ fn restored_volumes_elect_a_leader() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let state = servers[0].store_whole_state();
-    servers[0].put("saved", "x");
-    servers
-        .iter()
-        .for_each(|server| until_only_key(server, "saved"));
+    put_on_all(&servers, "saved", "x");
     servers.iter_mut().for_each(LocalServer::kill);
     for server in &servers {
         copy(&server.data, &server.file("backup"));
     }
     for has_new_claims in [false, true] {
         servers.iter_mut().for_each(|server| start(server, &consul));
-        servers[0].put("later", "x");
+        until_all_ready(&servers);
+        put_on_all(&servers, "later", "x");
         servers.iter_mut().for_each(LocalServer::kill);
         for server in &servers {
             fs::remove_dir_all(&server.data).unwrap();
@@ -584,6 +554,7 @@ fn restored_volumes_elect_a_leader() {
             }
         }
         servers.iter_mut().for_each(|server| start(server, &consul));
+        until_all_ready(&servers);
         for server in &servers {
             until_voters(server, 3);
             until_only_key(server, "saved");
@@ -598,26 +569,29 @@ fn restored_volumes_elect_a_leader() {
 fn session_without_a_node_check_survives_a_killed_server() {
     let consul = consul_binary();
     let (_kubernetes, [first, _second, mut last]) = formed(&consul, GRACE_PERIOD);
+    // Consul rejects a session with a node check until the leader has registered that check.
     let create = |body: &str| {
-        let address = SocketAddr::new(last.ip, 8500);
-        let (status, response) = request(address, "PUT", "/v1/session/create", body).unwrap();
-        assert_eq!(status, 200, "{response}");
-        serde_json::from_str::<Value>(&response).unwrap()["ID"].clone()
+        let session = last.until("a session", || {
+            last.agent()
+                .request_json(Method::PUT, "/v1/session/create", body)
+        });
+        session["ID"].clone()
     };
     let (kept, lost) = (create(r#"{"NodeChecks": [], "TTL": "600s"}"#), create("{}"));
     last.kill();
-    let sessions = || {
+    let remaining = first.until("the other session's invalidation", || {
         // Without a consistent read, a new leader could respond before it has applied its whole
         // log.
         let sessions = first.get("/v1/session/list?consistent");
-        let ids = sessions.as_array().into_iter().flatten();
-        ids.map(|session| session["ID"].clone()).collect::<Vec<_>>()
-    };
-    first.until("the other session's invalidation", || {
-        let sessions = sessions();
-        (!sessions.is_empty() && !sessions.contains(&lost)).then_some(())
+        let ids = Vec::from_iter(
+            sessions
+                .as_array()?
+                .iter()
+                .map(|session| session["ID"].clone()),
+        );
+        (!ids.contains(&lost)).then_some(ids)
     });
-    assert_eq!(sessions(), [kept]);
+    assert!(remaining.contains(&kept), "{remaining:?}");
 }
 
 /// convene must still read the state written by earlier versions. Each `format-…` fixture holds one

@@ -1,7 +1,8 @@
 //! Tests faults that only an agent restart can repair, and similar faults that it cannot.
 
 use super::new_address::STAYS_ALIVE;
-use super::pods::{NO_DEAD_SERVER_CLEANUP, Pods, make_leader, node_id};
+use super::pods::{Pods, make_leader, node_id};
+use crate::common::cluster::NO_DEAD_SERVER_CLEANUP;
 use crate::common::fake_agent::{SINGLE_SERVER, run_unshared};
 use convene_consul::gossip::{Encryption, GossipMember, MemberState, exchange};
 use convene_consul::log::LogPattern;
@@ -11,7 +12,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use support::command::consul_binary;
+use support::command::{consul_binary, run};
 use support::http::request;
 use support::server::LocalServer;
 use tokio::net::TcpStream;
@@ -82,7 +83,12 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
             .output()
             .unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
-        assert!(text.contains("ok. 1 passed"), "{text}");
+        // Indent the report, so that `tests/run` does not count its results.
+        assert!(
+            text.contains("ok. 1 passed"),
+            "{}",
+            text.replace('\n', "\n  ")
+        );
         return;
     }
     let tuning = r#"-hcl=performance { raft_multiplier = 5, rpc_hold_timeout = "100ms" }"#;
@@ -99,7 +105,7 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
     ] {
         let mut iptables = Command::new("iptables");
         iptables.args(["-A", "INPUT", "-j", "DROP"]);
-        assert!(iptables.args(rule.split(' ')).status().unwrap().success());
+        run(iptables.args(rule.split(' '))).unwrap();
     }
     isolated.until("the leader lookup to fail", || {
         let (_, body) = request(SocketAddr::new(isolated.ip, 8500), "GET", "/v1/kv/kept", "")?;
@@ -137,10 +143,13 @@ fn server_accepts_writes_again_once_its_full_volume_has_space() {
         .unwrap();
     drop(file);
     server.until_logged("VolumeNotWritable");
-    let (api, value) = (SocketAddr::new(server.ip, 8500), "x".repeat(400_000));
-    server.until("a write that fails", || {
-        request(api, "PUT", "/v1/kv/large", &value)
-            .filter(|(_, body)| LogPattern::WalSealed.matches(body))
+    // Check the agent's log, because a write returns this error only until the leader steps down.
+    server.until("a sealed log", || {
+        server.agent().put("large", &"x".repeat(400_000));
+        let log = server.output();
+        log.lines()
+            .any(|line| LogPattern::WalSealed.matches(line))
+            .then_some(())
     });
     assert_eq!(server.count("AgentRestarted"), 0);
 
