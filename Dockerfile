@@ -1,16 +1,17 @@
-# Builds the convene image for amd64 and arm64. It contains only the static binary:
+# Builds the convene image for amd64 and arm64, with BuildKit or podman. It contains only the static
+# binary and its licenses:
 #
 #     docker buildx build --platform linux/amd64,linux/arm64 -t REGISTRY/convene:0.1.0 --push .
 #
 # `--target consul` instead adds convene to the official Consul image, for HashiCorp's Helm chart:
 #
-#     docker build --target consul --build-arg CONSUL=hashicorp/consul:1.22.6 -t REGISTRY/consul-convene:1.22.6 .
+#     docker build --target consul --build-arg CONSUL=docker.io/hashicorp/consul:1.22.6 -t REGISTRY/consul-convene:1.22.6 .
 
-ARG CONSUL=hashicorp/consul:1.22.6
+ARG CONSUL=docker.io/hashicorp/consul:1.22.6
 
-FROM rust:1.95-slim-bookworm AS build
+FROM docker.io/library/rust:1.95-slim-bookworm AS build
 # cargo-auditable embeds the dependency list in the binary, for the SBOM and vulnerability scanners.
-RUN cargo install --locked cargo-auditable
+RUN cargo install --locked cargo-auditable@0.7.7
 WORKDIR /build
 COPY . .
 # The cache mounts keep the compiled dependencies between builds. They are locked because cargo's
@@ -21,6 +22,15 @@ RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry --mount=t
     cargo auditable build --config /build/.cargo/static.toml --release --locked --bin convene --target "$target" && \
     mkdir -p /consul/usr/local/bin && cp "target/$target/release/convene" /convene && cp /convene /consul/usr/local/bin/ && \
     ln -s convene /consul/usr/local/bin/docker-entrypoint.sh
+# An image that you distribute must include the dependencies' license notices. They are opt-in,
+# because cargo-about takes minutes to compile.
+ARG NOTICES=false
+RUN mkdir /licenses && cp LICENSE /licenses/ && \
+    if [ "$NOTICES" = true ]; then \
+      cargo install --locked --features cli cargo-about@0.9.3 && \
+      cargo about generate --locked --fail --config .github/notices/about.toml \
+        --output-file /licenses/THIRD-PARTY-NOTICES .github/notices/about.hbs; \
+    fi
 
 FROM ${CONSUL} AS original
 
@@ -28,13 +38,14 @@ FROM original AS consul
 COPY --from=original /usr/local/bin/docker-entrypoint.sh /usr/local/libexec/docker-entrypoint.sh
 # Copy the whole directory. Given a single symlink, COPY would copy its target instead.
 COPY --from=build /consul/ /
+COPY --from=build /licenses/ /usr/share/doc/convene/
 
 FROM scratch AS convene
 LABEL org.opencontainers.image.title="convene" \
       org.opencontainers.image.description="Starts and stops Consul servers on Kubernetes without losing their quorum" \
       org.opencontainers.image.version="0.1.0" \
       org.opencontainers.image.licenses="Apache-2.0"
-COPY LICENSE /LICENSE
+COPY --from=build /licenses/ /licenses/
 COPY --from=build /convene /convene
 # The UID and GID of the official Consul image. Kubernetes cannot verify runAsNonRoot for a name.
 USER 100:1000

@@ -14,7 +14,7 @@ ui:
 
 image:
   # The Consul image, including its registry.
-  repository: hashicorp/consul
+  repository: docker.io/hashicorp/consul
   # A tag, or a digest such as `sha256:…`.
   tag: 1.22.6
   # `Always`, `IfNotPresent` or `Never`. Applies to every image without its own `pullPolicy`.
@@ -142,7 +142,7 @@ backup:
   # The StorageClass of the volume `consul-backup`. Choose one whose volumes survive the loss of the Kubernetes cluster.
   storageClass: ""
   # The rclone image, including its registry.
-  image: {repository: rclone/rclone, tag: 1.75.2}
+  image: {repository: docker.io/rclone/rclone, tag: 1.75.2}
   # Environment variables for rclone: `[{name: HTTPS_PROXY, value: ADDRESS}]`.
   extraEnvVars: []
   # Annotations of the backup ServiceAccount, such as an IAM role with access to the bucket.

@@ -45,6 +45,7 @@ jobs:
       output: image
       push: ${{ github.event_name == 'push' }}
       sbom: true
+      build-args: NOTICES=true
       platforms: linux/amd64,linux/arm64
       target: ${{ matrix.target }}
       meta-images: ghcr.io/${{ github.repository_owner }}/${{ matrix.image }}
@@ -98,7 +99,7 @@ jobs:
       - name: Make the files from an image of this machine
         if: github.event_name != 'push'
         run: |
-          docker build --target=convene -t convene .
+          docker build --build-arg=NOTICES=true --target=convene -t convene .
           .github/package dist 0.0.0 "$URL" convene amd64
       - uses: docker/login-action@4907a6ddec9925e35a0a9e82d7399ccc52663121 # v4.1.0
         if: github.event_name == 'push'
@@ -112,6 +113,7 @@ jobs:
           image=ghcr.io/${OWNER,,}/convene
           CANDIDATE=$image:candidate-$GITHUB_SHA .github/package dist "$VERSION" "$URL" "$image:$VERSION" amd64 arm64
           test "$(dist/linux-amd64/convene --version)" = "convene $VERSION"
+      - run: grep -q '^tokio ' dist/linux-amd64/THIRD-PARTY-NOTICES
       - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         if: github.event_name == 'push'
         with:

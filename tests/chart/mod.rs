@@ -226,7 +226,9 @@ fn chart_versions_match_the_manifests() {
     let (chart, values) = (read("Chart.yaml"), read("values.yaml"));
     let [convene, consul, rclone] = ["/conveneImage", "/image", "/backup/image"].map(|image| {
         let image = values.pointer(image).unwrap();
-        json!({"name": image["repository"], "newTag": image["tag"]})
+        // The kustomizations keep the short names, which users match in their own `images`.
+        let name = image["repository"].as_str().unwrap();
+        json!({"name": name.trim_start_matches("docker.io/"), "newTag": image["tag"]})
     });
     assert_eq!(chart["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(chart["appVersion"], consul["newTag"]);

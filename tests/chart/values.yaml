@@ -176,6 +176,19 @@ cases:
     object: StatefulSet consul-server
     field: /spec/template/spec/initContainers/0/imagePullPolicy
     expected: Always
+  # CRI-O can reject an image name without a registry.
+  - values: {}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/image
+    expected: "docker.io/hashicorp/consul:1.22.6"
+  - values: {backup: {enabled: true}}
+    object: CronJob consul-backup
+    field: /spec/jobTemplate/spec/template/spec/containers/0/image
+    expected: "docker.io/rclone/rclone:1.75.2"
+  - values: {image: {repository: hashicorp/consul}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/image
+    expected: "hashicorp/consul:1.22.6"
   - values: {global: {imageRegistry: a:5000/b}}
     object: StatefulSet consul-server
     field: /spec/template/spec/containers/0/image

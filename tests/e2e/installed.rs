@@ -15,6 +15,7 @@ fn release_archive_works_as_a_kubectl_plugin() {
         (cd dist && sha256sum --check --quiet SHA256SUMS)
         mkdir installed
         tar -C installed -xzf dist/convene-0.1.0-linux-amd64.tar.gz
+        cmp installed/LICENSE "$ROOT/LICENSE"
     "#;
     let mut bash = Command::new("bash");
     bash.args(["-ec", release])
