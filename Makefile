@@ -76,8 +76,9 @@ SETUP ?= fast-failover
 chaos: ## inject faults into SETUP=fast-failover or an example for SECONDS=600; fails if a write is lost or a planned step pauses writes
 	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) $(BENCH) chaos
 
-reference: ## generate docs/reference from the source code
-	UPDATE=1 cargo test --locked --workspace --quiet --lib --test integration -- --test-threads=1 up_to_date
+# Runs in name order, so the manifests (`chart::`) are written before the pages that read them.
+reference: ## generate docs/reference from the source code, and manifests from the chart; needs Helm
+	UPDATE=1 cargo test --locked --workspace --quiet --lib --test integration -- --test-threads=1 --include-ignored up_to_date
 
 lint: ## check formatting, code and documentation; also scripts and dependencies if shellcheck and cargo-deny are installed
 	cargo fmt --all --check

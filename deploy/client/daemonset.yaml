@@ -1,48 +1,76 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: consul-client
-  labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: client}
+  labels:
+    app.kubernetes.io/component: client
+    app.kubernetes.io/name: consul
 spec:
-  selector: {matchLabels: &labels {app.kubernetes.io/name: consul, app.kubernetes.io/component: client}}
+  selector:
+    matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: client}
   template:
     metadata:
-      labels: *labels
-      annotations: {kubectl.kubernetes.io/default-container: consul}
+      labels:
+        app.kubernetes.io/component: client
+        app.kubernetes.io/name: consul
+      annotations:
+        kubectl.kubernetes.io/default-container: consul
     spec:
       # A client needs up to 4 s to leave the cluster.
       terminationGracePeriodSeconds: 30
       # Clients do not use the Kubernetes API: they find the servers by DNS.
       automountServiceAccountToken: false
+      securityContext:
+        fsGroup: 1000
+        runAsGroup: 1000
+        runAsNonRoot: true
+        runAsUser: 100
+        seccompProfile:
+          type: RuntimeDefault
       # A Pod cannot start on a Windows node, which would block rollouts.
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 100
-        runAsGroup: 1000
-        fsGroup: 1000
-        seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: convene
-          image: convene
           args: [install, /shared]
-          resources: {requests: {cpu: 10m, memory: 16Mi}}
-          securityContext: &restricted
+          image: convene
+          resources:
+            requests:
+              cpu: 10m
+              memory: 16Mi
+          securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts: [{name: convene, mountPath: /shared}]
+          volumeMounts:
+            - {name: convene, mountPath: /shared}
       containers:
         - name: consul
           image: hashicorp/consul
+          resources:
+            requests:
+              cpu: 50m
+              memory: 64Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           command: [/convene/convene, run, --]
-          args: [consul, agent, -node=$(NODE_NAME), -data-dir=/consul/data, -config-dir=/consul/config]
+          args:
+            - consul
+            - agent
+            - -node=$(NODE_NAME)
+            - -data-dir=/consul/data
+            - -config-dir=/consul/config
           env:
             # The client's node name in Consul. convene derives the node ID from it, so Consul
             # treats the next Pod on this node as the same client.
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            # convene serves its HTTP probes on this port.
             - {name: CONVENE_PROBE_PORT, value: "8510"}
             # Keep this equal to terminationGracePeriodSeconds, which clients cannot read from the
             # Kubernetes API.
@@ -52,18 +80,18 @@ spec:
             - {name: serf-lan, containerPort: 8301}
             - {name: serf-lan-udp, containerPort: 8301, protocol: UDP}
             - {name: convene, containerPort: 8510}
-          # If the agent fails, `kubectl describe pod` shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
-          resources: {requests: {cpu: 50m, memory: 64Mi}}
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /joined, port: 8510}, periodSeconds: 3, timeoutSeconds: 5}
-          securityContext: *restricted
           volumeMounts:
             - {name: config, mountPath: /consul/config, readOnly: true}
             - {name: convene, mountPath: /convene, readOnly: true}
             - {name: data, mountPath: /consul/data}
       volumes:
-        # Keep this volume first: components add their files to it by index.
-        - {name: config, projected: {sources: [{configMap: {name: consul-client-config}}]}}
+        # Keep this volume first: kustomize components add their files to it by index.
+        - name: config
+          projected:
+            sources:
+              - configMap: {name: consul-client-config}
         - {name: convene, emptyDir: {}}
         - {name: data, emptyDir: {}}

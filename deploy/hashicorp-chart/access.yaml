@@ -1,3 +1,4 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 # convene's RBAC permissions, granted to the chart's existing ServiceAccount.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -24,14 +25,17 @@ rules:
     resourceNames: [consul-server-0, consul-server-1, consul-server-2, consul-server-3, consul-server-4]
     verbs: [get]
   # To read the replica count, and whether this server was scaled down.
-  # Without it: no new cluster forms until you set CONVENE_EXPECT, and servers that were scaled down stay voters.
+  # Without it: no new cluster forms until you set CONVENE_EXPECT, and servers that were scaled
+  # down stay voters.
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [consul-server], verbs: [get]}
-  # To make the servers' PVCs the owners of the cluster marker, and to detect deleted PVCs. Their
-  # names depend on the namespace.
+  # To make the servers' PVCs the owners of the cluster marker, and to detect deleted PVCs.
+  # Their names depend on the namespace.
   # Without it: the cluster marker remains after you delete all PVCs, so no new cluster forms.
   # After losing a majority of the volumes, the cluster waits for `convene recover`. Copied volumes
   # are not detected.
-  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get]}
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get]
   # To read and update the cluster marker. convene never deletes it, but OpenShift requires `delete`
   # to change its owners.
   # Without it: servers with empty volumes wait forever.

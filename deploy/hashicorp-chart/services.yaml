@@ -1,54 +1,93 @@
-# The per-Pod Services, each named after its Pod. A server advertises the ClusterIP, which stays the
-# same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the Service needs
-# both families.
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
+# The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
+# stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
+# Service needs both families.
 apiVersion: v1
-kind: List
-items:
-  - apiVersion: v1
-    kind: Service
-    metadata: {name: consul-server-0}
-    spec:
-      ipFamilyPolicy: PreferDualStack
-      publishNotReadyAddresses: true
-      selector: {statefulset.kubernetes.io/pod-name: consul-server-0, convene.dev/reachable: "true"}
-      ports: &ports
-        - {name: server, port: 8300}
-        - {name: serf-lan, port: 8301}
-        - {name: serf-lan-udp, port: 8301, protocol: UDP}
-        - {name: serf-wan, port: 8302}
-        - {name: serf-wan-udp, port: 8302, protocol: UDP}
-        - {name: http, port: 8500}
-        - {name: https, port: 8501}
-        - {name: grpc, port: 8502}
-  - apiVersion: v1
-    kind: Service
-    metadata: {name: consul-server-1}
-    spec:
-      ipFamilyPolicy: PreferDualStack
-      publishNotReadyAddresses: true
-      selector: {statefulset.kubernetes.io/pod-name: consul-server-1, convene.dev/reachable: "true"}
-      ports: *ports
-  - apiVersion: v1
-    kind: Service
-    metadata: {name: consul-server-2}
-    spec:
-      ipFamilyPolicy: PreferDualStack
-      publishNotReadyAddresses: true
-      selector: {statefulset.kubernetes.io/pod-name: consul-server-2, convene.dev/reachable: "true"}
-      ports: *ports
-  - apiVersion: v1
-    kind: Service
-    metadata: {name: consul-server-3}
-    spec:
-      ipFamilyPolicy: PreferDualStack
-      publishNotReadyAddresses: true
-      selector: {statefulset.kubernetes.io/pod-name: consul-server-3, convene.dev/reachable: "true"}
-      ports: *ports
-  - apiVersion: v1
-    kind: Service
-    metadata: {name: consul-server-4}
-    spec:
-      ipFamilyPolicy: PreferDualStack
-      publishNotReadyAddresses: true
-      selector: {statefulset.kubernetes.io/pod-name: consul-server-4, convene.dev/reachable: "true"}
-      ports: *ports
+kind: Service
+metadata:
+  name: consul-server-0
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: consul-server-0, convene.dev/reachable: "true"}
+  ports:
+    - {name: server, port: 8300}
+    - {name: serf-lan, port: 8301}
+    - {name: serf-lan-udp, port: 8301, protocol: UDP}
+    - {name: serf-wan, port: 8302}
+    - {name: serf-wan-udp, port: 8302, protocol: UDP}
+    - {name: http, port: 8500}
+    - {name: https, port: 8501}
+    - {name: grpc, port: 8502}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-server-1
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: consul-server-1, convene.dev/reachable: "true"}
+  ports:
+    - {name: server, port: 8300}
+    - {name: serf-lan, port: 8301}
+    - {name: serf-lan-udp, port: 8301, protocol: UDP}
+    - {name: serf-wan, port: 8302}
+    - {name: serf-wan-udp, port: 8302, protocol: UDP}
+    - {name: http, port: 8500}
+    - {name: https, port: 8501}
+    - {name: grpc, port: 8502}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-server-2
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: consul-server-2, convene.dev/reachable: "true"}
+  ports:
+    - {name: server, port: 8300}
+    - {name: serf-lan, port: 8301}
+    - {name: serf-lan-udp, port: 8301, protocol: UDP}
+    - {name: serf-wan, port: 8302}
+    - {name: serf-wan-udp, port: 8302, protocol: UDP}
+    - {name: http, port: 8500}
+    - {name: https, port: 8501}
+    - {name: grpc, port: 8502}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-server-3
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: consul-server-3, convene.dev/reachable: "true"}
+  ports:
+    - {name: server, port: 8300}
+    - {name: serf-lan, port: 8301}
+    - {name: serf-lan-udp, port: 8301, protocol: UDP}
+    - {name: serf-wan, port: 8302}
+    - {name: serf-wan-udp, port: 8302, protocol: UDP}
+    - {name: http, port: 8500}
+    - {name: https, port: 8501}
+    - {name: grpc, port: 8502}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-server-4
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: consul-server-4, convene.dev/reachable: "true"}
+  ports:
+    - {name: server, port: 8300}
+    - {name: serf-lan, port: 8301}
+    - {name: serf-lan-udp, port: 8301, protocol: UDP}
+    - {name: serf-wan, port: 8302}
+    - {name: serf-wan-udp, port: 8302, protocol: UDP}
+    - {name: http, port: 8500}
+    - {name: https, port: 8501}
+    - {name: grpc, port: 8502}

@@ -1,3 +1,4 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 # convene's RBAC permissions, for up to five servers. To run convene without any, add
 # components/no-kubernetes-api.
 apiVersion: v1
@@ -31,7 +32,8 @@ rules:
     resourceNames: [consul-server-0, consul-server-1, consul-server-2, consul-server-3, consul-server-4]
     verbs: [get]
   # To read the replica count, and whether this server was scaled down.
-  # Without it: no new cluster forms until you set CONVENE_EXPECT, and servers that were scaled down stay voters.
+  # Without it: no new cluster forms until you set CONVENE_EXPECT, and servers that were scaled
+  # down stay voters.
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [consul-server], verbs: [get]}
   # To make the servers' PVCs the owners of the cluster marker, and to detect deleted PVCs.
   # Without it: the cluster marker remains after you delete all PVCs, so no new cluster forms.

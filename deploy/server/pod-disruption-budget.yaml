@@ -1,3 +1,4 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 # Limits node drains to one server at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,14 +1,17 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 # The StatefulSet's headless Service. It includes unready servers, which must discover each other in
 # order to become ready.
 apiVersion: v1
 kind: Service
 metadata:
   name: consul-server
-  labels: &labels {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/name: consul
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: *labels
+  selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
   ports:
     - {name: server, port: 8300}
     - {name: serf-lan, port: 8301}
@@ -19,7 +22,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: consul
-  labels: {app.kubernetes.io/name: consul}
+  labels:
+    app.kubernetes.io/name: consul
 spec:
   selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
   ports:
@@ -27,14 +31,16 @@ spec:
     - {name: dns-tcp, port: 8600}
     - {name: dns-udp, port: 8600, protocol: UDP}
 ---
-# The per-Pod Services, each named after its Pod. A server advertises the ClusterIP, which stays the
-# same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the Service needs
-# both families.
+# The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
+# stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
+# Service needs both families.
 apiVersion: v1
 kind: Service
 metadata:
   name: consul-server-0
-  labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/name: consul
 spec:
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
@@ -54,7 +60,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: consul-server-1
-  labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/name: consul
 spec:
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
@@ -74,7 +82,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: consul-server-2
-  labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/name: consul
 spec:
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
@@ -94,7 +104,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: consul-server-3
-  labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/name: consul
 spec:
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
@@ -114,7 +126,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: consul-server-4
-  labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/name: consul
 spec:
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true

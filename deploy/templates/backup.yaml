@@ -4,7 +4,7 @@ The scripts are in deploy/components/backup.
 */ -}}
 {{- define "convene.backupJob" -}}
 metadata:
-  {{- /* A service mesh sidecar never exits, so the Job would never complete. */}}
+  # The annotations disable service mesh sidecars, which would keep the Job from completing.
   {{- $noSidecar := dict "consul.hashicorp.com/connect-inject" "false" "linkerd.io/inject" "disabled" "sidecar.istio.io/inject" "false" }}
   {{- include "convene.podMetadata" (dict "context" .context "component" .component "annotations" $noSidecar) | nindent 2 }}
 spec:
@@ -76,11 +76,12 @@ volumeMounts:
 {{- /* The step that verifies the backup by restoring it into an empty Consul. */ -}}
 {{- define "convene.backupTest" -}}
 name: test
+# A low CPU request keeps the test restore from starving a server on the same node.
 {{ include "convene.container" (list . .Values.image (dict "requests" (dict "cpu" "10m" "memory" "256Mi"))) }}
 command: [sh, /scripts/test.sh]
 workingDir: /tmp
 env:
-  # Only Consul Enterprise needs a license.
+  # Only Consul Enterprise needs a license. The Secret's name and key follow HashiCorp's docs.
   - {name: CONSUL_LICENSE, valueFrom: {secretKeyRef: {name: consul-ent-license, key: key, optional: true}}}
 terminationMessagePolicy: FallbackToLogsOnError
 volumeMounts:
@@ -155,11 +156,9 @@ kind: PersistentVolumeClaim
 metadata:
   name: consul-backup
   namespace: {{ .Release.Namespace | quote }}
-  {{- /* The uninstall command in docs/operate.md skips objects with this label. */}}
+  # The uninstall command in docs/operate.md skips objects with the label convene.dev/keep. The
+  # annotations stop Argo CD, Helm, Flux, kpt, Config Sync and kapp from pruning the backups.
   {{- $labels := dict "convene.dev/keep" "true" }}
-  {{- /*
-  These annotations stop Argo CD, Helm, Flux, kpt, Config Sync and kapp from pruning the backups.
-  */}}
   {{- $annotations := dict
     "argocd.argoproj.io/sync-options" "Prune=false,Delete=false"
     "client.lifecycle.config.k8s.io/deletion" "detach"
@@ -214,13 +213,13 @@ spec:
   backoffLimit: 6
   template:
     {{- $backup | nindent 4 }}
-{{- /* These CronJobs are never scheduled. They are the templates for restore and preview Jobs. */}}
 {{- range $name := list "consul-restore" "consul-restore-preview" }}
 {{- $preview := hasSuffix "preview" $name }}
 {{- $save := include "convene.backupServers" (dict "context" $ "name" "save" "script" "save" "argument" "before.snap") }}
 {{- $fetch := include "convene.backupRclone" (dict "context" $ "name" "fetch" "preview" $preview) }}
 {{- $restore := include "convene.backupServers" (dict "context" $ "name" "restore" "script" "restore" "preview" $preview) }}
 ---
+# This CronJob is never scheduled. It is the template for Jobs that {{ $preview | ternary "only report what a restore would do" "restore a backup" }}.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

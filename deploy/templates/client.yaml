@@ -30,6 +30,7 @@ spec:
       readinessGates: [{conditionType: convene.dev/registered}]
       {{- end }}
       {{- include "convene.pod" . | nindent 6 }}
+      # A Pod cannot start on a Windows node, which would block rollouts.
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
       initContainers:
@@ -75,10 +76,12 @@ spec:
             {{- if $on.acls }}
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/config/token}
             {{- end }}
-            # The client's node name, which makes Consul treat the next Pod on this node as the same
-            # client.
+            # The client's node name in Consul. convene derives the node ID from it, so Consul
+            # treats the next Pod on this node as the same client.
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: CONVENE_PROBE_PORT, value: "8510"}
+            # Keep this equal to terminationGracePeriodSeconds, which clients cannot read from the
+            # Kubernetes API.
             - {name: CONVENE_GRACE_PERIOD, value: 30s}
             {{- if eq (toString (.Values.autoRepair).enabled) "false" }}
             - {name: CONVENE_AUTO_REPAIR, value: "false"}
@@ -123,6 +126,7 @@ spec:
             - {name: kubernetes-api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         {{- end }}
       volumes:
+        # Keep this volume first: kustomize components add their files to it by index.
         - name: config
           projected:
             sources:

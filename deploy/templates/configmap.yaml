@@ -10,32 +10,7 @@ locks.hcl: |
   }
 {{- end }}
 {{- if $on.tls }}
-tls.hcl: |
-  # Reload the certificates when their files change.
-  auto_reload_config = true
-  ports {
-    http  = -1
-    https = 8501
-  }
-  tls {
-    defaults {
-      ca_file         = "/consul/config/ca.pem"
-      cert_file       = "/consul/config/tls.crt"
-      key_file        = "/consul/config/tls.key"
-      verify_incoming = true
-      verify_outgoing = true
-    }
-    internal_rpc {
-      verify_server_hostname = true
-    }
-    # Applications and people need no certificate for the API. Their tokens decide what they may do.
-    https {
-      verify_incoming = false
-    }
-  }
-  auto_encrypt {
-    allow_tls = true
-  }
+{{ (.Files.Get "components/tls/server.yaml" | fromYaml).data | toYaml }}
 {{- end }}
 {{ include "convene.agentFiles" . }}
 {{- end -}}
@@ -45,25 +20,7 @@ tls.hcl: |
 client.hcl: |
   {{- .Files.Get "client/client.hcl" | nindent 2 }}
 {{- if $on.tls }}
-tls.hcl: |
-  # Reload the certificates when their files change.
-  auto_reload_config = true
-  ports {
-    http  = -1
-    https = 8501
-  }
-  tls {
-    defaults {
-      ca_file         = "/consul/config/ca.pem"
-      verify_outgoing = true
-    }
-    internal_rpc {
-      verify_server_hostname = true
-    }
-  }
-  auto_encrypt {
-    tls = true
-  }
+{{ (.Files.Get "components/tls/client.yaml" | fromYaml).data | toYaml }}
 {{- end }}
 {{ include "convene.agentFiles" . }}
 {{- end -}}

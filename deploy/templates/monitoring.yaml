@@ -15,7 +15,8 @@ spec:
       params: {format: [prometheus]}
       # The alerts select the servers' metrics by this job name.
       relabelings: [{targetLabel: job, replacement: consul-server}]
-    # The port's name with TLS. The certificates do not include the Pod IPs.
+    # With TLS, the API port is named `https`. Certificate verification is skipped because the
+    # certificates do not include the Pod IPs.
     - port: https
       scheme: https
       tlsConfig: {insecureSkipVerify: true}
@@ -25,6 +26,7 @@ spec:
       {{- if .Values.secure }}
       authorization: {credentials: {name: consul-probe-acl, key: token}}
       {{- end }}
+    # convene's own metrics.
     - port: convene
       path: /metrics
       relabelings: [{targetLabel: job, replacement: convene}]

@@ -1,6 +1,7 @@
-{{- /* Creates all tokens, certificates and keys, as deploy/components/secure does. */ -}}
+{{- /* Creates all tokens, certificates and keys. */ -}}
 {{- if .Values.secure }}
 {{- $config := include "convene.extraConfig" . | fromJson }}
+# The RBAC permissions of `convene secrets`. The servers themselves cannot read Secrets.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -16,9 +17,41 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   {{- include "convene.metadata" (dict "context" .) | nindent 2 }}
 rules:
-  {{- /* The comments in that file explain each rule. */}}
-  {{- $access := regexSplit "(?m)^---$" (.Files.Get "components/secure/access.yaml") -1 }}
-  {{- (index $access 1 | fromYaml).rules | toYaml | nindent 2 }}
+  # To check which Secrets exist, and to create their policies and tokens in Consul.
+  # Without it: convene exits with an error.
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames:
+      - consul-ca-key
+      - consul-client-acl
+      - consul-gossip
+      - consul-management-acl
+      - consul-probe-acl
+      - consul-server-acl
+      - consul-server-tls
+      - consul-sync-acl
+    verbs: [get]
+  # To create missing Secrets. RBAC cannot restrict `create` by name.
+  # Without it: you must create the secrets yourself. Until then, the servers do not start.
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
+  # To renew the servers' certificate each month.
+  # Without it: the certificate expires after a year, and the servers reject each other's
+  # connections.
+  - {apiGroups: [""], resources: [secrets], resourceNames: [consul-server-tls], verbs: [patch]}
+  # To update the management token in this Secret after it was rotated in consul-management-acl.
+  # Without it: convene exits with an error after a rotation, and a deleted management token becomes
+  # valid again when the servers next restart.
+  - {apiGroups: [""], resources: [secrets], resourceNames: [consul-server-acl], verbs: [patch]}
+  # To check whether the CA certificate is published.
+  # Without it: convene exits with an error.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [consul-ca], verbs: [get]}
+  # To publish the CA certificate.
+  # Without it: you must create the ConfigMap `consul-ca` yourself. Until then, the servers do not start.
+  - {apiGroups: [""], resources: [configmaps], verbs: [create]}
+  # To add a new CA's certificate after the old CA's private key was lost.
+  # Without it: convene exits with an error in that case, until you delete the `consul-ca`
+  # ConfigMap.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [consul-ca], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -39,6 +72,7 @@ metadata:
 data:
   {{- $policies | nindent 2 }}
 ---
+# This is a Deployment because `kubectl apply` cannot change the image of an existing Job.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -58,6 +92,7 @@ spec:
         "kubectl.kubernetes.io/default-container" "secure"
         "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "convene"
       }}
+      # Without safe-to-evict-local-volumes, the cluster autoscaler would not remove this Pod's node.
       {{- include "convene.podMetadata" (dict "context" . "component" "secure" "annotations" $annotations) | nindent 6 }}
     spec:
       # convene can be killed at any time, because each change is a single API call.
@@ -73,6 +108,8 @@ spec:
           volumeMounts: [{name: convene, mountPath: /shared}]
       containers:
         - name: secure
+          # convene does not need this image. It provides the Consul CLI for `kubectl exec`.
+          # New servers wait for the Secrets, and a smaller request would starve convene on a busy node.
           {{- include "convene.container" (list . .Values.image (dict "requests" (dict "cpu" "100m" "memory" "64Mi"))) | nindent 10 }}
           command: [/convene/convene, secrets]
           env:
@@ -98,6 +135,8 @@ spec:
       volumes:
         - {name: convene, emptyDir: {}}
         - {name: policies, configMap: {name: consul-policies}}
+        # convene reads the datacenter and domain from here, for the names in the server
+        # certificate.
         - {name: config, configMap: {name: consul-server-config}}
         # The files in /tmp contain secrets, so keep them in memory.
         - {name: tmp, emptyDir: {medium: Memory}}

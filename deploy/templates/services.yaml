@@ -70,11 +70,7 @@ spec:
     - {name: server, port: {{ $ports.server }}}
     - {name: serf-lan, port: {{ $ports.serf_lan }}}
     - {name: http, port: {{ $ports.http }}}
-{{- /*
-The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
-stays the same when the Pod is replaced. There are always five, so that a scale-up does not wait for
-new addresses.
-*/}}
+{{- /* There are always five per-Pod Services, so that a scale-up does not wait for new addresses. */}}
 {{- /* Switching to a single family would drop the addresses that running servers advertise. */}}
 {{- $needsSecondFamily := false }}
 {{- if $on.external }}
@@ -84,6 +80,11 @@ new addresses.
 {{- /* Only servers that exist need a load balancer. */}}
 {{- $isExternal := and $on.external (lt $number (int $.Values.replicaCount)) }}
 ---
+{{- if eq $number 0 }}
+# The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
+# stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
+# Service needs both families.
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -101,9 +102,8 @@ spec:
   type: ClusterIP
   {{- end }}
   {{- /*
-  Servers prefer IPv4, even if the cluster's primary family is IPv6. But a cloud provider may
-  recreate a load balancer that gains a second family. The policy is always set, because Kubernetes
-  keeps the previous one if it is omitted.
+  A cloud provider may recreate a load balancer that gains a second family. The policy is always
+  set, because Kubernetes keeps the previous one if it is omitted.
   */}}
   ipFamilyPolicy: {{ and $on.external (not $needsSecondFamily) | ternary "SingleStack" "PreferDualStack" }}
   publishNotReadyAddresses: true

@@ -15,7 +15,8 @@ metadata:
 spec:
   serviceName: consul-server
   replicas: {{ .Values.replicaCount }}
-  # The first server needs the others to elect a leader.
+  # OrderedReady would deadlock: the first server cannot become ready until the others exist to
+  # elect a leader.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
@@ -26,9 +27,9 @@ spec:
         "kubectl.kubernetes.io/default-container" "consul"
         "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "convene,tmp"
       }}
-      {{- /*
-      The per-Pod Service selects this label, which convene changes before the server stops.
-      */}}
+      # The per-Pod Service selects the label convene.dev/reachable. convene changes it before the
+      # server stops, so that the Service refuses new connections. Without
+      # safe-to-evict-local-volumes, the cluster autoscaler would not remove a server's node.
       {{- $labels := dict "convene.dev/reachable" "true" }}
       {{- include "convene.podMetadata" (dict "context" . "component" "server" "labels" $labels "annotations" $annotations) | nindent 6 }}
     spec:
@@ -41,34 +42,36 @@ spec:
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . | quote }}
       {{- end }}
-      {{- $servers := dict "matchLabels" (dict "app.kubernetes.io/name" "consul" "app.kubernetes.io/component" "server") }}
+      {{- $servers := "{matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}}" }}
       {{- if .Values.affinity }}
       affinity:
         {{- toYaml .Values.affinity | nindent 8 }}
       {{- else }}
       affinity:
         podAntiAffinity:
-          {{- $otherNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $servers }}
           {{- if eq .Values.podAntiAffinityPreset "hard" }}
           requiredDuringSchedulingIgnoredDuringExecution:
-            - {{ toJson $otherNode }}
+            - topologyKey: kubernetes.io/hostname
+              labelSelector: {{ $servers }}
           {{- else }}
           # Clears the rule of servers that were installed with kustomize, when Helm adopts them.
           requiredDuringSchedulingIgnoredDuringExecution: null
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
-              podAffinityTerm: {{ toJson $otherNode }}
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {{ $servers }}}
           {{- end }}
       {{- end }}
       topologySpreadConstraints:
         {{- range .Values.topologySpreadConstraints }}
-        - {{ include "convene.merge" (list (dict "labelSelector" $servers) .) | nindent 10 | trim }}
+        - {{ include "convene.merge" (list (dict "labelSelector" (fromYaml $servers)) .) | nindent 10 | trim }}
         {{- else }}
+        # Spreads the servers across zones, if there are any, so that a zone outage does not break
+        # quorum.
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           # DoNotSchedule could block a server whose volume is bound to one zone.
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector: {{ toJson $servers }}
+          labelSelector: {{ $servers }}
         {{- end }}
       initContainers:
         - name: convene
@@ -90,6 +93,7 @@ spec:
         {{- end }}
       containers:
         - name: consul
+          # Avoid a CPU limit, since a throttled leader loses its leadership.
           {{- include "convene.container" (list . .Values.image .Values.resources "given") | nindent 10 }}
           command: [/convene/convene, run, --]
           args:
@@ -124,7 +128,10 @@ spec:
             {{- if $on.acls }}
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/config/token}
             {{- end }}
+            # convene serves its HTTP probes on this port.
             - {name: CONVENE_PROBE_PORT, value: "8510"}
+            # Keep this equal to terminationGracePeriodSeconds. convene falls back on it if it
+            # cannot read its Pod.
             - {name: CONVENE_GRACE_PERIOD, value: {{ $gracePeriod }}s}
             {{- if eq (toString (.Values.autoRepair).enabled) "false" }}
             - {name: CONVENE_AUTO_REPAIR, value: "false"}
@@ -141,13 +148,18 @@ spec:
             {{- with .Values.extraEnvVars }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          # If the agent fails, `kubectl describe pod` shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          # Since Kubernetes 1.37, a rollout replaces all unready servers at once. /serving
+          # therefore keeps succeeding during an election, and the long timeout tolerates a stalled
+          # disk.
           readinessProbe: {httpGet: {path: /serving, port: 8510}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}
           volumeMounts:
             - {name: config, mountPath: /consul/config, readOnly: true}
             - {name: convene, mountPath: /convene, readOnly: true}
             - {name: data, mountPath: /consul/data}
+            # Consul needs /tmp for snapshots, and the root file system is read-only.
             - {name: tmp, mountPath: /tmp}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -156,6 +168,7 @@ spec:
         - {{ include "convene.extraContainer" (list $ .) | nindent 10 | trim }}
         {{- end }}
       volumes:
+        # Keep this volume first: kustomize components add their files to it by index.
         - name: config
           projected:
             sources:

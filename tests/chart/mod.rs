@@ -1,8 +1,9 @@
-//! Tests the Helm chart in `deploy/` without a cluster. The chart and the kustomizations must
-//! render the same objects, so its output is compared with `kubectl kustomize`.
+//! Tests the Helm chart in `deploy/` without a cluster. The kustomize components are
+//! hand-written patches, so their output is compared with that of the corresponding chart values.
 
 mod alerts;
 mod backup;
+mod generated;
 mod manifests;
 mod notes;
 mod other_charts;
@@ -20,30 +21,17 @@ use tempfile::{NamedTempFile, TempPath};
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
-/// The `--set` values for which Helm and kustomize are compared.
-const COMPARED_VALUES: [&str; 22] = [
-    "",
-    "secure=false,extraConfig.log_level=debug",
-    "replicaCount=5,podAntiAffinityPreset=hard,priorityClassName=high,persistence.size=2Gi,persistence.storageClass=fast,resources.requests.cpu=2",
-    "client.enabled=true,ui.enabled=false,extraConfig.datacenter=a,extraConfig.domain=b",
-    "client.enabled=true,backup.enabled=true,image.repository=registry:5000/consul,image.tag=1.21.0,conveneImage.tag=sha256:1111111111111111111111111111111111111111111111111111111111111111",
-    "client.enabled=true,backup.enabled=true,nodeSelector.pool=a,tolerations[0].key=a,tolerations[0].operator=Exists,imagePullSecrets[0].name=a",
-    "backup.enabled=true,backup.image.repository=registry:5000/rclone,backup.schedule=5 4 * * *,backup.keep=1000000,backup.size=6Gi,backup.storageClass=nfs",
-    "backup.enabled=true,backup.secret=bucket,backup.keep=7",
-    "backup.enabled=true,secure=false,components={openshift,acls}",
-    "monitoring.enabled=true,components={external}",
-    "client.enabled=true,secure=false",
-    "client.enabled=true,sync.enabled=true",
-    "client.enabled=true,sync.enabled=true,secure=false",
-    "components={locks,pod-ip},replicaCount=1",
-    "fastFailover.enabled=true",
-    "components={no-kubernetes-api},replicaCount=5",
-    "components={openshift},client.enabled=true,backup.enabled=true",
-    "components={node-address},client.enabled=true",
-    "components={secure/step-1},client.enabled=true",
-    "components={secure/step-2},client.enabled=true",
-    "components={acls,tls,gossip-encryption},client.enabled=true,secure=false",
-    EVERYTHING,
+/// The `--set` values for which Helm and kustomize are compared, always with clients. Together they
+/// enable every component that has a chart value.
+const COMPARED_VALUES: [&str; 8] = [
+    "sync.enabled=true,backup.enabled=true,fastFailover.enabled=true",
+    "secure=false,sync.enabled=true,monitoring.enabled=true,podAntiAffinityPreset=hard",
+    "secure=false,components={acls,locks,pod-ip}",
+    "secure=false,components={acls,tls,gossip-encryption}",
+    "components={external,no-kubernetes-api,node-address}",
+    "components={openshift},backup.enabled=true",
+    "components={secure/step-1}",
+    "components={secure/step-2}",
 ];
 
 const EVERYTHING: &str = "replicaCount=5,extraConfig.log_level=debug,backup.enabled=true,monitoring.enabled=true,client.enabled=true,sync.enabled=true,nodeSelector.a=b,components={openshift,external,locks,no-kubernetes-api,node-address}";
@@ -163,7 +151,7 @@ fn sort_volumes(value: &mut Value) {
 
 #[test]
 #[ignore = "needs helm, kubectl"]
-fn helm_renders_the_same_objects_as_kustomize() {
+fn components_match_their_chart_values() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = |name: &str| directory.path().join(name);
     // This copy of the chart also renders its values as a kustomization.
@@ -176,7 +164,13 @@ fn helm_renders_the_same_objects_as_kustomize() {
     for values in COMPARED_VALUES {
         let text = template(
             &chart,
-            &["--skip-tests", "--set", values, "--namespace=compared"],
+            &[
+                "--skip-tests",
+                "--set=client.enabled=true",
+                "--set",
+                values,
+                "--namespace=compared",
+            ],
         )
         .unwrap();
         let mut helm = objects(&text);

@@ -1,7 +1,8 @@
-//! Finds files in the repository.
+//! Finds files in the repository, and checks the generated ones.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use support::command::repository;
 
 /// Recursively collects the files in `directory` whose names end with one of `suffixes`.
 pub fn find(directory: &Path, suffixes: &[&str], found: &mut Vec<PathBuf>) {
@@ -16,4 +17,22 @@ pub fn find(directory: &Path, suffixes: &[&str], found: &mut Vec<PathBuf>) {
             found.push(path);
         }
     }
+}
+
+/// Compares a generated file with the text that it should have. With `UPDATE=1`, writes the file
+/// first.
+#[track_caller]
+pub fn assert_up_to_date(file: &str, text: &str) {
+    let path = repository().join(file);
+    if std::env::var_os("UPDATE").is_some() {
+        fs::write(&path, text).unwrap();
+    }
+    assert!(
+        fs::read_to_string(&path).is_ok_and(|found| found == text),
+        "{file} is out of date: run `make reference` and review the diff"
+    );
+    assert!(
+        include_str!("../../.gitattributes").contains(&format!("/{file} linguist-generated\n")),
+        "{file} is not marked as generated in .gitattributes"
+    );
 }

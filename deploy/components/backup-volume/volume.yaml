@@ -1,14 +1,16 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
+# If you disable backups, `kubectl apply --prune` deletes this PVC and its backups: see
+# docs/backups.md#pruning.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: consul-backup
+  # The uninstall command in docs/operate.md skips objects with the label convene.dev/keep. The
+  # annotations stop Argo CD, Helm, Flux, kpt, Config Sync and kapp from pruning the backups.
   labels:
-    app.kubernetes.io/name: consul
     app.kubernetes.io/component: backup
-    # The uninstall command in docs/operate.md skips objects with this label.
+    app.kubernetes.io/name: consul
     convene.dev/keep: "true"
-  # These annotations stop Argo CD, Helm, Flux, kpt, Config Sync and kapp from pruning the backups.
-  # `kubectl apply --prune` has no equivalent: see docs/backups.md#pruning.
   annotations:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     client.lifecycle.config.k8s.io/deletion: detach

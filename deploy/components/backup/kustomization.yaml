@@ -24,8 +24,3 @@ replacements:
           - "spec.jobTemplate.spec.template.spec.containers.[name=restore].image"
       - select: {kind: CronJob, name: consul-restore-preview}
         fieldPaths: *restore
-patches:
-  - target: {kind: CronJob, name: consul-restore-preview}
-    patch: |
-      - {op: add, path: /spec/jobTemplate/spec/template/spec/initContainers/1/env/-, value: &preview {name: PREVIEW, value: "yes"}}
-      - {op: add, path: /spec/jobTemplate/spec/template/spec/containers/0/env/-, value: *preview}

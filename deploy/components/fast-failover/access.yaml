@@ -1,3 +1,4 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

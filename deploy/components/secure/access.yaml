@@ -1,3 +1,4 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 # The RBAC permissions of `convene secrets`. The servers themselves cannot read Secrets.
 apiVersion: v1
 kind: ServiceAccount

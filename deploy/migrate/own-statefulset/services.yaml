@@ -1,14 +1,17 @@
-# The Service for applications. It routes only to ready servers.
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
+# The Service for applications and the UI. It routes only to ready servers.
 apiVersion: v1
 kind: Service
 metadata:
   name: consul-http
 spec:
   selector: {app: consul}
-  ports: [{name: http, port: 8500}]
+  ports:
+    - {name: http, port: 8500}
 ---
-# The per-Pod Services, each named after its Pod. A server advertises the ClusterIP, which stays the same when the Pod is replaced.
-# Servers prefer IPv4, so on a dual-stack cluster the Service needs both families.
+# The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
+# stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
+# Service needs both families.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,3 +1,4 @@
+# Generated from deploy/templates by `make reference`, which overwrites any edits.
 # The RBAC permissions of `convene sync`. The Consul container in the same Pod does not get this
 # ServiceAccount's token.
 apiVersion: v1
@@ -11,12 +12,14 @@ kind: ClusterRole
 metadata:
   name: consul-sync
 rules:
-  # To read the annotations, addresses and readiness of the node's Pods, in all namespaces. `convene sync` uses `get` only for its own Pod.
+  # To read the annotations, addresses and readiness of the node's Pods, in all namespaces.
+  # `convene sync` uses `get` only for its own Pod.
   # Without it: no application is registered.
   - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
   # To set the readiness gate condition of Pods. RBAC cannot restrict this permission to one
   # condition or one node.
-  # Without it: Pods with the readiness gate never become Ready. The rollout of the Consul clients stops at the first node.
+  # Without it: Pods with the readiness gate never become Ready. The rollout of the Consul clients
+  # stops at the first node.
   - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
   # To create Events that report invalid annotations, and why a Pod's readiness gate is closed.
   # Without it: this information appears only in the logs.
