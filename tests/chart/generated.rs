@@ -1,5 +1,5 @@
-//! Generates the manifests that copy the chart's objects, for users without Helm. `UPDATE=1`
-//! rewrites them.
+//! Generates the manifests that copy the chart's objects, for users without Helm and for
+//! `convene inject`. `UPDATE=1` rewrites them.
 //!
 //! Helm's output is edited as text, which keeps the templates' comments and layout. An edit fails
 //! if it no longer matches.
@@ -126,6 +126,20 @@ impl Edit for str {
         assert_ne!(lines.concat(), self, "no {line:?}");
         lines.concat()
     }
+}
+
+fn inject_objects(chart: &Chart) -> String {
+    let kinds = [
+        "ServiceAccount",
+        "Role",
+        "RoleBinding",
+        "PodDisruptionBudget",
+    ];
+    [
+        chart.get("consul-server", &kinds),
+        chart.per_pod_services(1),
+    ]
+    .join("---\n")
 }
 
 fn server_access(chart: &Chart) -> String {
@@ -282,6 +296,7 @@ fn manifests_are_up_to_date() {
     let base = Chart::render(BASE_VALUES);
     let components = Chart::render(COMPONENT_VALUES);
     let files = [
+        ("crates/inject/src/objects.yaml", inject_objects(&base)),
         (
             "deploy/client/daemonset.yaml",
             base.get("consul-client", &["DaemonSet"]),

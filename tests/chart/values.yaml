@@ -1,5 +1,65 @@
 # For each chart value, the object and field that it must set.
 cases:
+  - values: {replicaCount: 5}
+    object: StatefulSet consul-server
+    field: /spec/replicas
+    expected: 5
+  - values: {replicaCount: 5, components: [no-kubernetes-api]}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/env/0
+    expected: {name: CONVENE_EXPECT, value: "5"}
+  - values: {priorityClassName: high}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/priorityClassName
+    expected: high
+  - values: {persistence: {storageClass: fast}}
+    object: StatefulSet consul-server
+    field: /spec/volumeClaimTemplates/0/spec/storageClassName
+    expected: fast
+  - values: {conveneImage: {tag: "sha256:1111111111111111111111111111111111111111111111111111111111111111"}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/initContainers/0/image
+    expected: "convene@sha256:1111111111111111111111111111111111111111111111111111111111111111"
+  - values: {nodeSelector: {pool: a}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/nodeSelector
+    expected: {kubernetes.io/os: linux, pool: a}
+  - values: {tolerations: [{operator: Exists}], backup: {enabled: true}}
+    object: CronJob consul-backup
+    field: /spec/jobTemplate/spec/template/spec/tolerations
+    expected: [{operator: Exists}]
+  - values: {ui: {enabled: false}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/args/5
+    expected: '-hcl={"ui_config":{"enabled":false}}'
+  - values: {extraConfig: {datacenter: a, log_level: debug}, client: {enabled: true}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/args/5
+    expected: '-hcl={"datacenter":"a"}'
+  - values: {extraConfig: {domain: a}}
+    object: Deployment consul-secure
+    field: /spec/template/spec/containers/0/env/3
+    expected: {name: EXTRA_CONFIG, value: '{"domain":"a"}'}
+  - values: {monitoring: {enabled: true}}
+    object: PodMonitor consul-server
+    field: /spec/podMetricsEndpoints/1/authorization/credentials/name
+    expected: consul-probe-acl
+  - values: {backup: {enabled: true, schedule: "5 4 * * *"}}
+    object: CronJob consul-backup
+    field: /spec/schedule
+    expected: "5 4 * * *"
+  - values: {backup: {enabled: true, keep: 1000000}}
+    object: CronJob consul-backup
+    field: /spec/jobTemplate/spec/template/spec/containers/0/env/0
+    expected: {name: KEEP, value: "1000000"}
+  - values: {backup: {enabled: true, secret: a}}
+    object: CronJob consul-backup
+    field: /spec/jobTemplate/spec/template/spec/volumes/0/secret/secretName
+    expected: a
+  - values: {backup: {enabled: true, size: "6Gi", storageClass: nfs}}
+    object: PersistentVolumeClaim consul-backup
+    field: /spec
+    expected: {accessModes: [ReadWriteOnce], storageClassName: nfs, resources: {requests: {storage: "6Gi"}}}
   - values: {podAnnotations: {scrape: true}}
     object: StatefulSet consul-server
     field: /spec/template/metadata/annotations/scrape

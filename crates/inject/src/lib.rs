@@ -17,6 +17,7 @@ mod ports;
 mod programs;
 mod script;
 mod stateful_set;
+mod template;
 mod values;
 mod version;
 

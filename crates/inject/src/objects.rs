@@ -1,14 +1,12 @@
 //! Builds the RBAC objects, per-Pod Services and PodDisruptionBudget that convene needs alongside a
-//! StatefulSet. An integration test verifies that they match `deploy/server`, apart from their
-//! names.
+//! StatefulSet. They are the chart's objects, renamed for that StatefulSet.
 
-use convene_kubernetes::pod::REACHABLE;
-use convene_kubernetes::stateful_set::marker_name;
+use crate::template::{TEMPLATE_SET, template};
+use crate::values::{items, strings};
 use serde_json::{Value, json};
 
 /// The label on every generated object. Its value is the name of the StatefulSet.
 const LABEL: &str = "convene.dev/stateful-set";
-const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 /// Builds the objects for one StatefulSet.
 pub struct ObjectBuilder<'a> {
@@ -33,95 +31,65 @@ pub fn shared_name(stateful_set: &str) -> String {
 
 impl ObjectBuilder<'_> {
     pub fn service_account(&self) -> Value {
-        json!({
-            "apiVersion": "v1",
-            "kind": "ServiceAccount",
-            "metadata": self.metadata(&shared_name(self.stateful_set)),
-            "automountServiceAccountToken": false,
-        })
+        self.object("ServiceAccount", &shared_name(self.stateful_set))
     }
 
-    /// Returns the Role. `deploy/server/access.yaml` explains each rule.
     pub fn role(&self) -> Value {
-        const LEASES: &str = "coordination.k8s.io";
-        let set = [self.stateful_set.to_owned()];
-        // The names of the cluster marker (a ConfigMap) and of the restart lock (a Lease).
-        let marker = [marker_name(self.stateful_set)];
-        let lock = [format!("{}-restart", self.stateful_set)];
-        let rules = [
-            named_rule("", "pods", &self.pods, &["get"]),
-            named_rule("", "pods", &self.pods, &["patch"]),
-            named_rule("", "services", &self.pods, &["get"]),
-            named_rule("apps", "statefulsets", &set, &["get"]),
-            named_rule("", "persistentvolumeclaims", &self.claims, &["get"]),
-            named_rule("", "configmaps", &marker, &["get", "update", "delete"]),
-            Some(rule("", "configmaps", "create")),
-            named_rule(LEASES, "leases", &lock, &["get", "update"]),
-            Some(rule(LEASES, "leases", "create")),
-            Some(rule("", "events", "create")),
-            self.lists_pods.then(|| rule("", "pods", "list")),
-        ];
-        json!({
-            "apiVersion": format!("{RBAC_GROUP}/v1"),
-            "kind": "Role",
-            "metadata": self.metadata(&shared_name(self.stateful_set)),
-            "rules": rules.into_iter().flatten().collect::<Value>(),
-        })
+        let mut role = self.object("Role", &shared_name(self.stateful_set));
+        let list_pods = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]});
+        role["rules"] = items(&role["rules"])
+            .filter_map(|rule| self.rule(rule))
+            .chain(self.lists_pods.then_some(list_pods))
+            .collect();
+        role
+    }
+
+    /// Returns a rule of the template with this StatefulSet's names. `None` if that leaves no name,
+    /// because an empty `resourceNames` matches every object.
+    fn rule(&self, template: &Value) -> Option<Value> {
+        let mut rule = template.clone();
+        let names = match strings(&template["resourceNames"]).next() {
+            None => return Some(rule),
+            Some(name) if name == format!("{TEMPLATE_SET}-0") => self.pods.clone(),
+            Some(name) if name == format!("data-{TEMPLATE_SET}-0") => self.claims.clone(),
+            Some(_) => strings(&template["resourceNames"])
+                .map(|name| name.replace(TEMPLATE_SET, self.stateful_set))
+                .collect(),
+        };
+        if names.is_empty() {
+            return None;
+        }
+        rule["resourceNames"] = json!(names);
+        Some(rule)
     }
 
     pub fn role_binding(&self) -> Value {
         let name = shared_name(self.stateful_set);
-        json!({
-            "apiVersion": format!("{RBAC_GROUP}/v1"),
-            "kind": "RoleBinding",
-            "metadata": self.metadata(&name),
-            "roleRef": {"apiGroup": RBAC_GROUP, "kind": "Role", "name": name},
-            "subjects": [{"kind": "ServiceAccount", "name": self.account}],
-        })
+        let mut binding = self.object("RoleBinding", &name);
+        binding["roleRef"]["name"] = json!(name);
+        binding["subjects"][0]["name"] = json!(self.account);
+        binding
     }
 
-    /// Returns the per-Pod Services. Besides the Pod's name, each selects on the [`REACHABLE`]
-    /// label, so that a server can take itself out of its Service by setting the label to `false`
-    /// when it shuts down.
+    /// Returns the per-Pod Services.
     pub fn services(&self) -> impl Iterator<Item = Value> {
         self.pods.iter().map(|pod| {
-            json!({
-                "apiVersion": "v1",
-                "kind": "Service",
-                "metadata": self.metadata(pod),
-                "spec": {
-                    "ipFamilyPolicy": "PreferDualStack",
-                    "publishNotReadyAddresses": true,
-                    "selector": {"statefulset.kubernetes.io/pod-name": pod, REACHABLE: "true"},
-                    "ports": self.ports,
-                },
-            })
+            let mut service = self.object("Service", pod);
+            service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"] = json!(pod);
+            service["spec"]["ports"] = json!(self.ports);
+            service
         })
     }
 
     pub fn disruption_budget(&self, selector: &Value) -> Value {
-        json!({
-            "apiVersion": "policy/v1",
-            "kind": "PodDisruptionBudget",
-            "metadata": self.metadata(&shared_name(self.stateful_set)),
-            "spec": {"maxUnavailable": 1, "selector": selector},
-        })
+        let mut budget = self.object("PodDisruptionBudget", &shared_name(self.stateful_set));
+        budget["spec"]["selector"] = selector.clone();
+        budget
     }
 
-    fn metadata(&self, name: &str) -> Value {
-        json!({"name": name, "labels": {LABEL: self.stateful_set}})
+    fn object(&self, kind: &str, name: &str) -> Value {
+        let mut object = template(kind).clone();
+        object["metadata"] = json!({"name": name, "labels": {LABEL: self.stateful_set}});
+        object
     }
-}
-
-/// Returns a rule for a verb that RBAC cannot restrict by name.
-fn rule(group: &str, resource: &str, verb: &str) -> Value {
-    json!({"apiGroups": [group], "resources": [resource], "verbs": [verb]})
-}
-
-/// Returns a rule that is restricted to `names`. `None` if there are none, because an empty
-/// `resourceNames` matches every object.
-fn named_rule(group: &str, resource: &str, names: &[String], verbs: &[&str]) -> Option<Value> {
-    (!names.is_empty()).then(|| {
-        json!({"apiGroups": [group], "resources": [resource], "resourceNames": names, "verbs": verbs})
-    })
 }

@@ -3,38 +3,34 @@
 //! Ports are only ever added. The manifest may not show which setting takes precedence, and an
 //! unused port on a ClusterIP Service is harmless, whereas a missing one cuts a server off.
 
-use convene_consul::config::{AgentConfig, SERF_PORT, SERVER_PORT};
+use crate::template::template;
+use convene_consul::config::AgentConfig;
 use serde_json::{Value, json};
-
-/// Each port's name in the Service, its key under `ports` in Consul's config, and its default.
-const PORTS: [(&str, &str, u16); 9] = [
-    ("server", "server", SERVER_PORT),
-    ("serf-lan", "serf_lan", SERF_PORT),
-    ("serf-lan-udp", "serf_lan", SERF_PORT),
-    ("serf-wan", "serf_wan", 8302),
-    ("serf-wan-udp", "serf_wan", 8302),
-    ("http", "http", 8500),
-    ("https", "https", 8501),
-    ("grpc", "grpc", 8502),
-    ("grpc-tls", "grpc_tls", 8503),
-];
 
 /// Returns the default ports, followed by any others that `configs` set.
 pub fn service_ports(configs: &[AgentConfig]) -> Vec<Value> {
-    let defaults = PORTS.map(|(name, _, port)| (name, port));
-    let configured_ports = configs.iter().flat_map(|config| {
-        let port = |key: &str| config.port(&format!("ports.{key}"));
-        PORTS.map(|(name, key, _)| Some((name, port(key)?)))
-    });
-    let mut ports = Vec::new();
-    for (name, number) in defaults.into_iter().chain(configured_ports.flatten()) {
-        let mut port = json!({"name": name, "port": number});
-        if name.ends_with("-udp") {
-            port["protocol"] = "UDP".into();
+    let defaults = template("Service")["spec"]["ports"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let mut ports: Vec<Value> = defaults.clone().cloned().collect();
+    for config in configs {
+        for default in defaults.clone() {
+            if let Some(number) = config.port(&config_key(default)) {
+                let mut port = default.clone();
+                port["port"] = json!(number);
+                add_port(&mut ports, port);
+            }
         }
-        add_port(&mut ports, port);
     }
     ports
+}
+
+/// Returns the key of a Service port in Consul's config, such as `ports.serf_lan` for
+/// `serf-lan-udp`.
+fn config_key(port: &Value) -> String {
+    let name = port["name"].as_str().unwrap_or_default();
+    format!("ports.{}", name.trim_end_matches("-udp").replace('-', "_"))
 }
 
 /// Appends a port unless the list already has one with the same number and protocol. Port names

@@ -15,29 +15,17 @@ fn may_list_pods(manifest: &str) -> bool {
 }
 
 #[test]
-fn generated_objects_match_deploy_server() {
-    let generated = objects(include_str!("../../../deploy/server/statefulset.yaml"));
-    let deployed = [
-        include_str!("../../../deploy/server/access.yaml"),
-        include_str!("../../../deploy/server/services.yaml"),
-        include_str!("../../../deploy/server/pod-disruption-budget.yaml"),
-    ];
-    let deployed: Vec<Value> = serde_saphyr::from_multiple(&deployed.join("---\n")).unwrap();
-    let compare = |kind: &str, generated_name: &str, deployed_name: &str| {
-        let mut object = find(&generated, kind, generated_name).clone();
-        let expected = find(&deployed, kind, deployed_name);
-        object["metadata"] = expected["metadata"].clone();
-        assert_eq!(
-            object.to_string().replace(generated_name, deployed_name),
-            expected.to_string()
-        );
-    };
-    for kind in ["Role", "RoleBinding", "PodDisruptionBudget"] {
-        compare(kind, "consul-server-convene", "consul-server");
-    }
-    for pod in (0..5).map(|ordinal| format!("consul-server-{ordinal}")) {
-        compare("Service", &pod, &pod);
-    }
+fn role_is_renamed_for_the_stateful_set() {
+    let named = |manifest: &str| manifest.replace("consul-server", "ring");
+    let generated = objects(&named(include_str!(
+        "../../../deploy/server/statefulset.yaml"
+    )));
+    let expected = named(include_str!("../../../deploy/server/access.yaml"));
+    let expected: Vec<Value> = serde_saphyr::from_multiple(&expected).unwrap();
+    assert_eq!(
+        find(&generated, "Role", "ring-convene")["rules"],
+        find(&expected, "Role", "ring")["rules"]
+    );
 }
 
 #[test]
