@@ -133,12 +133,8 @@ impl AgentClient {
             builder = builder.identity(identity);
         }
         let route = Route::Service(build(builder)?);
-        Ok(Self::new(
-            route,
-            true,
-            server_name,
-            service.port.unwrap_or(HTTPS_PORT),
-        ))
+        let port = service.port.unwrap_or(HTTPS_PORT);
+        Ok(Self::new(route, true, server_name, port))
     }
 
     /// Creates a client for a local port that is forwarded to a Pod. The agent's certificate is not

@@ -9,7 +9,7 @@ use convene_consul::rpc::Connection;
 use convene_consul::{AgentClient, AgentSelf, CaRoots, Error, LogPosition, Member, RaftServer};
 use reqwest::Method;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -139,20 +139,11 @@ impl AgentState {
             api.servers(),
             test_write(api, has_leader),
             send_if(has_data, api.stale_raft_configuration()),
-            send_if(has_data, api.get::<CaRoots>("/v1/connect/ca/roots?stale")),
+            get_if::<CaRoots>(has_data, api, "/v1/connect/ca/roots?stale"),
             count_keys(api, has_data),
-            send_if(
-                has_data,
-                api.get::<Vec<CatalogNode>>("/v1/catalog/service/consul?stale")
-            ),
-            send_if(
-                has_leader,
-                api.get::<AutopilotState>("/v1/operator/autopilot/state")
-            ),
-            send_if(
-                has_leader,
-                api.get::<AutopilotConfig>("/v1/operator/autopilot/configuration")
-            ),
+            get_if::<Vec<CatalogNode>>(has_data, api, "/v1/catalog/service/consul?stale"),
+            get_if::<AutopilotState>(has_leader, api, "/v1/operator/autopilot/state"),
+            get_if::<AutopilotConfig>(has_leader, api, "/v1/operator/autopilot/configuration"),
         );
         let parsed_self = agent_self
             .as_ref()
@@ -277,6 +268,10 @@ async fn send_if<T>(condition: bool, request: impl Future<Output = Result<T, Err
         return None;
     }
     request.await.ok()
+}
+
+async fn get_if<T: DeserializeOwned>(condition: bool, api: &AgentClient, path: &str) -> Option<T> {
+    send_if(condition, api.get(path)).await
 }
 
 /// Attempts a no-op write and returns whether it was committed. No write is possible through the

@@ -190,11 +190,7 @@ impl Collector {
                 later_view.server(name).and_then(Server::last_log) == Some(*position)
             });
         }
-        for server in view
-            .servers
-            .iter_mut()
-            .chain(&mut view.outside_replica_range)
-        {
+        for server in view.all_servers_mut() {
             server.is_stalled = lagging_servers.contains_key(&server.name);
         }
     }
@@ -227,11 +223,7 @@ impl Collector {
             .filter(|server| view.role(server) == RaftRole::Leader)
             .map(|server| server.name.clone())
             .collect();
-        for server in view
-            .servers
-            .iter_mut()
-            .chain(&mut view.outside_replica_range)
-        {
+        for server in view.all_servers_mut() {
             if leaders.contains(&server.name)
                 && let Some(api) = self.api(&server.name)
             {

@@ -193,14 +193,8 @@ impl Action {
     /// action nor gives up.
     pub fn settle_time(&self) -> SignedDuration {
         SignedDuration::from_secs(match self {
-            Self::Save(_)
-            | Self::SaveStopped(_)
-            | Self::CheckRecovery { .. }
-            | Self::SnapshotLog(_)
-            | Self::SnapshotAgent(_)
-            | Self::ShareKeys { .. }
-            | Self::NewToken
-            | Self::FixBootstrapExpect => 0,
+            _ if self.is_read_only() => 0,
+            Self::ShareKeys { .. } | Self::NewToken | Self::FixBootstrapExpect => 0,
             Self::RemovePeersJson(_)
             | Self::RemovePeer(_)
             | Self::ReplaceCatalogEntry(_)

@@ -14,9 +14,9 @@ pub use convene_doctor::cluster::{
 use convene_doctor::collect::view_of;
 use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+pub use raft::{ip, socket};
 pub use serde_json::{Value, json};
 pub use shared::*;
-use std::net::{IpAddr, SocketAddr};
 
 /// One day in seconds.
 pub const DAY: i64 = 86_400;
@@ -30,14 +30,6 @@ pub fn ago(seconds: i64) -> Timestamp {
 /// Returns the time `seconds` after the view was collected.
 pub fn seconds_later(seconds: i64) -> Timestamp {
     ago(-seconds)
-}
-
-pub fn ip(number: usize) -> IpAddr {
-    format!("10.0.0.{number}").parse().unwrap()
-}
-
-pub fn socket(number: usize) -> SocketAddr {
-    SocketAddr::new(ip(number), 8300)
 }
 
 /// Returns the node ID of server `number`.

@@ -131,12 +131,8 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
                 .map(|status| json!(status).to_string()),
         ),
         LEADER_PATH | RAFT_PEERS_PATH => {
-            match observer
-                .config
-                .agent_client
-                .get::<serde_json::Value>(&format!("/{path}"))
-                .await
-            {
+            let agent = &observer.config.agent_client;
+            match agent.get::<serde_json::Value>(&format!("/{path}")).await {
                 Ok(body) => (JSON, Ok(body.to_string())),
                 Err(error) => (JSON, Err(error.into())),
             }

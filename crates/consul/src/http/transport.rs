@@ -115,17 +115,15 @@ impl AgentClient {
     }
 
     async fn send_to_proxy(&self, kube: &Kube, request: &Request<'_>) -> Result<Vec<u8>, Error> {
+        let path = request.path;
         let (&Method::GET, Endpoint::Tcp { tls, host, .. }) = (&request.method, &self.endpoint)
         else {
-            return Err(proxy_error(
-                request.path,
-                "kubectl cannot connect to the Pod",
-            ));
+            return Err(proxy_error(path, "kubectl cannot connect to the Pod"));
         };
         let pod = format!("{}{host}", if *tls { "https:" } else { "" });
-        match kube.get_from_pod(&pod, request.path).await {
+        match kube.get_from_pod(&pod, path).await {
             Ok(body) => Ok(body.into_bytes()),
-            Err(error) => Err(proxy_error(request.path, &error.to_string())),
+            Err(error) => Err(proxy_error(path, &error.to_string())),
         }
     }
 

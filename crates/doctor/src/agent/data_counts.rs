@@ -3,7 +3,7 @@
 use convene_consul::http::acl::MANAGEMENT_POLICY;
 use convene_consul::{AgentClient, Error};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -45,10 +45,7 @@ impl DataCounts {
     /// enabled this requires a management token.
     pub async fn query(api: &AgentClient) -> Option<Self> {
         let (tokens, policies) = count_acls(api).await?;
-        let services: BTreeMap<String, IgnoredAny> = api
-            .get_with_timeout("/v1/catalog/services", TIMEOUT)
-            .await
-            .ok()?;
+        let services: BTreeMap<String, IgnoredAny> = get(api, "/v1/catalog/services").await.ok()?;
         Some(Self {
             keys: count(api, "/v1/kv/?keys").await?,
             services: services.keys().filter(|name| *name != "consul").count(),
@@ -95,11 +92,12 @@ impl fmt::Display for DataCounts {
     }
 }
 
+async fn get<T: DeserializeOwned>(api: &AgentClient, path: &str) -> Result<T, Error> {
+    api.get_with_timeout(path, TIMEOUT).await
+}
+
 async fn count(api: &AgentClient, path: &str) -> Option<usize> {
-    match api
-        .get_with_timeout::<Option<Vec<IgnoredAny>>>(path, TIMEOUT)
-        .await
-    {
+    match get::<Option<Vec<IgnoredAny>>>(api, path).await {
         Ok(list) => Some(list.map_or(0, |list| list.len())),
         // Consul returns 404 for an empty KV store.
         Err(Error::Status { status: 404, .. }) if path.starts_with("/v1/kv/") => Some(0),
@@ -110,7 +108,7 @@ async fn count(api: &AgentClient, path: &str) -> Option<usize> {
 /// Returns the token and policy counts. `None` unless ACLs are disabled or the caller has a
 /// management token.
 async fn count_acls(api: &AgentClient) -> Option<(usize, usize)> {
-    let caller: TokenSummary = match api.get_with_timeout("/v1/acl/token/self", TIMEOUT).await {
+    let caller: TokenSummary = match get(api, "/v1/acl/token/self").await {
         Ok(caller) => caller,
         Err(Error::Status { message, .. }) if message.contains("ACL support disabled") => {
             return Some((0, 0));
@@ -122,11 +120,8 @@ async fn count_acls(api: &AgentClient) -> Option<(usize, usize)> {
     if !caller_policies.iter().any(is_management) {
         return None;
     }
-    let tokens: Vec<TokenSummary> = api.get_with_timeout("/v1/acl/tokens", TIMEOUT).await.ok()?;
-    let policies: Vec<PolicyRef> = api
-        .get_with_timeout("/v1/acl/policies", TIMEOUT)
-        .await
-        .ok()?;
+    let tokens: Vec<TokenSummary> = get(api, "/v1/acl/tokens").await.ok()?;
+    let policies: Vec<PolicyRef> = get(api, "/v1/acl/policies").await.ok()?;
     let tokens = tokens
         .iter()
         .filter(|token| token.id != caller.id && !token.id.starts_with(BUILT_IN_ID_PREFIX));

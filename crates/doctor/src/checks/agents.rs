@@ -6,7 +6,7 @@ use super::log_search::last_errors;
 use super::pods::{marker_refused, volumes_empty};
 use super::setup::{self, has_stable_addresses};
 use super::wiring::has_not_formed;
-use crate::cluster::{RaftRole, Server, View, Voter, WriteAvailability, names};
+use crate::cluster::{AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names};
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
 use std::collections::BTreeSet;
@@ -180,23 +180,25 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     ))
 }
 
-/// Finds lost voters: no live server has the voter's node ID, and no stopped server of the
-/// StatefulSet could be the voter.
-pub fn dead_voter(view: &View) -> Option<Finding> {
+/// Returns the most current agent if it has a leader, its live members, and the other servers.
+fn gossip_status(view: &View) -> Option<(&AgentState, Vec<&Member>, Vec<&str>)> {
     let (_, agent) = view
         .most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
-    let alive_members: Vec<_> = agent
-        .members
-        .as_ref()?
-        .iter()
-        .filter(|member| member.is_alive())
-        .collect();
+    let members = agent.members.as_ref()?;
+    let alive_members: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
     let stopped_servers = view.server_names_where(|server| {
         alive_members
             .iter()
             .all(|member| member.name != server.node_name)
     });
+    Some((agent, alive_members, stopped_servers))
+}
+
+/// Finds lost voters: no live server has the voter's node ID, and no stopped server of the
+/// StatefulSet could be the voter.
+pub fn dead_voter(view: &View) -> Option<Finding> {
+    let (agent, alive_members, stopped_servers) = gossip_status(view)?;
     let dead_voters: Vec<Voter> = view
         .voters()
         .into_iter()
@@ -236,16 +238,7 @@ pub fn dead_voter(view: &View) -> Option<Finding> {
 /// Finds non-voters whose node ID no live member has. Reports nothing while a server of the
 /// StatefulSet is down, because the peer could be that server.
 pub fn dead_non_voter(view: &View) -> Option<Finding> {
-    let (_, agent) = view
-        .most_current_server()
-        .filter(|(server, _)| server.reports_leader())?;
-    let members = agent.members.as_ref()?;
-    let alive_members: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
-    let stopped_servers = view.server_names_where(|server| {
-        alive_members
-            .iter()
-            .all(|member| member.name != server.node_name)
-    });
+    let (agent, alive_members, stopped_servers) = gossip_status(view)?;
     if !stopped_servers.is_empty() {
         return None;
     }

@@ -72,6 +72,12 @@ impl View {
         self.servers.iter().chain(&self.outside_replica_range)
     }
 
+    pub fn all_servers_mut(&mut self) -> impl Iterator<Item = &mut Server> {
+        self.servers
+            .iter_mut()
+            .chain(&mut self.outside_replica_range)
+    }
+
     pub fn server(&self, name: &str) -> Option<&Server> {
         self.all_servers().find(|server| server.name == name)
     }

@@ -1,4 +1,4 @@
-//! Models the effect of each rescue action, mirroring `rescue/commands.rs`.
+//! Models the effect of each rescue action, mirroring `src/commands.rs`.
 
 use super::disk::SimDisk;
 use super::view::ordinal;

@@ -1,4 +1,4 @@
-//! Runs one schedule, mirroring the loop in `rescue/run.rs` and checking the properties at each
+//! Runs one schedule, mirroring the loop in `src/run.rs` and checking the properties at each
 //! step.
 
 use super::effects::Saved;
