@@ -220,8 +220,9 @@ fn wait_for_an_unreachable_api_suggests_fixes() {
     );
     let wait = server.until_logged("ClusterMarkerUnreadable");
     let message = wait["message"].as_str().unwrap();
-    for change in ["--discover=dns:", "convene run", "kubectl debug"] {
+    for change in ["--discover=dns:", "convene run"] {
         assert!(message.contains(change), "{change}: {message}");
     }
     assert!(!message.contains("60 s"), "{message}");
+    assert!(!message.contains("start-now"), "{message}");
 }
