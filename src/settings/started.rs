@@ -119,6 +119,7 @@ impl Config {
         let has_api_settings =
             running_command.is_some() || state.is_some_and(|state| state.agent_client.is_some());
         let mut config = Self::from_running_or_saved(args, running_command, state, data_dir);
+        config.dns = Dns::for_cli(&config.nameservers);
         // Without an agent or a state file, connect to the servers with the Consul CLI's TLS
         // settings, such as `CONSUL_CACERT`. The name in their certificates depends on the
         // datacenter, which is unknown here, so verify only the CA. No token is sent then.

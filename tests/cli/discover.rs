@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::mpsc::channel;
-use support::dns::serve_names;
+use std::time::Duration;
+use support::dns::{NXDOMAIN, SERVER_FAILURE, serve_names, serve_names_with};
 use support::http::{accept, blackhole};
 use support::kubernetes::Kubernetes;
 use support::rpc::{serve_peer, serve_peer_recording};
@@ -306,5 +307,30 @@ fn raft_configuration_is_not_queried_from_a_server_without_leader_contact() {
             .try_iter()
             .any(|call| call == "Operator.RaftGetConfiguration");
         assert_eq!(was_queried, expects_query, "{contact}");
+    }
+}
+
+#[test]
+fn nameservers_are_queried_in_order() {
+    let peer = LocalServer::new("a");
+    serve_peer(peer.ip, healthy(&peer));
+    let knows = |delay_ms| {
+        let names = [("consul.test", &[peer.ip][..])];
+        serve_names_with(&names, NXDOMAIN, Duration::from_millis(delay_ms))
+    };
+    let responds_with = |code| serve_names_with(&[], code, Duration::ZERO);
+    let unresponsive = UdpSocket::bind((new_ip(), 0)).unwrap();
+    for (case, first, second, expected_peers) in [
+        ("slower", knows(200), responds_with(NXDOMAIN), 1),
+        ("slow link", knows(2200), responds_with(NXDOMAIN), 1),
+        ("fails", responds_with(SERVER_FAILURE), knows(0), 1),
+        ("is dead", unresponsive.local_addr().unwrap(), knows(0), 1),
+        ("denies", responds_with(NXDOMAIN), knows(0), 0),
+    ] {
+        let [first, second] = [first, second].map(|address| format!("--nameserver={address}"));
+        let options = ["--discover=dns:consul.test", &first, &second];
+        let (_, found) = discover(&mut LocalServer::new("b"), &options);
+        let peers = found["peers"].as_array().unwrap();
+        assert_eq!(peers.len(), expected_peers, "{case}: {found}");
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::request::{API_SERVER, Retry};
 use crate::{Error, Kube, config, transport};
+use convene_network::dns::Dns;
 use convene_report::error_chain;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
@@ -53,7 +54,7 @@ impl Kube {
                     .to_owned(),
             ));
         }
-        let transport = transport::build(&config)?;
+        let transport = transport::build(&config, Dns::for_cli)?;
         let destination = Destination {
             server: config.cluster_url.to_string(),
             context,

@@ -15,6 +15,7 @@ mod transport;
 mod watched_pod;
 pub mod zones;
 
+use convene_network::dns::Dns;
 use convene_report::{Failure, Reason};
 use futures_util::{Stream, TryStreamExt};
 use hyper::Request;
@@ -179,7 +180,7 @@ impl Kube {
         };
         let retry = if retry { Retry::Backoff } else { Retry::Never };
         Ok(Self::with_transport(
-            transport::build(&config)?,
+            transport::build(&config, Dns::new)?,
             destination,
             retry,
         ))

@@ -49,16 +49,19 @@ impl Connection for Box<dyn ConnectedStream> {
     }
 }
 
+/// [`Dns::new`] or [`Dns::for_cli`]. It is called for each lookup, to pick up a changed resolv.conf.
+pub type NewDns = fn(&[SocketAddr]) -> Dns;
+
 /// Builds a transport to the API server in `config`, through its proxy if it has one.
-pub fn build(config: &Config) -> Result<Transport, Error> {
+pub fn build(config: &Config, new_dns: NewDns) -> Result<Transport, Error> {
     convene_network::tls::install_provider();
-    connector(config)
+    connector(config, new_dns)
         .and_then(|connector| with_connector(connector, config))
         .map_err(|error| Error::NoAccess(error_chain(&error)))
 }
 
-fn connector(config: &Config) -> kube::Result<Connector> {
-    let mut tcp = HttpConnector::new_with_resolver(service_fn(resolve));
+fn connector(config: &Config, new_dns: NewDns) -> kube::Result<Connector> {
+    let mut tcp = HttpConnector::new_with_resolver(service_fn(move |name| resolve(name, new_dns)));
     tcp.enforce_http(false);
     let Some(proxy) = &config.proxy_url else {
         return Ok(boxed(tcp));
@@ -113,12 +116,15 @@ fn retry_after_to_error(
 }
 
 /// Resolves a host name. The connector replaces port 0 with the port of the URL.
-fn resolve(name: Name) -> BoxFuture<'static, Result<vec::IntoIter<SocketAddr>, BoxError>> {
+fn resolve(
+    name: Name,
+    new_dns: NewDns,
+) -> BoxFuture<'static, Result<vec::IntoIter<SocketAddr>, BoxError>> {
     async move {
         let name = name.as_str();
         // Only Linux builds are static. On macOS, a VPN's names need the system resolver.
         let addresses: Vec<SocketAddr> = if cfg!(target_os = "linux") {
-            let ips = Dns::new(&[]).addresses(name).await?;
+            let ips = new_dns(&[]).addresses(name).await?;
             ips.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect()
         } else {
             tokio::net::lookup_host((name, 0)).await?.collect()

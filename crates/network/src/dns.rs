@@ -1,9 +1,14 @@
 //! Resolves names from /etc/hosts, then through the nameservers in resolv.conf or `--nameserver`.
 //!
 //! A name that does not exist yields an empty result, whereas a nameserver failure is an error.
+//! As in Go's resolver, which Consul uses, the nameservers are queried in order, and the first
+//! answer is final, even if it is NXDOMAIN.
+//!
 //! Nothing is cached. libc's resolver is avoided because a static binary cannot safely load NSS
 //! plugins.
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
@@ -17,12 +22,19 @@ use std::num::NonZero;
 use std::str::FromStr;
 use std::time::Duration;
 use std::{fmt, fs};
+use tokio::time::sleep;
 
 /// Static host entries, including a Pod's `hostAliases`.
 const HOSTS: &str = "/etc/hosts";
-/// The timeout of one DNS query, including its retry. A lookup can take longer, because it may try
-/// several search domains.
+/// The timeout of one DNS query, including its retransmissions. A lookup can take longer, because
+/// it may try several search domains and nameservers.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of one DNS query by a CLI command, which may run over a slow link. Go and glibc have
+/// the same default.
+const CLI_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a nameserver before accepting records from a later one. This keeps a dead
+/// nameserver from delaying every lookup by its full timeout for each search domain.
+const HEAD_START: Duration = Duration::from_secs(1);
 /// Kubernetes' default cluster domain, used if resolv.conf has none.
 const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
 
@@ -44,15 +56,24 @@ pub struct Host {
 /// A DNS resolver that knows the Pod's search domains.
 #[derive(Debug, Clone)]
 pub struct Dns {
-    /// The resolver, or why it could not be configured. That error is deferred until a DNS query,
-    /// so that lookups in /etc/hosts still work.
-    resolver: Result<TokioResolver, String>,
+    /// One resolver for each nameserver, or why they could not be configured. That error is
+    /// deferred until a DNS query, so that lookups in /etc/hosts still work.
+    resolvers: Result<Vec<TokioResolver>, String>,
     search_domains: Vec<String>,
 }
 
 impl Dns {
     /// Uses `nameservers`, or those in resolv.conf if the list is empty.
     pub fn new(nameservers: &[SocketAddr]) -> Self {
+        Self::with_timeout(nameservers, TIMEOUT)
+    }
+
+    /// Like [`Self::new`], but waits longer for a response.
+    pub fn for_cli(nameservers: &[SocketAddr]) -> Self {
+        Self::with_timeout(nameservers, CLI_TIMEOUT)
+    }
+
+    fn with_timeout(nameservers: &[SocketAddr], timeout: Duration) -> Self {
         let system_config =
             system_conf::read_system_conf().map_err(|error| format!("{error}; set --nameserver"));
         let search = system_config
@@ -73,7 +94,8 @@ impl Dns {
             ))
         };
         Self {
-            resolver: settings.and_then(build_resolver),
+            resolvers: settings
+                .and_then(|(config, options)| build_resolvers(&config, options, timeout)),
             search_domains,
         }
     }
@@ -131,32 +153,17 @@ impl Dns {
             name: name.to_owned(),
             reason,
         };
-        let resolver = self
-            .resolver
+        let resolvers = self
+            .resolvers
             .as_ref()
             .map_err(|reason| lookup_error(reason.clone()))?;
         // Use `Name::from_ascii`, because hickory's default parser rejects the underscores in
         // Docker Compose names.
         let query_name = Name::from_ascii(self.with_cluster_domain(name))
             .map_err(|error| lookup_error(error.to_string()))?;
-        let result = match kind {
-            RecordType::SRV => resolver.lookup(query_name, kind).await,
-            _ => resolver.lookup_ip(query_name).await.map(Lookup::from),
-        };
-        match result {
-            Ok(lookup) => Ok(lookup
-                .answers()
-                .iter()
-                .map(|record| record.data.clone())
-                .collect()),
-            Err(NetError::Dns(DnsError::NoRecordsFound(response))) => {
-                match response.response_code {
-                    ResponseCode::NXDomain | ResponseCode::NoError => Ok(Vec::new()),
-                    code => Err(lookup_error(format!("the nameserver returned {code}"))),
-                }
-            }
-            Err(error) => Err(lookup_error(error.to_string())),
-        }
+        query_in_order(resolvers, &query_name, kind)
+            .await
+            .map_err(lookup_error)
     }
 
     /// Appends the cluster domain to a name that ends in `.svc`, so that the query is not forwarded
@@ -194,6 +201,70 @@ impl Dns {
     }
 }
 
+/// Returns the answer of the first nameserver that does not fail. After [`HEAD_START`], also
+/// accepts records from any other nameserver, but never its claim that the name does not exist.
+async fn query_in_order(
+    resolvers: &[TokioResolver],
+    name: &Name,
+    kind: RecordType,
+) -> Result<Vec<RData>, String> {
+    // A query is only sent once it is awaited.
+    let queries: Vec<_> = resolvers
+        .iter()
+        .map(|resolver| query(resolver, name.clone(), kind).boxed().shared())
+        .collect();
+    let first_answer = async {
+        let mut errors = Vec::new();
+        for query in queries.clone() {
+            match query.await {
+                Ok(records) => return Ok(records),
+                Err(error) => errors.push(error),
+            }
+        }
+        errors.dedup();
+        Err(errors.join("; "))
+    };
+    let any_records = async {
+        sleep(HEAD_START).await;
+        let mut pending = FuturesUnordered::from_iter(queries.clone());
+        loop {
+            match pending.next().await? {
+                Ok(records) if !records.is_empty() => return Some(records),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = first_answer => answer,
+        Some(records) = any_records => Ok(records),
+    }
+}
+
+/// Queries one nameserver, trying the search domains. Empty if the name does not exist.
+async fn query(
+    resolver: &TokioResolver,
+    name: Name,
+    kind: RecordType,
+) -> Result<Vec<RData>, String> {
+    let result = match kind {
+        RecordType::SRV => resolver.lookup(name, kind).await,
+        _ => resolver.lookup_ip(name).await.map(Lookup::from),
+    };
+    match result {
+        Ok(lookup) => Ok(lookup
+            .answers()
+            .iter()
+            .map(|record| record.data.clone())
+            .collect()),
+        Err(NetError::Dns(DnsError::NoRecordsFound(response))) => match response.response_code {
+            ResponseCode::NXDomain | ResponseCode::NoError => Ok(Vec::new()),
+            code => Err(format!("the nameserver returned {code}")),
+        },
+        Err(error) => Err(error.to_string()),
+    }
+}
+
 fn lookup_in_hosts(text: &str, name: &str) -> BTreeSet<IpAddr> {
     let name = name.trim_end_matches('.');
     let lines = text.lines().filter_map(|line| {
@@ -221,17 +292,31 @@ fn nameserver(address: &SocketAddr) -> NameServerConfig {
     server
 }
 
-/// Builds a resolver that has no cache and ignores /etc/hosts, which `Dns::addresses` reads itself.
-fn build_resolver(
-    (config, mut options): (ResolverConfig, ResolverOpts),
-) -> Result<TokioResolver, String> {
-    options.timeout = TIMEOUT / 2;
-    options.attempts = 1;
+/// Builds one resolver for each nameserver. A single hickory resolver would either race the
+/// nameservers, or let an unresponsive one use up the timeout of all.
+///
+/// The resolvers have no cache and ignore /etc/hosts, which `Dns::addresses` reads itself.
+fn build_resolvers(
+    config: &ResolverConfig,
+    mut options: ResolverOpts,
+    timeout: Duration,
+) -> Result<Vec<TokioResolver>, String> {
+    options.timeout = timeout;
+    options.attempts = 0;
     options.cache_size = 0;
     options.use_hosts_file = ResolveHosts::Never;
-    let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default())
-        .with_options(options);
-    builder.build().map_err(|error| error.to_string())
+    config
+        .name_servers()
+        .iter()
+        .map(|nameserver| {
+            let mut config = config.clone();
+            config.name_servers = vec![nameserver.clone()];
+            Resolver::builder_with_config(config, TokioRuntimeProvider::default())
+                .with_options(options.clone())
+                .build()
+                .map_err(|error| error.to_string())
+        })
+        .collect()
 }
 
 impl FromStr for Host {
@@ -318,7 +403,7 @@ mod tests {
             .map(str::to_owned)
             .to_vec();
         let dns = Dns {
-            resolver: Err(String::new()),
+            resolvers: Err(String::new()),
             search_domains,
         };
         let hosts = "10.0.0.1 consul-0.consul.demo.svc.cluster.local consul-0";

@@ -60,7 +60,11 @@ fn client(config: &Config, retry: Retry) -> Kube {
         context: None,
         namespace: "default".to_owned(),
     };
-    Kube::with_transport(transport::build(config).unwrap(), destination, retry)
+    Kube::with_transport(
+        transport::build(config, crate::Dns::new).unwrap(),
+        destination,
+        retry,
+    )
 }
 
 fn response(status: u16, headers: &str, body: &str) -> String {
