@@ -62,8 +62,12 @@ pub const LOG_APPLIED: &str = "convene/log-applied.json";
 const DISK_CHECK: &str = "convene/disk-check";
 /// Consul data that convene has moved aside or backed up, in one timestamped directory each time.
 /// Your own files in the data directory are never moved here. convene never deletes these
-/// directories, so delete them when you no longer need them.
+/// directories, so delete them when you no longer need them. If `raft` is a mount point, its
+/// contents are moved to `raft/convene-archive` instead.
 const ARCHIVE: &str = "convene/archive";
+
+/// The archive inside a directory that cannot be moved, because it is or contains a mount point.
+const INNER_ARCHIVE: &str = "convene-archive";
 
 /// The entries of the data directory that hold Consul's state, in the order in which they are
 /// archived. Everything else, such as config or TLS files, belongs to the user.
@@ -93,6 +97,13 @@ pub struct Error {
     path: PathBuf,
     #[source]
     cause: io::Error,
+}
+
+impl Error {
+    /// Whether a rename failed because its source is a mount point.
+    fn is_mount_point(&self) -> bool {
+        self.cause.kind() == io::ErrorKind::ResourceBusy
+    }
 }
 
 impl From<Error> for Failure {
@@ -191,10 +202,14 @@ impl DataDir {
     /// directory does not count, because it may be a symlink or a mount point that the user
     /// prepared.
     pub fn has_nonempty_raft_dir(&self) -> Result<bool, Error> {
-        Ok(self
-            .entries("raft")?
-            .iter()
-            .any(|name| name != "lost+found"))
+        Ok(!self.consul_entries("raft")?.is_empty())
+    }
+
+    /// Like [`Self::entries`], but omits what a mount point may contain besides Consul's data.
+    fn consul_entries(&self, name: &str) -> Result<Vec<String>, Error> {
+        let mut entries = self.entries(name)?;
+        entries.retain(|entry| entry != "lost+found" && entry != INNER_ARCHIVE);
+        Ok(entries)
     }
 
     /// Returns the volume's free space and size. `None` if the file system reports no size.
@@ -260,18 +275,58 @@ impl DataDir {
     /// Moves Consul's state into a new directory below `convene/archive`, and returns its path. A
     /// symlink is moved as a link, so its target stays untouched.
     pub fn archive(&self) -> Result<PathBuf, Error> {
-        let target = new_archive_path();
+        let timestamp = unix_time();
+        let target = format!("{ARCHIVE}/{timestamp}");
         self.create_directory(&target)?;
         for name in CONSUL_STATE {
-            self.rename(name, &format!("{target}/{name}"))?;
+            self.move_to_archive(name, &target, timestamp)?;
         }
         Ok(self.path.join(target))
+    }
+
+    /// Moves `name` into the directory `target`.
+    ///
+    /// A mount point cannot be moved, and a directory that contains one must not be, because the
+    /// mounted data would reappear at its old path in the next container. Their entries are moved
+    /// to an [`INNER_ARCHIVE`] instead, which needs no free space, unlike a copy.
+    fn move_to_archive(&self, name: &str, target: &str, timestamp: u64) -> Result<(), Error> {
+        if !self.contains_mount_point(name) {
+            let file_name = name.rsplit('/').next().unwrap_or(name);
+            match self.rename(name, &format!("{target}/{file_name}")) {
+                Err(error) if error.is_mount_point() && self.path.join(name).is_dir() => {}
+                result => return result,
+            }
+        }
+        let target = format!("{name}/{INNER_ARCHIVE}/{timestamp}");
+        let mut entries = self.consul_entries(name)?;
+        // Move the log first: without it, the next start archives whatever an interruption leaves.
+        // Consul ignores `wal` if `raft.db` exists, so the unused log must go before the used one.
+        entries.sort_by_key(|entry| (entry != "wal", entry != "raft.db"));
+        for entry in entries {
+            self.create_directory(&target)?;
+            self.move_to_archive(&format!("{name}/{entry}"), &target, timestamp)?;
+        }
+        Ok(())
+    }
+
+    /// Whether another file system is mounted at an entry of the directory `name`.
+    fn contains_mount_point(&self, name: &str) -> bool {
+        let Ok(directory) = fs::symlink_metadata(self.path.join(name)) else {
+            return false;
+        };
+        directory.is_dir()
+            && self
+                .paths(name)
+                .filter_map(|path| fs::symlink_metadata(path).ok())
+                .any(|entry| entry.is_dir() && entry.dev() != directory.dev())
     }
 
     /// Copies the Raft data into a new directory below `convene/archive`, and returns the path of
     /// this directory.
     pub fn copy_raft_to_archive(&self) -> Result<PathBuf, Error> {
-        Ok(self.copy_raft_data(&new_archive_path())?.path)
+        Ok(self
+            .copy_raft_data(&format!("{ARCHIVE}/{}", unix_time()))?
+            .path)
     }
 
     /// Creates a data directory at `name` with a copy of the Raft data. A partial copy is removed
@@ -287,7 +342,7 @@ impl DataDir {
 
     fn copy_directory(&self, name: &str, target: &str) -> Result<(), Error> {
         self.create_directory(target)?;
-        for entry in self.entries(name)? {
+        for entry in self.consul_entries(name)? {
             let (from, to) = (format!("{name}/{entry}"), format!("{target}/{entry}"));
             if self.path.join(&from).is_dir() {
                 self.copy_directory(&from, &to)?;
@@ -469,10 +524,10 @@ impl DataDir {
     }
 }
 
-/// Returns the path of a new archive directory, named after the current Unix time.
-fn new_archive_path() -> String {
+/// The current Unix time in seconds, which names an archive.
+fn unix_time() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    format!("{ARCHIVE}/{}", now.unwrap_or_default().as_secs())
+    now.unwrap_or_default().as_secs()
 }
 
 /// Creates the data directory and any missing parents. Each inherits the owner of its parent. If

@@ -10,7 +10,7 @@ mod stateful_sets;
 
 use crate::common::fake_agent::{
     RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, agent_with, fake, run_fake, run_unshared, trapping,
-    until_printed, until_up,
+    until_printed, until_up, write_file,
 };
 use crate::common::mock_agent::healthy;
 use nix::sys::signal::{Signal, kill, killpg};
@@ -26,7 +26,13 @@ use support::server::{LocalServer, descendants, has_exited, new_ip};
 
 #[test]
 fn exits_with_the_agents_exit_code() {
-    for (script, code) in [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
+    for (script, code) in [
+        ("exit 0", 0),
+        ("exit 7", 7),
+        ("kill -9 $$", 137),
+        // A real-time signal.
+        ("kill -40 $$", 168),
+    ] {
         let mut server = fake(script);
         assert_eq!(
             server.run_to_exit(&SINGLE_SERVER, &agent(&server)),
@@ -335,5 +341,42 @@ fn unresponsive_address_does_not_block_other_joins() {
     for _ in 0..2 {
         let joined = server.until("a join", || joins.try_recv().ok());
         assert_eq!(joined, format!("{other}:8301"));
+    }
+}
+
+/// systemd ignores a notification that the agent sends to it directly.
+#[test]
+fn agent_after_a_recovery_notifies_systemd_through_convene() {
+    // The first agent applies `peers.json`, and the second one prints its socket.
+    let mut server = fake(
+        r#"rm "$CONVENE_DATA_DIR/raft/peers.json" && exec sleep 600; echo "to $NOTIFY_SOCKET"; exit 7"#,
+    );
+    write_file(&server, "raft/raft.db", "data");
+    write_file(&server, "raft/peers.json", "[]");
+    let socket = server.file("notify").display().to_string();
+    server.set("NOTIFY_SOCKET", &socket);
+    assert_eq!(server.run_to_exit(&SINGLE_SERVER, &agent(&server)), 7);
+    assert!(!server.data.join("raft/peers.json").exists());
+    assert!(server.output().contains("to @convene-"));
+}
+
+#[test]
+#[ignore = "needs root, unshare"]
+fn mount_point_is_archived_in_place() {
+    for mount_point in ["raft", "raft/snapshots"] {
+        let mut server = fake(r#"cd "$CONVENE_DATA_DIR" && find . -name state.bin; exit 7"#);
+        let script = format!(
+            "cd {} && mkdir -p {mount_point} && mount -t tmpfs none {mount_point} && \
+             mkdir -p raft/snapshots/1 && touch raft/snapshots/1/state.bin && exec \"$@\"",
+            server.data.display()
+        );
+        let command = agent(&server);
+        let unshare = ["-m", "sh", "-c", &script, "sh"];
+        run_unshared(&mut server, &unshare, &SINGLE_SERVER, &command);
+        assert_eq!(server.wait_for_exit(), 7);
+        let found = fs::read_to_string(server.file("stdout")).unwrap();
+        assert_eq!(found.lines().count(), 1, "{found}");
+        let archive = format!("./{mount_point}/convene-archive/");
+        assert!(found.starts_with(&archive), "{found}");
     }
 }

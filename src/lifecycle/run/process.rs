@@ -14,9 +14,10 @@ use nix::unistd::{AccessFlags, Pid, access};
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdin, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::LazyLock;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -54,6 +55,14 @@ const CLIENT_FILE_ENV_VARS: [&str; 5] = [
     "CONSUL_CLIENT_KEY",
 ];
 
+/// The exit code of a process that was killed, before the signal's number is added.
+const KILLED_EXIT_CODE: u8 = 128;
+
+/// The socket through which agents notify systemd. Its name can be bound only once, so all agents
+/// of this process share it.
+static NOTIFY_RELAY: LazyLock<Option<String>> =
+    LazyLock::new(|| linux::forward_to_systemd(&env_var(NOTIFY_SOCKET)?).ok());
+
 /// How a command is launched, which determines the environment variables it gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Launch {
@@ -72,6 +81,7 @@ pub struct SignalReceiver(mpsc::UnboundedReceiver<Signal>);
 /// A child process in its own process group.
 #[derive(Debug)]
 pub struct Process {
+    child: Child,
     pid: Pid,
     exit_code: Option<u8>,
     /// The stdin of the shell that [`spawn_watchdog`] started.
@@ -81,7 +91,11 @@ pub struct Process {
 /// The exit code of a process that was killed by `signal`: 128 plus the signal number, as in
 /// shells.
 pub fn exit_code_of(signal: Signal) -> u8 {
-    128_u8.saturating_add(u8::try_from(signal as i32).unwrap_or_default())
+    exit_code_of_number(signal as i32)
+}
+
+fn exit_code_of_number(signal: i32) -> u8 {
+    KILLED_EXIT_CODE.saturating_add(u8::try_from(signal).unwrap_or_default())
 }
 
 impl SignalReceiver {
@@ -120,8 +134,6 @@ impl Process {
     pub fn start(argv: &[OsString], launch: Launch) -> Result<Self, Failure> {
         let is_prepared = launch != Launch::Unchanged;
         let (program, _) = split_program(argv)?;
-        let socket =
-            env_var(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
         let mut command = Command::new("/proc/self/exe");
         if let Launch::WithStandIn(address) = launch {
             redirect_api_client(&mut command, address);
@@ -131,7 +143,7 @@ impl Process {
             .args(argv)
             .envs(is_prepared.then_some((PREPARED_ENV_VAR, "true")))
             .envs(is_prepared.then_some(KEEP_PROCESS_GROUP))
-            .envs(socket.map(|socket| (NOTIFY_SOCKET, socket)))
+            .envs(NOTIFY_RELAY.as_ref().map(|socket| (NOTIFY_SOCKET, socket)))
             .process_group(0)
             .spawn()
             .map_err(|error| start_failure(program, &error))?;
@@ -139,6 +151,7 @@ impl Process {
             pid: Pid::from_raw(child.id().cast_signed()),
             exit_code: None,
             watchdog: spawn_watchdog(child.id()),
+            child,
         })
     }
 
@@ -171,21 +184,38 @@ impl Process {
     /// Unless they are reaped, zombies accumulate until the container runs out of PIDs.
     pub fn reap(&mut self) -> Option<u8> {
         loop {
-            let (pid, code) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => {
-                    (pid, u8::try_from(code & 0xff).unwrap_or_default())
-                }
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, exit_code_of(signal)),
-                Err(Errno::EINTR) => continue,
-                _ => return self.exit_code,
-            };
-            if pid == self.pid {
-                self.exit_code = Some(code);
-                // Dismiss the watchdog, because the agent's PID may now be reused.
-                if let Some(mut watchdog) = self.watchdog.take() {
-                    let _ = watchdog.write_all(b"\n");
+            // Wait for the agent through std first. For a child that a real-time signal killed, nix
+            // reaps the child but returns EINVAL instead of its PID.
+            if self.exit_code.is_none() {
+                match self.child.try_wait() {
+                    Ok(None) => {}
+                    Ok(Some(status)) => self.record_exit(match status.code() {
+                        Some(code) => u8::try_from(code).unwrap_or_default(),
+                        None => exit_code_of_number(status.signal().unwrap_or_default()),
+                    }),
+                    // The agent exited just after the previous check, and nix lost its status.
+                    Err(_) => self.record_exit(KILLED_EXIT_CODE),
                 }
             }
+            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(pid, code)) if pid == self.pid => {
+                    self.record_exit(u8::try_from(code).unwrap_or_default());
+                }
+                Ok(WaitStatus::Signaled(pid, signal, _)) if pid == self.pid => {
+                    self.record_exit(exit_code_of(signal));
+                }
+                Ok(WaitStatus::StillAlive) => return self.exit_code,
+                Ok(_) | Err(Errno::EINTR | Errno::EINVAL) => {}
+                Err(_) => return self.exit_code,
+            }
+        }
+    }
+
+    fn record_exit(&mut self, code: u8) {
+        self.exit_code = Some(code);
+        // Dismiss the watchdog, because the agent's PID may now be reused.
+        if let Some(mut watchdog) = self.watchdog.take() {
+            let _ = watchdog.write_all(b"\n");
         }
     }
 }
