@@ -86,6 +86,9 @@ pub struct Config {
     /// Whether the agent may have more settings than `agent`, for example in files that only its
     /// own container can read.
     pub has_unread_files: bool,
+    /// Whether the Pod gives the agent's container a source of config that `convene init` lacks,
+    /// although `init` could read everything that its own command refers to.
+    pub has_hidden_config: bool,
     /// Where to discover the other servers.
     pub sources: Vec<Source>,
     /// Whether `retry_join` has an entry that only Consul can resolve, so that discovery may miss
@@ -229,6 +232,7 @@ impl Config {
             adopt_volume: None,
             init_mismatch: None,
             has_unread_files: false,
+            has_hidden_config: false,
             overrides: AgentConfig::default(),
             agent,
             warnings,
@@ -304,6 +308,17 @@ impl Config {
                 Signal::SIGINT => is_set_to("skip_leave_on_interrupt", false),
                 _ => is_set_to("leave_on_terminate", true),
             }
+    }
+
+    /// Whether a server on Kubernetes must leave on SIGINT, which is convene's fallback if it
+    /// cannot use the leave API. Otherwise SIGINT must not cause a leave, because a wrapper or the
+    /// image's stop signal may send it at every shutdown. A server without a stable address has to
+    /// leave at every shutdown anyway.
+    pub fn needs_leave_by_signal(&self, has_stable_address: bool) -> bool {
+        !has_stable_address
+            || self.has_unread_files
+            || self.has_hidden_config
+            || self.agent.may_reject_leave_request()
     }
 
     /// Derives a stable node ID from a client's name, so that Consul treats the next Pod on the

@@ -10,7 +10,9 @@ use crate::lifecycle::run::{stand_in, unless_terminated};
 use crate::lifecycle::start::overrides::add_bootstrap_flag_of_pod;
 use crate::lifecycle::start::prepare;
 use crate::settings::{Config, Container, Role};
-use convene_consul::config::command::{AgentCommand, RENDERED_CONFIG, check_pod};
+use convene_consul::config::command::{
+    AgentCommand, RENDERED_CONFIG, check_pod, hides_config_from_init,
+};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;
@@ -62,6 +64,8 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     let preparation = async {
         if let Some(pod) = read_this_pod(&context).await {
             add_bootstrap_flag_of_pod(&mut context, &pod);
+            context.config.has_hidden_config =
+                pod.spec.as_ref().is_some_and(hides_config_from_init);
             variables::warn_for_pod(&pod);
             if let Some(mismatch) = pod.spec.as_ref().and_then(check_pod) {
                 context

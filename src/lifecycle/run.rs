@@ -417,7 +417,7 @@ impl Supervisor<'_> {
                     if signal == Signal::SIGINT {
                         self.process.signal(Signal::SIGTERM);
                         // Skip the second signal for a server in Kubernetes (where the namespace is
-                        // set). It exits on SIGTERM anyway, and would leave the cluster on SIGINT.
+                        // set). It exits on SIGTERM anyway, and could leave the cluster on SIGINT.
                         let config = &self.monitor.context.config;
                         if config.role == Role::Client || config.namespace.is_none() {
                             self.process.signal(Signal::SIGINT);

@@ -102,7 +102,7 @@ pub struct ShutdownOutcome {
 impl Default for ShutdownOutcome {
     fn default() -> Self {
         Self {
-            // SIGINT would make the agent leave.
+            // SIGINT could make the agent leave.
             signal: Signal::SIGTERM,
             kill_after: KILL_AFTER,
             result: Ok(()),

@@ -1,9 +1,10 @@
 //! Tests `convene init`, which prepares the start of an agent that convene does not run itself.
 
 use crate::common::commands::{init, spawn_init};
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
+use crate::common::fake_agent::{SINGLE_SERVER, agent, agent_with, fake};
 use crate::common::mock_agent::healthy;
-use serde_json::json;
+use crate::common::setup::single_server;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
@@ -225,4 +226,49 @@ fn wait_for_an_unreachable_api_suggests_fixes() {
     }
     assert!(!message.contains("60 s"), "{message}");
     assert!(!message.contains("start-now"), "{message}");
+}
+
+#[test]
+fn sigint_causes_a_leave_only_if_convene_may_need_it() {
+    let skips_leave = |flag: &str, object: &str, change: Value| {
+        let (kubernetes, mut server) = single_server();
+        kubernetes.apply(&format!("{object}/{}", server.name), change);
+        let command = agent_with(&server, &[flag]);
+        assert_eq!(init(&mut server, &[], &command), 0, "{flag}");
+        server.rendered_config()["skip_leave_on_interrupt"].clone()
+    };
+    for (flag, expected) in [
+        ("-hcl=acl { enabled = false }", true),
+        (
+            r#"-hcl=limits { request_limits { mode = "disabled" } }"#,
+            true,
+        ),
+        (
+            r#"-hcl=limits { request_limits { mode = "enforcing" } }"#,
+            false,
+        ),
+        ("-hcl=limits { http_max_conns_per_client = 5 }", false),
+        ("-hcl=acl { enabled = true }", false),
+        (
+            r#"-hcl=http_config { block_endpoints = ["/v1/agent"] }"#,
+            false,
+        ),
+        ("-http-port=-1", false),
+        ("-https-port=8501", false),
+        ("-config-file=/missing.hcl", false),
+    ] {
+        assert_eq!(skips_leave(flag, "pods", json!({})), expected, "{flag}");
+    }
+    let headless = json!({"spec": {"clusterIPs": ["None"]}});
+    assert_eq!(skips_leave("-ui", "services", headless), false);
+    for (init_volume, expected) in [("config", true), ("other", false)] {
+        let mounting =
+            |name| json!([{"name": name, "volumeMounts": [{"name": name, "mountPath": "/a"}]}]);
+        let spec =
+            json!({"initContainers": mounting(init_volume), "containers": mounting("config")});
+        assert_eq!(
+            skips_leave("-ui", "pods", json!({ "spec": spec })),
+            expected
+        );
+    }
 }

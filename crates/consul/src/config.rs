@@ -62,8 +62,10 @@ const USED_SETTINGS: &[&str] = &[
     "encrypt",
     "encrypt_verify_incoming",
     "encrypt_verify_outgoing",
+    "http_config",
     "key_file",
     "leave_on_terminate",
+    "limits",
     "log_json",
     "node_id",
     "node_name",
@@ -208,6 +210,23 @@ impl AgentConfig {
     /// peer.
     pub fn bootstraps_alone(&self) -> bool {
         self.boolean("bootstrap") == Some(true) || self.number("bootstrap_expect") == Some(1)
+    }
+
+    /// Whether the agent may reject a request to leave, or convene may be unable to send it: with
+    /// ACLs, with limits on requests or endpoints, or with an API that is not just plain HTTP.
+    pub fn may_reject_leave_request(&self) -> bool {
+        let restrictions = [
+            "limits.rpc_rate",
+            "limits.http_max_conns_per_client",
+            "http_config.block_endpoints",
+            "http_config.allow_write_http_from",
+        ];
+        let rate_limit_mode = self.text("limits.request_limits.mode");
+        self.boolean("acl.enabled") == Some(true)
+            || restrictions.iter().any(|path| self.get(path).is_some())
+            || rate_limit_mode.is_some_and(|mode| mode != "disabled")
+            || self.number("ports.http").is_some_and(|port| port <= 0)
+            || self.port("ports.https").is_some()
     }
 
     /// The hostname in every server certificate: `server.DATACENTER.DOMAIN`.

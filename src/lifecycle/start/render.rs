@@ -99,9 +99,8 @@ fn render(
         set("bootstrap_expect", json!(bootstrap_expect.unwrap_or(0)));
         if config.namespace.is_some() {
             set("leave_on_terminate", json!(false));
-            // Any server can be scaled down, and SIGINT is the only way to make it leave without an
-            // ACL token. convene stops a restarting server with SIGTERM.
-            set("skip_leave_on_interrupt", json!(false));
+            let needs_signal = config.needs_leave_by_signal(address.has_stable_address);
+            set("skip_leave_on_interrupt", json!(!needs_signal));
         }
     }
     let is_set_by_user = |key: &str| config.agent.get(key).is_some();

@@ -118,8 +118,8 @@ impl Shutdown<'_> {
     }
 
     /// Makes the agent leave with SIGINT, which needs no ACL token. convene sets
-    /// `skip_leave_on_interrupt` to false for every server in Kubernetes, but an agent flag can
-    /// override that setting after `convene init`.
+    /// `skip_leave_on_interrupt` to false for every server whose API may reject the leave, but an
+    /// agent flag can override that setting after `convene init`.
     fn leave_by_signal(&self, api_error: &Error) -> Result<(), Failure> {
         let signal_error = match RunningAgent::find(&self.context.data.path) {
             None => "the agent's process is not in this container".to_owned(),

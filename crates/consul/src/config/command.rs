@@ -3,7 +3,7 @@
 mod init_container;
 mod running;
 
-pub use init_container::check_pod;
+pub use init_container::{check_pod, hides_config_from_init};
 pub use running::{RunningAgent, running_agent};
 
 use crate::config::entrypoint::{

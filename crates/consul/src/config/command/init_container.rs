@@ -52,6 +52,39 @@ pub fn check_pod(pod: &PodSpec) -> Option<Failure> {
         .then(|| different_data_dirs(init_dir, agent_dir))
 }
 
+/// Whether the agent's container has a source of config that no init container has: a volume, a
+/// Consul environment variable, or a config flag. If a script hides which container runs the agent,
+/// considers all of them.
+pub fn hides_config_from_init(pod: &PodSpec) -> bool {
+    let Some(init_containers) = &pod.init_containers else {
+        return false;
+    };
+    let visible: Vec<_> = init_containers.iter().flat_map(config_sources).collect();
+    let is_agent_known = pod.containers.iter().any(runs_agent);
+    pod.containers
+        .iter()
+        .filter(|container| !is_agent_known || runs_agent(container))
+        .flat_map(config_sources)
+        .any(|source| !visible.contains(&source))
+}
+
+/// The names of a container's volumes and Consul environment variables, and its config flags.
+fn config_sources(container: &Container) -> impl Iterator<Item = &str> {
+    let mounts = container.volume_mounts.iter().flatten();
+    let variables = container.env.iter().flatten();
+    let words = args(container).flat_map(str::split_whitespace);
+    mounts
+        .map(|mount| mount.name.as_str())
+        .chain(
+            variables
+                .map(|variable| variable.name.as_str())
+                .filter(|name| name.starts_with("CONSUL_")),
+        )
+        .chain(words.filter(|word| {
+            (word.contains("-config-") || word.contains("-hcl")) && !word.contains(RENDERED_CONFIG)
+        }))
+}
+
 impl AgentCommand {
     /// Checks that a running agent loads the config file that convene rendered in `data_dir`.
     /// Returns a failure if the agent loads a file rendered for another directory, or if it loads
