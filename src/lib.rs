@@ -13,8 +13,10 @@
 //!
 //! Four invariants hold throughout:
 //! - A response from this server is never mistaken for a response from a peer.
-//! - A failed query is never treated as an empty result.
-//! - Every decision is persisted before convene acts on it.
+//! - A failed query never counts as evidence that a server is empty, lost or broken.
+//! - convene removes the Raft peer of a server that is down, or abandons a server's data, only after
+//!   recording that in the cluster marker, if it has one. Other changes proceed unrecorded if the
+//!   marker cannot be written.
 //! - A server with data starts even if Kubernetes or its peers are unreachable.
 //!
 //! The modules below are layered: each imports only from its own group and the groups above it.

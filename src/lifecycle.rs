@@ -37,6 +37,7 @@ mod gossip;
 pub mod kubernetes;
 pub mod monitor;
 pub mod observe;
+pub mod own_pod;
 #[doc(hidden)]
 pub mod peers;
 pub mod quorum;

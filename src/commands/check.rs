@@ -152,7 +152,8 @@ async fn rejoin(config: Config) {
     let Ok(Some(_lock)) = context.data.try_lock() else {
         return;
     };
-    let discovery = join_running_servers(&context).await;
+    // A Pod that is outside its Service cannot be reached by the leader.
+    let (discovery, _) = tokio::join!(join_running_servers(&context), context.pod.repair_label());
     for failure in &discovery.failures {
         warn!(reason = %Reason::DiscoveryFailed, failure, "could not find all servers");
     }
@@ -204,6 +205,8 @@ async fn record_readiness(
             error_chain(&error)
         ),
     }
+    // The leader's open connections keep a server ready even after its Pod has left its Service.
+    let _ = timeout_at(start_time + budget, context.pod.repair_label()).await;
     Ok(())
 }
 

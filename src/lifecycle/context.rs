@@ -3,7 +3,8 @@
 //!
 //! Kubernetes objects are read on demand, so an API outage at startup is not permanent.
 
-use crate::lifecycle::kubernetes::{KubeApi, if_allowed};
+use crate::lifecycle::kubernetes::KubeApi;
+use crate::lifecycle::own_pod::OwnPod;
 use crate::settings::{Advertise, Config, Role};
 use crate::volume::{DataDir, PersistedState, create};
 use convene_consul::AgentClient;
@@ -14,10 +15,9 @@ use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Failure, Reason, error_chain};
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource as _;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
@@ -30,14 +30,13 @@ pub struct Context {
     pub config: Config,
     pub data: DataDir,
     pub kube: KubeApi,
+    pub pod: OwnPod,
     pub events: Events,
     /// What currently blocks the agent's start. Set during startup, and reported by the probes.
     pub start_blocker: watch::Sender<Option<Failure>>,
     /// The PVC that holds the agent's data. `None` for any other volume, such as an emptyDir, whose
     /// data is meant to be deleted with the Pod.
     pvc: OnceCell<Option<OwnerReference>>,
-    /// Whether the Pod is known to have the label that its per-Pod Service selects.
-    is_in_service: AtomicBool,
     /// Whether this process started the agent with an address that outlives the Pod.
     has_stable_address: AtomicBool,
     /// Rate-limits the log messages about retried calls.
@@ -80,14 +79,15 @@ impl Context {
         let events = server_kube
             .map(|kube| Events::new(kube, &config.pod_name))
             .unwrap_or_default();
+        let kube = kube.map_or_else(KubeApi::without_credentials, |kube| KubeApi(Ok(kube)));
         let mut this = Self {
+            pod: OwnPod::new(kube.clone(), &config.pod_name),
             config,
             data,
-            kube: kube.map_or_else(KubeApi::without_credentials, |kube| KubeApi(Ok(kube))),
+            kube,
             events,
             start_blocker: watch::Sender::new(None),
             pvc: OnceCell::new(),
-            is_in_service: AtomicBool::new(false),
             has_stable_address: AtomicBool::new(false),
             log_limit: Mutex::default(),
         };
@@ -180,28 +180,13 @@ impl Context {
     }
 
     /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
-    /// Does nothing once it has succeeded.
+    /// Logs a failure, after which the monitor calls this again.
     pub async fn add_to_service(&self) {
-        if self.is_in_service.load(Relaxed) {
-            return;
+        if let Err(error) = self.pod.add_to_service().await
+            && self.may_log()
+        {
+            info!(%error, "could not set this Pod's label {}; retrying", pod::REACHABLE);
         }
-        match if_allowed(self.set_reachable(true).await) {
-            Ok(_) => self.is_in_service.store(true, Relaxed),
-            Err(error) if self.may_log() => {
-                info!(%error, "could not set this Pod's label {}; retrying", pod::REACHABLE);
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// Sets the label that the per-Pod Service selects.
-    pub async fn set_reachable(&self, is_reachable: bool) -> Result<(), Error> {
-        self.is_in_service.store(false, Relaxed);
-        let change = json!({"metadata": {"labels": {pod::REACHABLE: is_reachable.to_string()}}});
-        self.kube
-            .client()?
-            .patch::<Pod>(&self.config.pod_name, &change)
-            .await
     }
 
     /// Whether a failed retry may be logged now. All callers share a limit of one message per 10 s.

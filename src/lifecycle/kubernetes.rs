@@ -5,6 +5,7 @@
 use convene_kubernetes::{Error, Kube, Object};
 
 /// The Kubernetes client, or the reason why there is none.
+#[derive(Clone)]
 pub struct KubeApi(pub Result<Kube, Error>);
 
 impl KubeApi {

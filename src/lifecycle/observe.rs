@@ -72,10 +72,13 @@ pub fn unavailable_failure(error: &Error) -> Failure {
     Failure::new(Reason::AgentUnavailable, format!("{error}; {fix}"))
 }
 
-/// Fails if the agent's member list contains servers, but none of them is alive. An empty list
-/// passes, because that is what a token without `node:read` gets.
+/// Fails if the agent's member list contains servers, but none of them is alive. A failure can lead
+/// to a restart, so it needs that evidence: a failed query passes, and so does an empty list, which
+/// is what a token without `node:read` gets. The leader query covers these cases.
 pub async fn check_members(agent: &AgentClient) -> Result<(), Failure> {
-    let servers = agent.servers().await.unwrap_or_default();
+    let Ok(servers) = agent.servers().await else {
+        return Ok(());
+    };
     if servers.is_empty() || servers.iter().any(Member::is_alive) {
         return Ok(());
     }

@@ -53,6 +53,10 @@ pub struct ClusterView {
     /// The Raft peers, including this server. Empty if it never joined a cluster.
     pub peers: Option<ServerAddrs>,
     /// The peers that are known to be non-voters. With ACLs, this needs `operator:read`.
+    ///
+    /// If the query fails, all peers count as voters. While a server awaits its promotion, that can
+    /// let another one stop too early, which pauses writes but loses none. Waiting instead would
+    /// delay every shutdown without a token for the whole grace period.
     pub non_voters: ServerAddrs,
     /// The other servers that responded. The leader is queried before its followers.
     pub others: BTreeMap<SocketAddr, ServerStatus>,

@@ -1,6 +1,7 @@
 //! Tests `convene inject`, which adds convene to manifests.
 
 mod access;
+mod hazards;
 mod ports;
 mod wired;
 

@@ -13,6 +13,7 @@ pub mod join;
 mod kubectl;
 mod leave;
 mod log_pipe;
+mod ownership;
 pub mod probes;
 mod recover;
 mod removals;

@@ -504,3 +504,40 @@ fn doctor_and_rescue_choose_the_same_cluster() {
     assert!(calls.lines().all(|call| !call.starts_with("--namespace")));
     assert!(calls.contains("--kubeconfig=right --context=test "));
 }
+
+#[test]
+fn doctor_reports_objects_with_the_name_of_the_marker_or_the_lock() {
+    let cluster = MockCluster::healthy();
+    // The name is harmless for servers without convene.
+    let config_map = json!({"data": {"server.hcl": ""}});
+    cluster
+        .kubernetes
+        .apply("configmaps/consul-cluster", config_map);
+    assert!(!cluster.doctor().to_string().contains("NameCollision"));
+    cluster.kubernetes.delete("configmaps/consul-cluster");
+
+    cluster.touch("has-convene");
+    fs::create_dir(cluster.path("consul-0/convene")).unwrap();
+    for (key, object, expected) in [
+        (
+            "configmaps/consul-cluster",
+            json!({"data": {"formed": "true"}}),
+            false,
+        ),
+        (
+            "configmaps/consul-cluster",
+            json!({"data": {"server.hcl": ""}}),
+            true,
+        ),
+        (
+            "leases/consul-restart",
+            json!({"spec": {"leaseDurationSeconds": 15}}),
+            true,
+        ),
+    ] {
+        cluster.kubernetes.apply(key, object);
+        let report = cluster.doctor().to_string();
+        assert_eq!(report.contains("NameCollision"), expected, "{report}");
+        cluster.kubernetes.delete(key);
+    }
+}

@@ -1,6 +1,8 @@
 //! Tests a shutdown under faults: a failing Kubernetes API, an abandoned restart lock, and a
 //! cluster that cannot commit.
 
+mod ownership;
+
 use crate::common::fake_agent::write_file;
 use crate::common::mock_agent::{healthy, serve_agent};
 use crate::common::setup::{LOCK, api, scale};

@@ -309,6 +309,12 @@ impl MockObjects {
             {
                 error_status(409, "Conflict")
             }
+            ("PATCH", Some(old))
+                if body["metadata"]["uid"].is_string()
+                    && old["metadata"]["uid"] != body["metadata"]["uid"] =>
+            {
+                error_status(422, "Invalid")
+            }
             ("PUT", Some(_)) => {
                 self.objects.remove(key);
                 (200, self.change(key, &body))

@@ -23,6 +23,7 @@ mod liveness;
 mod log_search;
 mod logs;
 mod manifests;
+mod name_collision;
 mod pods;
 mod problem;
 mod role_coverage;

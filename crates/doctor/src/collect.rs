@@ -125,9 +125,11 @@ impl Collector {
     /// Like [`Self::collect`], plus the objects that only `doctor` examines. This can be expensive
     /// in a large Kubernetes cluster.
     pub async fn collect_all(&mut self) -> Result<View, Failure> {
-        let kube = self.inspector.kube.clone();
-        let (view, doctor_objects) =
-            tokio::join!(self.collect(), kubernetes::read_doctor_objects(&kube));
+        let (kube, name) = (self.inspector.kube.clone(), self.name.clone());
+        let (view, doctor_objects) = tokio::join!(
+            self.collect(),
+            kubernetes::read_doctor_objects(&kube, &name)
+        );
         let mut view = view?;
         self.mark_stalled_servers(&mut view).await;
         self.read_diagnoses(&mut view).await;
@@ -139,6 +141,7 @@ impl Collector {
         );
         objects.ingresses = doctor_objects.ingresses;
         objects.roles = doctor_objects.roles;
+        objects.has_foreign_lock = doctor_objects.has_foreign_lock;
         objects.prunable_volume = kubernetes::read_prunable_volume(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (doctor_objects.nodes, doctor_objects.all_pods);
         Ok(view)

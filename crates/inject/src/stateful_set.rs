@@ -3,6 +3,7 @@
 mod agent_config;
 mod binary;
 mod companions;
+mod hazards;
 mod lifecycle;
 mod liveness;
 mod network_policy;

@@ -6,6 +6,7 @@ mod cli;
 mod conditions;
 mod config;
 pub mod events;
+pub mod ownership;
 pub mod pod;
 mod request;
 pub mod restart_lock;

@@ -8,6 +8,8 @@
 //! own grace period takes the lock over. It skips that wait if a scale-down removed the holder, and
 //! the holder is no longer a Raft peer.
 
+use crate::ownership::is_restart_lock;
+use crate::stateful_set::lock_name;
 use crate::{Error, Kube};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -15,9 +17,19 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 /// A handle through which one server takes and releases the restart lock.
 pub struct RestartLock {
     kube: Kube,
-    name: String,
+    pub name: String,
+    stateful_set: String,
     /// The Pod name of the server that uses this handle.
     server: String,
+}
+
+/// The result of an attempt to take the lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Attempt {
+    Taken,
+    HeldBy(String),
+    /// The Lease belongs to another program, and was left unchanged.
+    Foreign,
 }
 
 /// Whether `server` is allowed to take the lock from `holder`. `overdue_holder` names a server that
@@ -32,23 +44,26 @@ impl RestartLock {
     pub fn new(kube: Kube, stateful_set: &str, server: &str) -> Self {
         Self {
             kube,
-            name: format!("{stateful_set}-restart"),
+            name: lock_name(stateful_set),
+            stateful_set: stateful_set.to_owned(),
             server: server.to_owned(),
         }
     }
 
-    /// Takes the lock, preempting `overdue_holder` if necessary. Returns `None` on success, and the
-    /// holder's name if another server has the lock.
-    pub async fn take(&self, overdue_holder: Option<&str>) -> Result<Option<String>, Error> {
+    /// Takes the lock, preempting `overdue_holder` if necessary.
+    pub async fn take(&self, overdue_holder: Option<&str>) -> Result<Attempt, Error> {
         loop {
             let mut lease = self
                 .kube
                 .get::<Lease>(&self.name)
                 .await?
                 .unwrap_or_else(|| self.new_lease());
+            if !is_restart_lock(&lease, &self.stateful_set) {
+                return Ok(Attempt::Foreign);
+            }
             let holder = holder(&lease);
             if !may_take(holder, &self.server, overdue_holder) {
-                return Ok(holder.map(str::to_owned));
+                return Ok(Attempt::HeldBy(holder.unwrap_or_default().to_owned()));
             }
             // Write the Lease even if this server already holds the lock, so that an earlier
             // release request that is still in flight fails with a conflict.
@@ -56,7 +71,7 @@ impl RestartLock {
                 .set_holder(&mut lease, Some(self.server.clone()))
                 .await?
             {
-                return Ok(None);
+                return Ok(Attempt::Taken);
             }
         }
     }
@@ -64,7 +79,9 @@ impl RestartLock {
     /// Releases the lock if this server holds it.
     pub async fn release(&self) -> Result<(), Error> {
         while let Some(mut lease) = self.kube.get::<Lease>(&self.name).await? {
-            if holder(&lease) != Some(&self.server) || self.set_holder(&mut lease, None).await? {
+            let is_holder =
+                is_restart_lock(&lease, &self.stateful_set) && holder(&lease) == Some(&self.server);
+            if !is_holder || self.set_holder(&mut lease, None).await? {
                 break;
             }
         }

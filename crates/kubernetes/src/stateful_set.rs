@@ -1,4 +1,5 @@
-//! Names derived from a StatefulSet: its Pods, their ordinals, and its cluster marker.
+//! Names derived from a StatefulSet: its Pods, their ordinals, its cluster marker and its restart
+//! lock.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
@@ -53,6 +54,11 @@ pub fn pod_names(name: &str, stateful_set: &StatefulSet) -> Vec<String> {
 /// Returns the name of the cluster marker, the ConfigMap that records that a cluster has formed.
 pub fn marker_name(stateful_set: &str) -> String {
     format!("{stateful_set}-cluster")
+}
+
+/// Returns the name of the restart lock, the Lease that lets only one server restart at a time.
+pub fn lock_name(stateful_set: &str) -> String {
+    format!("{stateful_set}-restart")
 }
 
 #[cfg(test)]

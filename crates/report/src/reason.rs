@@ -82,8 +82,9 @@ reasons! {
     /// server is still not a voter, look for a second agent with the same name, such as one that
     /// runs on a copy of this server's volume.
     OldAddressKept => Success,
-    /// convene moved stale data to `convene/archive` on the volume. To do: Delete the archived data
-    /// when you no longer need it. convene never deletes it.
+    /// convene moved stale data to `convene/archive` on the volume, or to `raft/convene-archive`
+    /// if `raft` is a mount point. To do: Delete the archived data when you no longer need it.
+    /// convene never deletes it.
     DataArchived => Success,
     /// You created the file `convene/start-now` on the volume, so convene stopped waiting and
     /// started the agent. To do: Check for missing writes. A write can be missing if it was stored
@@ -104,6 +105,11 @@ reasons! {
     /// `deploy/server/access.yaml`, or `deploy/sync/access/access.yaml` for `convene sync`: see
     /// [permissions](permissions.md).
     KubernetesForbidden => Success,
+    /// Your ConfigMap `STATEFULSET-cluster` or Lease `STATEFULSET-restart` has the name of the
+    /// cluster marker or the restart lock. convene leaves it unchanged and runs without that
+    /// safeguard. If the ConfigMap already holds a marker, convene keeps using it, and Kubernetes
+    /// deletes it with the last PVC. To do: Move your data to an object with another name.
+    NameCollision => Success,
 
     // Reasons why convene delays the agent's start.
     /// The state of a peer is unknown, so this server cannot start safely yet. The peer is

@@ -23,7 +23,8 @@ const REMOVED_NODE_ID: &str = "removed";
 /// The result of reading the cluster marker.
 #[derive(Debug, Clone, PartialEq)]
 pub enum MarkerStatus {
-    /// This server does not use a marker, because it has no PVC or no Kubernetes API access.
+    /// This server does not use a marker, because it has no PVC or no Kubernetes API access, or
+    /// because the user's own ConfigMap has the marker's name.
     Unused,
     /// Reading the marker failed with this error.
     Unreadable(String),

@@ -36,6 +36,9 @@ impl From<Error> for Failure {
 
 /// Applies `change` to the marker and to this server's volume. If the marker cannot be written,
 /// persists only the volume's part and returns an error.
+///
+/// A forbidden write is the exception: it is logged, and the server continues as if it had no
+/// marker. Use [`record_or_refuse`] if the next step is only safe with the change in the marker.
 pub async fn record(
     context: &Context,
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
@@ -55,6 +58,21 @@ pub async fn record_from_marker(
             RecordOutcome::Done(marker) => return Ok(marker),
             RecordOutcome::Retry(marker) => marker,
             RecordOutcome::Forbidden(_) => MarkerStatus::Unused,
+        };
+    }
+}
+
+/// Like [`record`], but also fails if writing the marker is forbidden.
+pub async fn record_or_refuse(
+    context: &Context,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
+) -> Result<(), Error> {
+    let mut marker = read_marker(context).await;
+    loop {
+        marker = match try_record(context, marker, &change).await? {
+            RecordOutcome::Done(_) => return Ok(()),
+            RecordOutcome::Retry(marker) => marker,
+            RecordOutcome::Forbidden(why) => return Err(Error::Kubernetes(why)),
         };
     }
 }

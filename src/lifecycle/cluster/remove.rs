@@ -2,11 +2,12 @@
 //! and servers that were scaled down.
 //!
 //! Such a server never learns of its removal, and could vote if it returned with its data. convene
-//! therefore first records the pending removal in the cluster marker. The next server that becomes
-//! ready marks the removal as complete if the peer is no longer in the Raft configuration.
+//! therefore first records the pending removal in the cluster marker, and keeps the peer if it
+//! cannot. The next server that becomes ready marks the removal as complete if the peer is no
+//! longer in the Raft configuration.
 
 use super::marker::Marker;
-use super::record::record;
+use super::record::record_or_refuse;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::port;
@@ -22,6 +23,7 @@ use tracing::info;
 
 /// How long to wait for the leader to remove a server.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether convene can ask the leader to remove a Raft peer, as [`remove_predecessor`] does. With
 /// ACLs this requires a token, which is only sent to peers over verified TLS.
@@ -86,7 +88,7 @@ async fn try_remove_predecessor(
         return Ok(false);
     }
     let (pod_name, id) = (&context.config.pod_name, &predecessor.id);
-    record(context, |ledger| ledger.begin_removal(pod_name, id)).await?;
+    record_or_refuse(context, |ledger| ledger.begin_removal(pod_name, id)).await?;
     port::remove_peer(agent, leader, id).await?;
     Ok(true)
 }
@@ -171,19 +173,20 @@ pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option
 }
 
 /// Returns the voters outside this StatefulSet, if their quorum shrinks when this StatefulSet's
-/// servers leave. Returns an empty list otherwise, or if that cannot be determined.
+/// servers leave. Returns an empty list otherwise, or if that cannot be determined, so that this
+/// server keeps its vote. Retries for as long as the agent is overloaded, so the caller must set a
+/// timeout.
 pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
     let Some(ordinal) = &context.config.ordinal else {
         return Vec::new();
     };
-    let (marker, servers) = tokio::join!(Marker::read(context), agent.stale_raft_configuration());
+    let (marker, servers) = tokio::join!(Marker::read(context), configuration_with_retries(agent));
+    let Ok(servers) = servers else {
+        return Vec::new();
+    };
     // The marker may already be unreadable during an uninstall. Fall back to node names then.
     let marker = marker.ok().flatten();
-    let peers = PartitionedPeers::new(
-        &ordinal.stateful_set,
-        marker.as_ref(),
-        servers.unwrap_or_default(),
-    );
+    let peers = PartitionedPeers::new(&ordinal.stateful_set, marker.as_ref(), servers);
     let mut siblings = peers.siblings.iter();
     // If this server was not recognized as a sibling, the real siblings were misclassified as
     // external too, so the list cannot be trusted.
@@ -192,6 +195,19 @@ pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<Raft
         return Vec::new();
     }
     peers.external_voters
+}
+
+/// Reads the agent's own Raft configuration, retrying the errors that are usually temporary.
+async fn configuration_with_retries(agent: &AgentClient) -> Result<Vec<RaftServer>, Error> {
+    loop {
+        match agent.stale_raft_configuration().await {
+            Err(Error::Status {
+                status: 429 | 500 | 503,
+                ..
+            }) => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
 }
 
 /// Has the leader remove scaled-down servers that are unresponsive. They cannot leave on their own,
@@ -205,7 +221,7 @@ pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
             continue;
         }
         let removal = async {
-            record(context, |ledger| ledger.begin_removal(&pod, &peer.id)).await?;
+            record_or_refuse(context, |ledger| ledger.begin_removal(&pod, &peer.id)).await?;
             if peer.is_nameless() {
                 agent.remove_raft_peer(&peer.id).await?;
             } else {
@@ -233,7 +249,7 @@ async fn wait_until_removed(agent: &AgentClient, id: &str) {
     while let Ok(servers) = agent.raft_configuration().await
         && servers.iter().any(|server| server.id == id)
     {
-        sleep(REMOVAL_TIMEOUT / 20).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

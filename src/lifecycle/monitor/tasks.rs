@@ -9,6 +9,7 @@ use crate::lifecycle::cluster::record;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::executor::SerialExecutor;
 use crate::lifecycle::observe::{port, replicas, temp_snapshot};
+use crate::lifecycle::own_pod::PodStatus;
 use crate::lifecycle::peers::service_by_api;
 use crate::lifecycle::rejoin::join_running_servers;
 use crate::lifecycle::stop::leadership::{NextLeader, transfer};
@@ -23,7 +24,6 @@ use convene_kubernetes::{Error, pod};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, error_chain};
 use futures_util::future::join_all;
-use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::net::IpAddr;
 use tracing::{debug, info, warn};
@@ -93,15 +93,14 @@ impl Monitor {
     }
 
     /// Reads the auto-repair annotation from convene's own Pod. If that fails, the last value stays
-    /// in effect.
+    /// in effect. This read also reveals whether the Pod has dropped out of its Service.
     async fn read_auto_repair_annotation(&self) {
-        let Context { config, kube, .. } = &*self.context;
-        let own_pod = match kube.get::<Pod>(&config.pod_name).await {
-            Ok(Some(own_pod)) => own_pod,
+        let own_pod = match self.context.pod.read().await {
+            Ok(PodStatus::Present(own_pod)) => own_pod,
             Err(error) if error.is_forbidden() => {
                 return self.state().auto_repair.record_forbidden();
             }
-            Ok(None) | Err(_) => return,
+            Ok(PodStatus::Gone | PodStatus::Replaced) | Err(_) => return,
         };
         let value = pod::annotation(&own_pod, ANNOTATION);
         if !self.state().auto_repair.record_annotation(value) {

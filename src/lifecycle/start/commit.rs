@@ -111,7 +111,7 @@ fn recheck(start: StartPlan, facts: &StartFacts<'_>) -> Decision {
         MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
         MarkerStatus::Unused => wait(
             Reason::ClusterMarkerUnreadable,
-            "permission to read the cluster marker was revoked",
+            "the cluster marker is no longer available to this server",
         ),
     }
 }

@@ -10,6 +10,7 @@
 //! | The Pod is deleted, and the server advertises its Pod IP. | Leave |
 //! | The Pod is deleted, and the server has a stable address, such as a per-Pod Service. | Restart |
 //! | Only the container restarts. | Stop |
+//! | The Pod was force-deleted, and its replacement already exists. | Stop |
 //! | The per-Pod Service has a new address. | Restart |
 //! | The Kubernetes API is unavailable. | Restart |
 //!
@@ -17,11 +18,12 @@
 //!
 //! If convene lacks permission to read its Pod or StatefulSet, a scale-down looks like a deleted
 //! Pod, and a server with a stable address keeps its vote. `--leave=always` selects Leave for every
-//! cause except a new Service address. `--leave=never` never selects Leave.
+//! cause except a new Service address or a replaced Pod. `--leave=never` never selects Leave.
 
 use super::timing::{KUBERNETES_TIMEOUT, last_throttle_extension};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::port;
+use crate::lifecycle::own_pod::PodStatus;
 use crate::settings::Config;
 use crate::settings::args::Leave;
 use crate::volume::PersistedState;
@@ -43,6 +45,9 @@ pub enum Cause {
     ScaledDown,
     /// A rollout, a drain or the operator deleted the Pod. A new Pod will replace it.
     PodDeleted,
+    /// The Pod was force-deleted, and a new Pod already has its name. That name is also the
+    /// server's identity in the restart lock and in gossip, so this process must not use either.
+    PodReplaced,
     /// The StatefulSet or its namespace is being deleted, or it has no replicas. Also used if both
     /// the ServiceAccount and the per-Pod Service are gone, as after `kubectl delete -k`.
     TornDown,
@@ -85,6 +90,7 @@ pub enum ShutdownMode {
 pub fn choose_mode(cause: Cause, leave: Leave, has_stable_address: bool) -> ShutdownMode {
     match (leave, cause) {
         (_, Cause::AddressChanged) => ShutdownMode::Restart,
+        (_, Cause::PodReplaced) => ShutdownMode::Stop,
         (Leave::Always, _) => ShutdownMode::Leave,
         (_, Cause::TornDown | Cause::ContainerRestarted) => ShutdownMode::Stop,
         (Leave::Never, Cause::Replaced) => ShutdownMode::Stop,
@@ -108,6 +114,7 @@ pub fn stay_explanation(cause: Cause, leave: Leave, mode: ShutdownMode) -> &'sta
         _ if mode == ShutdownMode::Leave => "it has the first ordinal, and is expected to return",
         (Leave::Never, _) => "--leave or the annotation convene.dev/leave is set to never",
         (_, Cause::ContainerRestarted) => "its Pod is not being deleted",
+        (_, Cause::PodReplaced) => "a new Pod has already replaced it",
         (_, Cause::TornDown) => "all servers are shutting down and keep their votes",
         (_, Cause::Unknown) => "the Kubernetes API is unavailable, so it may return",
         _ => "it keeps its address, and is expected to return",
@@ -145,11 +152,14 @@ impl FoundCause {
 pub async fn find_cause(context: &Context, started: Instant, grace_period: Duration) -> FoundCause {
     let mut failing_since = started;
     loop {
-        let (pod, cause) = match context.kube.get(&context.config.pod_name).await {
-            Ok(pod) => {
-                let cause = cause_from_pod(context, pod.as_ref()).await;
-                (pod, cause)
+        let (pod, cause) = match context.pod.read().await {
+            Ok(PodStatus::Present(pod)) if pod::is_terminating(&pod) => {
+                (Some(*pod), cause_of_deletion(context).await)
             }
+            Ok(PodStatus::Present(pod)) => (Some(*pod), Ok(Cause::ContainerRestarted)),
+            // A force-deleted Pod disappears from the API before its containers stop.
+            Ok(PodStatus::Gone) => (None, Ok(Cause::PodDeleted)),
+            Ok(PodStatus::Replaced) => (None, Ok(Cause::PodReplaced)),
             Err(error) if error.is_forbidden() => (None, Ok(Cause::NoAccess)),
             Err(error) => (None, Err(error)),
         };
@@ -214,15 +224,6 @@ pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leav
     (leave != Leave::Auto).then_some(leave)
 }
 
-async fn cause_from_pod(context: &Context, pod: Option<&Pod>) -> Result<Cause, kubernetes::Error> {
-    match pod {
-        Some(pod) if pod::is_terminating(pod) => cause_of_deletion(context).await,
-        Some(_) => Ok(Cause::ContainerRestarted),
-        // A force-deleted Pod disappears from the API before its containers stop.
-        None => Ok(Cause::PodDeleted),
-    }
-}
-
 /// Determines from the StatefulSet why this Pod is being deleted.
 async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error> {
     let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
@@ -254,6 +255,7 @@ impl fmt::Display for Cause {
         f.write_str(match self {
             Self::ScaledDown => "the StatefulSet was scaled down",
             Self::PodDeleted => "the Pod was deleted",
+            Self::PodReplaced => "a new Pod has replaced this one",
             Self::TornDown => "the StatefulSet is being deleted or has no replicas",
             Self::Replaced => {
                 "the StatefulSet is being deleted or has no replicas, and other servers keep the \
@@ -277,6 +279,7 @@ mod tests {
         let causes = [
             (Cause::ScaledDown, "ScaledDown"),
             (Cause::PodDeleted, "PodDeleted"),
+            (Cause::PodReplaced, "PodReplaced"),
             (Cause::TornDown, "TornDown"),
             (Cause::Replaced, "Replaced"),
             (Cause::ContainerRestarted, "ContainerRestarted"),
@@ -307,6 +310,7 @@ mod tests {
             (PodDeleted, Leave::Auto, false, ShutdownMode::Leave),
             (PodDeleted, Leave::Never, false, ShutdownMode::Restart),
             (PodDeleted, Leave::Always, true, ShutdownMode::Leave),
+            (Cause::PodReplaced, Leave::Always, false, ShutdownMode::Stop),
             (NoAccess, Leave::Auto, true, ShutdownMode::Restart),
             (NoAccess, Leave::Auto, false, ShutdownMode::Leave),
             (TornDown, Leave::Auto, true, ShutdownMode::Stop),

@@ -11,10 +11,12 @@ use crate::lifecycle::cluster::restart_lock;
 use crate::lifecycle::observe::port;
 use crate::lifecycle::view::ServerAddrs;
 use convene_kubernetes::Error;
+use convene_kubernetes::ownership::lock_collision;
+use convene_kubernetes::restart_lock::Attempt;
 use convene_report::Reason;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use tracing::info;
+use tracing::{info, warn};
 
 /// How long to wait for the per-Pod Service to start refusing connections.
 const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,7 +92,12 @@ impl Shutdown<'_> {
             None => self.departed_lock_holder().await,
         };
         let error = match lock.take(stale_holder).await {
-            Ok(holder) => return holder.map_or(LockResult::Taken, LockResult::HeldBy),
+            Ok(Attempt::Taken) => return LockResult::Taken,
+            Ok(Attempt::HeldBy(holder)) => return LockResult::HeldBy(holder),
+            Ok(Attempt::Foreign) => {
+                warn!(reason = %Reason::NameCollision, "{}", lock_collision(&lock.name));
+                return LockResult::Skipped;
+            }
             Err(error) => error,
         };
         if self.context.may_log() {
@@ -162,7 +169,7 @@ impl Shutdown<'_> {
             return;
         };
         let started = Instant::now();
-        if let Err(error) = self.context.set_reachable(false).await {
+        if let Err(error) = self.context.pod.remove_from_service().await {
             info!(%error, "could not remove this Pod from its Service");
             return;
         }

@@ -172,9 +172,9 @@ pub fn probe_port(view: &View) -> Option<Finding> {
         ));
     }
     // Any of these can set the port.
-    let port_settings = ["CONVENE_PROBE_PORT", "--probe-port", "envFrom"];
+    let visible_settings = ["CONVENE_PROBE_PORT", "--probe-port", "envFrom"];
     let manifest = json!(view.objects.container).to_string();
-    let is_port_configured = port_settings
+    let is_port_configured = visible_settings
         .iter()
         .any(|setting| manifest.contains(setting));
     let fix = view.patch_container_commands(

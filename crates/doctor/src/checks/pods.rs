@@ -9,6 +9,7 @@ use super::zones;
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{InitContainer, PodState, RaftRole, Server, View};
 use convene_consul::log::redact_secrets;
+use convene_kubernetes::ownership::MarkerOwnership;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
 use convene_report::Reason;
@@ -463,8 +464,13 @@ pub fn volumes_empty(view: &View) -> Option<Finding> {
         return None;
     }
     let marker = marker_name(&view.name);
+    let save_keys = if view.objects.marker_ownership == Some(MarkerOwnership::Mixed) {
+        "# move your own keys out of the ConfigMap below\n"
+    } else {
+        ""
+    };
     let fix = format!(
-        "# reattach the volumes that hold the data of the cluster\n\
+        "# reattach the volumes that hold the data of the cluster\n{save_keys}\
          # only if the data is permanently lost: this ConfigMap is the cluster marker. Without \
          it, the servers bootstrap a new cluster, into which you can restore a snapshot\n\
          # {}",

@@ -42,6 +42,7 @@ pub enum Problem {
     LivenessProbe,
     LocksWithClients,
     LogSealed,
+    NameCollision,
     NoLeader,
     NoServerFound,
     NodeIdChanged,

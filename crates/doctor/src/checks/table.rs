@@ -4,8 +4,8 @@ use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Se
 use super::log_search::SETTLE_TIME;
 use super::{
     Problem, agents, applications, auto_repair, backups, certificates, clients, crashes, disks,
-    exposure, foreign, identity, liveness, logs, manifests, pods, role_coverage, secrets,
-    server_port, services, setup, tokens, wiring, zones,
+    exposure, foreign, identity, liveness, logs, manifests, name_collision, pods, role_coverage,
+    secrets, server_port, services, setup, tokens, wiring, zones,
 };
 use crate::cluster::{View, WriteAvailability};
 
@@ -217,6 +217,8 @@ checks! {
     SameZone Warning Related [Nodes] zones::same_zone,
         "Most servers run in one zone, although other zones are available. If that zone fails, \
          the cluster loses quorum.";
+    NameCollision Warning NotUrgent [] name_collision::name_collision,
+        "One of your objects has the name of convene's cluster marker or restart lock.";
     ServerNotInRole Warning NotUrgent [Roles] role_coverage::server_not_in_role,
         "The StatefulSet has more replicas than convene's Role covers. The additional servers \
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";

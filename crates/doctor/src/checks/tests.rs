@@ -21,6 +21,7 @@ const CASES: &[&[CheckCase]] = &[
     identity::tests::CASES,
     logs::tests::CASES,
     manifests::tests::CASES,
+    name_collision::tests::CASES,
     pods::tests::CASES,
     secrets::tests::CASES,
     services::tests::CASES,

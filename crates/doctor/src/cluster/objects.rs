@@ -5,6 +5,7 @@ use super::known::Known;
 use crate::agent::settings::data_dir_from_hcl_flags;
 use convene_consul::config::{DEFAULT_DATA_DIR, SERVER_PORT};
 use convene_kubernetes::LogLine;
+use convene_kubernetes::ownership::MarkerOwnership;
 use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -53,7 +54,12 @@ pub struct Objects {
     pub consul_secure_log: Vec<LogLine>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
     pub has_limit_range: Option<bool>,
+    /// Whose data the ConfigMap with the cluster marker's name holds. `None` if it is missing or
+    /// unreadable.
+    pub marker_ownership: Option<MarkerOwnership>,
     // Only `doctor` collects the fields below.
+    /// Whether another program's Lease is known to have the name of the restart lock.
+    pub has_foreign_lock: bool,
     pub services: Known<Vec<Service>>,
     pub ingresses: Known<Vec<Ingress>>,
     pub budgets: Known<Vec<PodDisruptionBudget>>,

@@ -6,10 +6,12 @@
 use super::pod;
 use crate::cluster::objects::{Objects, dedicated_claim, is_temporary};
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
-use convene_kubernetes::stateful_set::{marker_name, start_and_replicas};
+use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
+use convene_kubernetes::stateful_set::{lock_name, marker_name, start_and_replicas};
 use convene_kubernetes::{Error, Kube};
 use futures_util::future::{OptionFuture, join_all, try_join_all};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod,
 };
@@ -109,7 +111,12 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<View, Error>
         let log = kube.log(&pod.name_any(), SECURE_CONTAINER).await;
         objects.consul_secure_log = log.unwrap_or_default();
     }
-    view.has_marker = marker.ok().map(|marker| marker.is_some());
+    let ownership = marker
+        .ok()
+        .map(|marker| marker.as_ref().map(MarkerOwnership::of));
+    objects.marker_ownership = ownership.flatten();
+    view.has_marker =
+        ownership.map(|ownership| ownership.is_some_and(|it| it != MarkerOwnership::Foreign));
     view.rollout.numbers = revisions
         .into_iter()
         .flatten()
@@ -311,8 +318,10 @@ fn node_affinity(volume: PersistentVolume) -> Option<String> {
 }
 
 /// Reads the objects that only `doctor` examines.
-pub async fn read_doctor_objects(kube: &Kube) -> Objects {
-    let (ingresses, services, budgets, roles, backups, nodes, all_pods) = tokio::join!(
+pub async fn read_doctor_objects(kube: &Kube, stateful_set: &str) -> Objects {
+    let lock = lock_name(stateful_set);
+    let (lock, ingresses, services, budgets, roles, backups, nodes, all_pods) = tokio::join!(
+        kube.get::<Lease>(&lock),
         kube.list("", ""),
         kube.list("", ""),
         kube.list("", ""),
@@ -322,6 +331,7 @@ pub async fn read_doctor_objects(kube: &Kube) -> Objects {
         kube.list_all_namespaces(),
     );
     Objects {
+        has_foreign_lock: matches!(lock, Ok(Some(lease)) if !is_restart_lock(&lease, stateful_set)),
         ingresses: ingresses.into(),
         services: services.into(),
         budgets: budgets.into(),

@@ -53,7 +53,7 @@ impl ServerSet<'_> {
     }
 
     /// Whether the agent appears to load configuration that is not in the manifest.
-    fn has_hidden_config(&self) -> bool {
+    pub(super) fn has_hidden_config(&self) -> bool {
         // After `convene init`, the agent's own command always loads a generated config file, so
         // examine the init container instead.
         let container = self.init_container().unwrap_or(self.container());
@@ -122,9 +122,9 @@ impl ServerSet<'_> {
         main_index.unwrap_or(0) == self.container_index
     }
 
-    /// Returns everything in the manifests that may set the agent's ports: each ConfigMap entry,
+    /// Returns the parts of the agent's config that `inject` can parse: each ConfigMap entry,
     /// each environment variable such as `CONSUL_LOCAL_CONFIG`, and each `-NAME-port` flag.
-    pub(super) fn port_settings(&self) -> Vec<AgentConfig> {
+    pub(super) fn visible_settings(&self) -> Vec<AgentConfig> {
         let files = self.config_maps().filter_map(|map| map["data"].as_object());
         let variables = items(&self.container()["env"]).map(|variable| &variable["value"]);
         let texts = files.flat_map(|data| data.values()).chain(variables);
@@ -166,7 +166,7 @@ impl ServerSet<'_> {
     }
 
     /// Returns the ConfigMaps in the manifest that the containers or the Pod's volumes reference.
-    fn config_maps(&self) -> impl Iterator<Item = &Value> {
+    pub(super) fn config_maps(&self) -> impl Iterator<Item = &Value> {
         let volumes = &self.set["spec"]["template"]["spec"]["volumes"];
         let init = self.init_container().unwrap_or(&Value::Null);
         let references = format!("{}{init}{volumes}", self.container());

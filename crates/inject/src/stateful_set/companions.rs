@@ -24,7 +24,7 @@ impl ServerSet<'_> {
             pods,
             account: &account,
             lists_pods: self.grants_pod_list(),
-            ports: service_ports(&self.port_settings()),
+            ports: service_ports(&self.visible_settings()),
         };
         let mut objects = Vec::new();
         if account == shared_name(stateful_set) {

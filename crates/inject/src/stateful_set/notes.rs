@@ -16,6 +16,9 @@ impl ServerSet<'_> {
     pub fn notes(&self, changes: &Changes) -> Vec<String> {
         let warnings = [
             self.assumed_server_warning(),
+            self.marker_collision_warning(),
+            self.lock_collision_warning(),
+            self.sigint_warning(),
             self.missing_token_warning(),
             self.lost_pull_secrets_warning(changes),
             self.lost_permissions_warning(),

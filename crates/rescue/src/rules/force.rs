@@ -18,6 +18,7 @@ use convene_consul::recovery::space_for_recovery;
 use convene_consul::survivors::OldVolume;
 use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
+use convene_kubernetes::stateful_set::marker_name;
 
 /// Makes the server with the newest log the only member, if there is no leader and no quorum.
 pub fn force_leader(situation: &Situation) -> RuleResult {
@@ -420,7 +421,8 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
 }
 
 /// Deletes the cluster marker if all data was declared lost. While the marker records an existing
-/// cluster, convene does not let empty servers bootstrap a new one.
+/// cluster, convene does not let empty servers bootstrap a new one. Never deletes a ConfigMap that
+/// holds any of the user's keys.
 pub fn allow_new_cluster(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let all_are_waiting = view
@@ -436,6 +438,14 @@ pub fn allow_new_cluster(situation: &Situation) -> RuleResult {
     }
     if !all_are_waiting || !is_all_lost(situation) {
         return Ok(Vec::new());
+    }
+    let ownership = view.objects.marker_ownership;
+    if let Some(collision) = ownership.and_then(|it| it.collision(&marker_name(&view.name))) {
+        return Err(Blocker::needs_operator(
+            collision.problem,
+            "A new cluster can only bootstrap once this ConfigMap is deleted. Move your own keys \
+             to another ConfigMap, and run the rescue again.",
+        ));
     }
     let step = Action::RemoveMarker.because(
         "you declared all data lost, but the cluster marker still records a cluster: delete the \

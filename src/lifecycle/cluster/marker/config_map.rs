@@ -4,14 +4,17 @@ use super::{ClaimId, LatestData, Marker};
 use crate::formats;
 use crate::lifecycle::context::Context;
 use convene_kubernetes::Error;
+use convene_kubernetes::ownership::{FORMED, MarkerOwnership};
 use convene_kubernetes::stateful_set::marker_name;
+use convene_report::Reason;
 use k8s_openapi::api::core::v1::ConfigMap;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::str::FromStr;
+use std::sync::Once;
+use tracing::warn;
 
-// The keys in the ConfigMap's `data`.
-const FORMED: &str = "formed";
+// The keys in the ConfigMap's `data`. `convene_kubernetes::ownership` must list each stored key.
 const ID: &str = "id";
 const NODE_IDS: &str = "node_ids";
 const CLAIMS: &str = "claims";
@@ -27,17 +30,24 @@ impl Marker {
     /// Reads the marker of this server's StatefulSet. A missing ConfigMap yields an empty marker,
     /// whereas an error leaves it unknown whether a cluster exists.
     ///
-    /// Returns `None` without access to the Kubernetes API. Also returns `None` if the server has
-    /// no PVC: its data is then deleted with its Pod, so there is no volume to track.
+    /// Returns `None` without access to the Kubernetes API, or if the ConfigMap is the user's. Also
+    /// returns `None` if the server has no PVC: its data is then deleted with its Pod, so there is
+    /// no volume to track.
     pub async fn read(context: &Context) -> Result<Option<Self>, Error> {
         if let Ok(None) = context.try_pvc().await {
             return Ok(None);
         }
         let (kube, stateful_set_name) = context.kube_and_stateful_set_name()?;
-        let config_map = kube
-            .get::<ConfigMap>(&marker_name(stateful_set_name))
-            .await?;
-        Ok(Some(config_map.map(Self::from).unwrap_or_default()))
+        let name = marker_name(stateful_set_name);
+        let Some(config_map) = kube.get::<ConfigMap>(&name).await? else {
+            return Ok(Some(Self::default()));
+        };
+        let ownership = MarkerOwnership::of(&config_map);
+        if let Some(collision) = ownership.collision(&name) {
+            static LOG_ONCE: Once = Once::new();
+            LOG_ONCE.call_once(|| warn!(reason = %Reason::NameCollision, "{collision}"));
+        }
+        Ok((ownership != MarkerOwnership::Foreign).then(|| config_map.into()))
     }
 
     /// Writes the marker. Returns false on a conflict with another server's write.

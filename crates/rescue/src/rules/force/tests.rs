@@ -2,6 +2,7 @@
 //! with their old data.
 
 use crate::fixtures::*;
+use convene_kubernetes::ownership::MarkerOwnership;
 
 #[test]
 fn forces_leader_immediately_if_majority_is_provably_lost() {
@@ -196,6 +197,8 @@ fn deletes_marker_only_if_all_volumes_are_declared_lost() {
         outcome_of(&view, &lost(&[0, 1, 2])),
         Ok(vec![Action::RemoveMarker])
     );
+    view.objects.marker_ownership = Some(MarkerOwnership::Mixed);
+    assert_eq!(outcome_of(&view, &lost(&[0, 1, 2])), Err(Needs::Operator));
 }
 
 #[test]

@@ -1,0 +1,159 @@
+//! Decides whether an object that has the name of the cluster marker or of the restart lock is
+//! convene's. Both names derive from the StatefulSet's, so a user may have chosen them too.
+//!
+//! The objects are recognized by their content, because earlier versions did not label them.
+
+use crate::stateful_set::Ordinal;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::api::core::v1::ConfigMap;
+
+/// The key that every format of the cluster marker has.
+pub const FORMED: &str = "formed";
+
+/// The keys of the cluster marker, in its current format and in earlier ones.
+const MARKER_KEYS: [&str; 10] = [
+    FORMED,
+    "format",
+    "id",
+    "node_ids",
+    "claims",
+    "addresses",
+    "leaving",
+    "left_out",
+    "bootstrap_expect",
+    "generations",
+];
+
+/// Whose data a ConfigMap with the cluster marker's name holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MarkerOwnership {
+    /// Only convene's, or none at all.
+    Ours,
+    /// Both convene's and the user's. It must never be deleted, but remains in use as the marker,
+    /// because a marker that is no longer updated would make valid data look stale.
+    Mixed,
+    /// Only the user's. It must never be written or deleted, so the servers have no marker.
+    Foreign,
+}
+
+/// A warning about an object of the user's that has the name of one of convene's.
+#[derive(Debug, thiserror::Error)]
+#[error("{problem}: {fix}")]
+pub struct Collision {
+    pub problem: String,
+    pub fix: &'static str,
+}
+
+impl MarkerOwnership {
+    pub fn of(config_map: &ConfigMap) -> Self {
+        let text_keys = config_map.data.iter().flat_map(|data| data.keys());
+        let binary_keys = config_map.binary_data.iter().flat_map(|data| data.keys());
+        Self::from_keys(text_keys.chain(binary_keys).map(String::as_str))
+    }
+
+    /// Classifies a ConfigMap by the keys of its `data` and `binaryData`.
+    pub fn from_keys<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
+        let keys = Vec::from_iter(keys);
+        if !keys.is_empty() && !keys.contains(&FORMED) {
+            Self::Foreign
+        } else if keys.iter().all(|key| MARKER_KEYS.contains(key)) {
+            Self::Ours
+        } else {
+            Self::Mixed
+        }
+    }
+
+    /// Describes the collision with the ConfigMap `name`, if there is one.
+    pub fn collision(self, name: &str) -> Option<Collision> {
+        match self {
+            Self::Ours => None,
+            Self::Mixed => Some(Collision {
+                problem: format!(
+                    "the ConfigMap {name} is convene's cluster marker, but also holds your own \
+                     keys, which Kubernetes deletes with the servers' last PVC"
+                ),
+                fix: "move your keys to another ConfigMap, and keep this one",
+            }),
+            Self::Foreign => Some(Collision {
+                problem: format!(
+                    "your ConfigMap {name} has the name of convene's cluster marker, so the \
+                     servers run without a marker and cannot detect stale data"
+                ),
+                fix: "rename your ConfigMap",
+            }),
+        }
+    }
+}
+
+/// Whether a Lease with the name of the restart lock of `stateful_set` is that lock. convene sets
+/// only the holder, which is one of the StatefulSet's Pods, and the number of transitions. A Lease
+/// for leader election also has a duration and timestamps.
+pub fn is_restart_lock(lease: &Lease, stateful_set: &str) -> bool {
+    let spec = lease.spec.clone().unwrap_or_default();
+    let holder = spec.holder_identity.as_deref().unwrap_or_default();
+    let is_held_by_other_program = !holder.is_empty()
+        && Ordinal::of_pod(holder).is_none_or(|pod| pod.stateful_set != stateful_set);
+    let other_fields = LeaseSpec {
+        holder_identity: None,
+        lease_transitions: None,
+        ..spec
+    };
+    !is_held_by_other_program && other_fields == LeaseSpec::default()
+}
+
+/// Describes the collision with another program's Lease `name`.
+pub fn lock_collision(name: &str) -> Collision {
+    Collision {
+        problem: format!(
+            "another program's Lease {name} has the name of convene's restart lock, so two servers \
+             can restart at once"
+        ),
+        fix: "configure that program to use another name, and delete the Lease",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::MarkerOwnership::{Foreign, Mixed, Ours};
+    use super::*;
+    use serde_json::{from_str, from_value, json};
+
+    #[test]
+    fn config_map_is_classified_by_its_keys() {
+        for (object, expected) in [
+            (json!({}), Ours),
+            (json!({"data": {}}), Ours),
+            (json!({"data": {"formed": "false", "id": "a"}}), Ours),
+            (json!({"data": {"formed": "true", "a.hcl": ""}}), Mixed),
+            (
+                json!({"data": {"formed": ""}, "binaryData": {"a": ""}}),
+                Mixed,
+            ),
+            (json!({"data": {"a.hcl": ""}}), Foreign),
+            (json!({"data": {"bootstrap_expect": "3"}}), Foreign),
+            (json!({"binaryData": {"a": ""}}), Foreign),
+        ] {
+            let config_map = from_str(&object.to_string()).unwrap();
+            assert_eq!(MarkerOwnership::of(&config_map), expected, "{object}");
+        }
+    }
+
+    #[test]
+    fn lease_is_the_lock_only_if_convene_could_have_written_it() {
+        for (spec, expected) in [
+            (json!({}), true),
+            (json!({"holderIdentity": "", "leaseTransitions": 2}), true),
+            (json!({"holderIdentity": "consul-7"}), true),
+            (json!({"holderIdentity": "operator-0"}), false),
+            (json!({"holderIdentity": "operator"}), false),
+            (json!({"leaseDurationSeconds": 15}), false),
+            (
+                json!({"holderIdentity": "consul-0", "leaseDurationSeconds": 15}),
+                false,
+            ),
+        ] {
+            let lease = from_value(json!({ "spec": spec })).unwrap();
+            assert_eq!(is_restart_lock(&lease, "consul"), expected, "{spec}");
+        }
+    }
+}
