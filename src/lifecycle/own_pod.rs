@@ -7,8 +7,9 @@ use crate::lifecycle::kubernetes::{KubeApi, if_allowed};
 use convene_kubernetes::Error;
 use convene_kubernetes::pod::{REACHABLE, is_terminating};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -110,18 +111,17 @@ impl OwnPod {
     /// Patches the label. The API server rejects the patch if the Pod has another UID, or another
     /// `resourceVersion` than `version`.
     async fn set_label(&self, is_reachable: bool, version: Option<String>) -> Result<(), Error> {
-        let mut metadata = json!({"labels": {REACHABLE: is_reachable.to_string()}});
-        match self.uid.get() {
-            Some(Some(uid)) => metadata["uid"] = json!(uid),
-            Some(None) => {
-                let name = self.name.clone();
-                return Err(Error::Missing { name });
-            }
-            None => {}
+        let uid = self.uid.get();
+        if uid == Some(&None) {
+            let name = self.name.clone();
+            return Err(Error::Missing { name });
         }
-        if let Some(version) = version {
-            metadata["resourceVersion"] = Value::String(version);
-        }
+        let metadata = ObjectMeta {
+            uid: uid.cloned().flatten(),
+            resource_version: version,
+            labels: Some([(REACHABLE.to_owned(), is_reachable.to_string())].into()),
+            ..ObjectMeta::default()
+        };
         let change = json!({ "metadata": metadata });
         self.kube.client()?.patch::<Pod>(&self.name, &change).await
     }
