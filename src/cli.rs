@@ -11,7 +11,7 @@ mod usage_error;
 pub use help::example;
 pub use usage_error::UsageError;
 
-use crate::lifecycle::monitor::observer::Probe;
+use crate::lifecycle::monitor::queries::Probe;
 use crate::lifecycle::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs, duration};
 use clap::builder::{BoolishValueParser, Resettable};

@@ -34,10 +34,11 @@ mod version;
 
 use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};
 use crate::settings::Config;
-use crate::volume::{self, DataDir, PersistedState};
+use crate::volume::{self, DataDir};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::{AgentCommand, running_agent};
 use convene_report::{Failure, Reason};
+use convene_rules::volume::PersistedState;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tracing::warn;

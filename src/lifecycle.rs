@@ -8,8 +8,8 @@
 //! | monitor the agent's health, and auto-repair it as a last resort | [`monitor`] |
 //! | shut the agent down without losing quorum | [`stop`] |
 //!
-//! Monitoring and shutdown base their decisions on a shared [`view`], which [`observe`] populates.
-//! All majority calculations, including those of startup, are in [`quorum`].
+//! The decisions are in the modules of the same names in [`convene_rules`]. Monitoring and shutdown
+//! base them on a shared view of the cluster, which [`observe`] populates.
 //!
 //! [`peers`] discovers and queries the other servers. [`cluster`] manages the state that servers
 //! share: the cluster marker (a ConfigMap that records that a cluster exists, and where each
@@ -21,15 +21,6 @@
 //! A server's *per-Pod Service* is a Service with the name of its Pod, which gives the server an
 //! address that survives Pod replacement. Its *siblings* are the other servers of its StatefulSet.
 //! The *state file* is convene's own file on the server's volume.
-//!
-//! | question | answer |
-//! |---|---|
-//! | What makes a server's data stale? | [`cluster::marker::Marker::is_stale`] |
-//! | Which servers may vote without data? | the rules `Vote`, `Bootstrap` and `StartNow` in [`start::decide`] |
-//! | When does a server leave? | [`stop::cause`] plans the leave, and [`stop::rules`] can still veto it |
-//! | When does convene restart an agent? | [`monitor::rules`] |
-//! | What is on the volume? | [`crate::volume`] |
-//! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
 
 pub mod context;
 pub mod executor;
@@ -38,17 +29,12 @@ pub mod kubernetes;
 pub mod monitor;
 pub mod observe;
 pub mod own_pod;
-#[doc(hidden)]
 pub mod peers;
-pub mod quorum;
 pub mod rejoin;
-pub mod view;
 pub mod wiring;
 
-#[doc(hidden)]
 pub mod cluster;
 
-#[doc(hidden)]
 pub mod start;
 
 pub mod run;

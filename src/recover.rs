@@ -7,23 +7,24 @@ mod agent_snapshot;
 mod facts;
 mod log_snapshot;
 mod others;
-mod preconditions;
 mod replay;
 mod restart_agent;
 mod this_server;
 
 pub use adopt::adopt;
 
-use crate::lifecycle::cluster::marker::{MarkerStatus, new_id};
+use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::cluster::record::{
     read_marker, read_volume, record_from_marker, update_volume,
 };
 use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
 use convene_report::Failure;
-use facts::{RecoveryFacts, gather_facts};
+use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::recover::facts::RecoveryFacts;
+use convene_rules::recover::{all_met, preconditions, print_preconditions};
+use facts::gather_facts;
 use log_snapshot::{LogSnapshot, ReplayProtection};
-use preconditions::{all_met, preconditions, print_preconditions};
 use replay::ReplayBlocker;
 use restart_agent::{restart_agent, survives_restart};
 
@@ -205,6 +206,3 @@ pub async fn accept_move(
     ));
     Ok(true)
 }
-
-#[cfg(test)]
-mod tests;

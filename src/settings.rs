@@ -10,10 +10,9 @@ mod started;
 
 pub use address::Advertise;
 
-use crate::volume::SavedDiscovery;
 use access::{agent_client, http_addr};
 use address::{advertise, bound_ips, outbound_ips, pod_ips_from_env};
-use args::{AdoptVolume, DiscoveryArgs, StartArgs};
+use args::{DiscoveryArgs, StartArgs};
 use convene_consul::config::command::AgentCommand;
 use convene_consul::config::source::{Selector, Source};
 use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, SERF_PORT, SERVER_PORT};
@@ -22,6 +21,8 @@ use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::this_pod::{is_in_pod, is_on_host_network};
 use convene_network::dns::Dns;
 use convene_report::Failure;
+use convene_rules::start::{AdoptVolume, Identity};
+use convene_rules::volume::SavedDiscovery;
 use nix::sys::signal::Signal;
 use nix::unistd::gethostname;
 use ring::digest::{SHA256, digest};
@@ -49,15 +50,6 @@ pub enum Container {
 pub enum Role {
     Server,
     Client,
-}
-
-/// The attributes that identify a server as the owner of a volume.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Identity<'a> {
-    /// The Pod name, if it is also the Consul node name.
-    pub pod: Option<&'a str>,
-    pub namespace: Option<&'a str>,
-    pub stateful_set: Option<&'a str>,
 }
 
 /// The config of one agent, and of convene's handling of it.

@@ -9,16 +9,13 @@
 mod no_follow;
 mod snapshot;
 mod space;
-mod state;
 
-pub use convene_consul::RaftPeer;
-pub use snapshot::SnapshotFile;
 pub use space::RecoverySpace;
-pub use state::{PendingRecovery, PersistedState, SavedDiscovery};
 
 use convene_consul::config::command;
 use convene_consul::if_exists;
 use convene_report::{Failure, Reason};
+use convene_rules::volume::{PersistedState, SnapshotFile};
 use nix::sys::statvfs::statvfs;
 use no_follow::{PathAt, may_be_symlink};
 use std::fs::{self, File, Permissions, TryLockError};
@@ -36,7 +33,7 @@ pub const NODE_ID: &str = "node-id";
 /// configuration](agent.md#the-agents-configuration).
 pub const RENDERED_CONFIG: &str = command::RENDERED_CONFIG;
 /// The state that convene persists across restarts.
-pub const STATE: &str = "convene/state.json";
+pub const STATE: &str = convene_rules::volume::STATE;
 /// A damaged state file that convene has replaced: see [a damaged state
 /// file](../runbook.md#a-damaged-state-file).
 pub const DAMAGED_STATE: &str = "convene/state.json.damaged";
@@ -242,7 +239,7 @@ impl DataDir {
     pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<SnapshotFile>> {
         let mut snapshots: Vec<_> = fs::read_dir(self.path.join("raft/snapshots"))
             .ok()?
-            .filter_map(|entry| SnapshotFile::read(&entry.ok()?.path(), start))
+            .filter_map(|entry| snapshot::read(&entry.ok()?.path(), start))
             .collect();
         snapshots.sort();
         Some(snapshots)

@@ -6,12 +6,14 @@ use super::{find_agent, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
 use crate::lifecycle::context::agent_client;
 use crate::lifecycle::kubernetes::KubeApi;
-use crate::lifecycle::peers::{self, Discovery, Peer};
+use crate::lifecycle::peers;
 use crate::lifecycle::wiring;
 use crate::settings::{Config, Role};
-use crate::volume::{DataDir, PersistedState};
+use crate::volume::DataDir;
 use convene_kubernetes::Kube;
 use convene_report::{Code, Failure, Reason};
+use convene_rules::discovery::{Discovery, Peer};
+use convene_rules::volume::PersistedState;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -42,7 +44,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         problems.extend(diagnose_agent(&config, &kube, &discovery, &state).await);
     }
     peers::merge_by_pod(&config, &kube, &mut discovery).await;
-    let hints = discovery.hints(&config);
+    let hints = peers::hints(&discovery, &config);
     match args.output {
         Output::Table => {
             print_table(&discovery.peers);

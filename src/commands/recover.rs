@@ -7,8 +7,8 @@ use crate::cli::RecoverArgs;
 use crate::lifecycle::context::Context;
 use crate::recover::{accept_move, adopt, recover as recover_cluster};
 use crate::settings::Config;
-use crate::volume::PersistedState;
 use convene_report::{Code, Failure};
+use convene_rules::volume::PersistedState;
 use std::process::ExitCode;
 
 pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {

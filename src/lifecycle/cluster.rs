@@ -1,17 +1,10 @@
-//! Tracks which servers belong to the cluster, and which volume holds each server's latest data.
+//! Maintains the cluster marker and the state file, by [these rules](convene_rules::cluster).
 //!
-//! Raft is only safe if every server retains its log and its votes. A server that returns with an
-//! empty or stale volume violates that assumption. The cluster marker ([`marker`]), a ConfigMap
-//! that all servers share, lets convene detect such servers.
-//!
-//! [`ledger`] defines how each event changes the marker and the state file on a server's volume,
-//! and [`record`] persists those changes. The other modules detect the events: a server became
-//! ready ([`confirm`]), was removed ([`remove`]) or lost its PVC ([`claims`]), or a recovery became
+//! [`record`] persists each change. The other modules detect the events: a server became ready
+//! ([`confirm`]), was removed ([`remove`]) or lost its PVC ([`claims`]), or a recovery became
 //! obsolete ([`pending_recovery`]).
 
 pub mod claims;
-pub mod committed;
-pub mod ledger;
 pub mod marker;
 pub mod peers_json;
 

@@ -3,21 +3,24 @@
 //!
 //! Kubernetes objects are read on demand, so an API outage at startup is not permanent.
 
+mod pvc;
+mod token;
+
+pub use token::agent_client;
+
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::own_pod::OwnPod;
 use crate::settings::{Advertise, Config, Role};
-use crate::volume::{DataDir, PersistedState, create};
+use crate::volume::{DataDir, create};
 use convene_consul::AgentClient;
 use convene_consul::config::command::RunningAgent;
-use convene_consul::credentials::{self, TokenSource};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Failure, Reason, error_chain};
+use convene_rules::volume::PersistedState;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::Resource as _;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
@@ -138,47 +141,6 @@ impl Context {
         addresses
     }
 
-    /// Returns the PVC that holds this server's data. `None` if there is none or it is unreadable.
-    pub async fn pvc(&self) -> Option<&OwnerReference> {
-        self.try_pvc().await.ok()?
-    }
-
-    /// Like [`Self::pvc`], but fails if the Kubernetes API is unavailable or denies the request.
-    /// Failures are not cached, because the permission may be granted later.
-    pub async fn try_pvc(&self) -> Result<Option<&OwnerReference>, Error> {
-        self.pvc
-            .get_or_try_init(|| self.find_pvc())
-            .await
-            .map(Option::as_ref)
-    }
-
-    /// Looks up the PVC that is mounted at the data directory. Warns if the StatefulSet has a
-    /// volume claim template but mounts it elsewhere.
-    async fn find_pvc(&self) -> Result<Option<OwnerReference>, Error> {
-        if self.kube_and_stateful_set_name().is_err() {
-            return Ok(None);
-        }
-        let stateful_set = self.stateful_set().await?;
-        let spec = stateful_set
-            .and_then(|object| object.spec)
-            .unwrap_or_default();
-        if let Some(name) = pod::pvc_for_directory(&spec, &self.config.pod_name, &self.data.path) {
-            let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
-            let owner = claim.and_then(|claim| claim.owner_ref(&()));
-            return owner.map(Some).ok_or(Error::Missing { name });
-        }
-        if let Some((template, path)) = pod::first_templated_volume(&spec) {
-            let directory = self.data.path.display();
-            let message = format!(
-                "{directory} is not on a persistent volume, so its data is lost with this Pod. \
-                 Save the data with `consul snapshot save`. Then mount the volume {template} \
-                 there, instead of at {path}"
-            );
-            self.events.warn(Reason::DataNotPersistent, &message).await;
-        }
-        Ok(None)
-    }
-
     /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
     /// Logs a failure, after which the monitor calls this again.
     pub async fn add_to_service(&self) {
@@ -215,19 +177,4 @@ impl Context {
     pub async fn agent_client(&self) -> AgentClient {
         agent_client(&self.config, &self.kube).await
     }
-}
-
-/// Returns the client for Consul's APIs. If the user configured no ACL token, the client uses the
-/// bootstrap token from the Secret of HashiCorp's Helm chart.
-pub async fn agent_client(config: &Config, kube: &KubeApi) -> AgentClient {
-    let mut agent_client = config.agent_client.clone();
-    if let Some(name) = config.bootstrap_token_secret()
-        && let Ok(Some(secret)) = kube.get::<Secret>(&name).await
-    {
-        let token = secret
-            .data
-            .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
-        agent_client.token = token.map(|token| TokenSource::Inline(credentials::Secret(token)));
-    }
-    agent_client
 }

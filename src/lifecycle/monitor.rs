@@ -6,32 +6,25 @@
 //! | layer | modules | job |
 //! |---|---|---|
 //! | observations | [`super::observe`] | query the agent, the disk, the peers and Kubernetes |
-//! | state | [`state`] | remember the latest results, and how long each condition has held |
-//! | rules | `polling`, [`rules`] | decide, without I/O, which queries and actions are due |
-//! | actions | [`observer`], `tasks`, `search`, [`disk_status`] | run them and record the results |
+//! | state and rules | [`convene_rules::monitor`] | remember the results, and decide which queries and actions are due |
+//! | actions | [`queries`], `tasks`, `search`, [`disk_status`] | run them and record the results |
 //!
-//! The HTTP probes and `convene check` read the same state through the [`observer`].
+//! The HTTP probes and `convene check` read the same state through [`AgentObserver`].
 
-pub mod auto_repair;
 pub mod disk_status;
-mod failover;
-pub mod observer;
-mod polling;
-pub mod restart_cause;
-pub mod rules;
-pub mod schedule;
+pub mod queries;
 mod search;
-pub mod state;
 mod tasks;
 
 use crate::lifecycle::context::Context;
 use crate::lifecycle::executor::SerialExecutor;
 use convene_report::{Failure, Reason};
+use convene_rules::monitor as rules;
+use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::monitor::state::MonitorState;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use observer::AgentObserver;
-use restart_cause::RestartCause;
-use state::MonitorState;
+use queries::AgentObserver;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;

@@ -1,76 +1,23 @@
-//! Queries the local agent, its disk, the other servers and Kubernetes, and builds [a
-//! view](super::view) from the responses. [`classify_leader_result`] classifies a failed request.
-//!
-//! The local agent can be queried in two ways: through its HTTP API or, as a fallback, through its
-//! server RPC port.
+//! Queries the local agent, its disk, the other servers and Kubernetes. [`LocalAgent`] builds [a
+//! view](convene_rules::view) of the cluster from the responses.
 
 pub mod catch_up;
-pub mod check_error;
 pub mod disk;
+mod local_agent;
 pub mod peer_disk;
 pub mod port;
-pub mod query;
 pub mod temp_snapshot;
 pub mod vote;
 
+pub use local_agent::{LocalAgent, REPLICATION_TIMEOUT, classify_leader_result};
+
 use crate::lifecycle::context::Context;
-use crate::lifecycle::view::{ClusterView, LeaderStatus, Replicas, ServerAddrs, ServerStatus};
-use crate::settings::Config;
-use convene_consul::{AgentClient, AgentSelf, Error, Member, RaftServer};
+use convene_consul::{AgentClient, AgentSelf, Error, Member};
 use convene_kubernetes::{self as kubernetes, stateful_set::pod_names};
 use convene_report::{Failure, Reason};
+use convene_rules::view::Replicas;
 use futures_util::future::try_join_all;
-use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// How long a healthy follower may take to persist an entry that the leader already has.
-pub const REPLICATION_TIMEOUT: Duration = Duration::from_millis(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The HTTP API and the server port of the local agent.
-#[derive(Clone)]
-pub struct LocalAgent {
-    pub agent: AgentClient,
-    /// All addresses at which the local agent's server port may be reachable.
-    pub own_addresses: ServerAddrs,
-    /// The server port at the address that the agent advertises, if that is known.
-    pub advertised: Option<SocketAddr>,
-}
-
-/// Classifies the result of a leader query.
-pub fn classify_leader_result(result: &Result<Option<SocketAddr>, Error>) -> LeaderStatus {
-    match result {
-        Ok(leader) => (*leader).into(),
-        Err(error) if error.is_refused() => LeaderStatus::Refused,
-        Err(Error::Timeout { .. }) => LeaderStatus::TimedOut,
-        Err(Error::Status {
-            status: 429 | 503, ..
-        }) => LeaderStatus::RateLimited,
-        Err(Error::Status { status: 500, .. }) => LeaderStatus::NoServer,
-        Err(_) => LeaderStatus::Unknown,
-    }
-}
-
-/// Turns an error from the agent's HTTP API into a failure with a suggested fix.
-pub fn unavailable_failure(error: &Error) -> Failure {
-    let fix = match error {
-        Error::Refused { .. } | Error::NotListening { .. } => {
-            "check the container's log. If the agent is running, set CONSUL_HTTP_ADDR to the \
-             address of its HTTP API"
-        }
-        Error::Status {
-            status: 429 | 503, ..
-        } => "check `limits` in the agent's config",
-        Error::File { .. } | Error::Tls { .. } => "fix that file",
-        Error::Timeout { .. } | Error::Status { .. } => "check the container's log",
-        _ => {
-            "if the agent requires a client certificate, set CONSUL_CLIENT_CERT and \
-             CONSUL_CLIENT_KEY. If its HTTP API has a different address, set CONSUL_HTTP_ADDR"
-        }
-    };
-    Failure::new(Reason::AgentUnavailable, format!("{error}; {fix}"))
-}
+use tokio::time::Instant;
 
 /// Fails if the agent's member list contains servers, but none of them is alive. A failure can lead
 /// to a restart, so it needs that evidence: a failed query passes, and so does an empty list, which
@@ -123,110 +70,4 @@ pub async fn replicas(context: &Context) -> Result<Replicas, kubernetes::Error> 
         count: names.len(),
         pods: pods.into_iter().flatten().collect(),
     })
-}
-
-impl LocalAgent {
-    pub fn new(config: &Config, advertise: Option<IpAddr>) -> Self {
-        Self {
-            agent: config.agent_client.clone(),
-            own_addresses: config.own_rpc_addresses(advertise),
-            advertised: advertise.map(|ip| (ip, config.server_port).into()),
-        }
-    }
-
-    /// Queries the local server port, trying the advertised address first.
-    pub async fn server_status(&self) -> Option<ServerStatus> {
-        let mut addresses = Vec::from_iter(&self.own_addresses);
-        addresses.sort_by_key(|address| Some(**address) != self.advertised);
-        for address in addresses {
-            if let Some(own_status) =
-                port::query_status(&self.agent, *address, port::RESPONSE_TIMEOUT).await
-            {
-                return Some(own_status);
-            }
-        }
-        None
-    }
-
-    /// Returns the Raft peers. If the server port fails too, returns the HTTP API's error.
-    pub async fn raft_peers(&self) -> Result<ServerAddrs, Error> {
-        match self.agent.raft_peers().await {
-            Ok(peers) => Ok(ServerAddrs::from_iter(peers)),
-            Err(error) => self
-                .server_status()
-                .await
-                .and_then(|status| status.peers)
-                .ok_or(error),
-        }
-    }
-
-    /// Builds a view of the cluster by querying this server, its current Raft peers, and
-    /// `previous_peers`.
-    ///
-    /// Followers that are behind are polled until they reach the leader's last log index, for at
-    /// most [`REPLICATION_TIMEOUT`], or for `quorum_timeout` if there is no majority without them.
-    pub async fn cluster(
-        &self,
-        previous_peers: &ServerAddrs,
-        quorum_timeout: Duration,
-    ) -> ClusterView {
-        let mut view = self.own_view().await;
-        let peers = view.peers.clone().unwrap_or_default();
-        let (leader_only, mut followers): (ServerAddrs, ServerAddrs) = (&peers | previous_peers)
-            .difference(&self.own_addresses)
-            .partition(|server| view.leader_status == LeaderStatus::Leader(**server));
-        // Use a shorter timeout without a leader. If this server is partitioned, it stays in its
-        // Services and fails requests for as long as this query takes.
-        let response_timeout = port::RESPONSE_TIMEOUT
-            / if view.leader_status == LeaderStatus::NoLeader {
-                2
-            } else {
-                1
-            };
-        // Query the leader first and only once, so that the followers have a fixed index to reach.
-        view.others = port::query_statuses(&self.agent, &leader_only, response_timeout).await;
-        let started = Instant::now();
-        loop {
-            view.others
-                .extend(port::query_statuses(&self.agent, &followers, response_timeout).await);
-            followers = view.lagging_voters();
-            let catch_up_timeout = if view.is_majority_caught_up() {
-                REPLICATION_TIMEOUT
-            } else {
-                quorum_timeout
-            };
-            if followers.is_empty() || started.elapsed() >= catch_up_timeout {
-                return view;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Queries only the local agent, through the HTTP API and the server port concurrently.
-    pub async fn own_view(&self) -> ClusterView {
-        let (leader_result, peers, configuration, own_status) = tokio::join!(
-            self.agent.leader(),
-            self.agent.raft_peers(),
-            self.agent.stale_raft_configuration(),
-            self.server_status(),
-        );
-        let leader_status = match &own_status {
-            Some(own_status) if leader_result.is_err() => own_status.leader.into(),
-            _ => classify_leader_result(&leader_result),
-        };
-        let own_status = own_status.unwrap_or_default();
-        ClusterView {
-            own_addresses: self.own_addresses.clone(),
-            leader_status,
-            last_log: own_status.last_log,
-            peers: peers.ok().map(ServerAddrs::from_iter).or(own_status.peers),
-            non_voters: configuration
-                .iter()
-                .flatten()
-                .filter(|server| !server.voter)
-                .filter_map(RaftServer::socket)
-                .collect(),
-            ..ClusterView::default()
-        }
-    }
 }

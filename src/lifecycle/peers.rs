@@ -5,56 +5,20 @@
 //! with an unknown status.
 
 mod candidates;
+mod query;
 
 pub use candidates::{PerPodService, service_addresses, service_by_api};
-pub use query::{EMPTY_GREETING, GREETING, PeerStatus, PeerView, greeting};
+pub use query::{EMPTY_GREETING, GREETING, greeting};
 
 use crate::lifecycle::kubernetes::KubeApi;
-use crate::lifecycle::observe::query;
 use crate::settings::Config;
 use convene_consul::config::source::Source;
+use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::timeout;
-
-/// Another server, as found by discovery.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
-    /// The name of the server's Pod, or the server's address.
-    pub name: String,
-    /// The IP addresses of the server's Pod or node, at which it was queried.
-    pub addresses: BTreeSet<IpAddr>,
-    /// The addresses of the per-Pod Service.
-    pub service: Vec<IpAddr>,
-    /// The Serf port, if `retry_join`, `--discover` or the Pod's annotation sets one.
-    pub serf_port: Option<u16>,
-    /// False if the address came only from another server's Raft configuration. A server of another
-    /// cluster may have reused the address, so this peer is queried but never joined.
-    pub is_discovered: bool,
-    /// The Consul node name, if the server reported it.
-    pub node_name: Option<String>,
-    pub status: PeerStatus,
-}
-
-/// The result of one round of discovery.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Discovery {
-    pub peers: Vec<Peer>,
-    /// The sources that the agent can resolve on every join attempt: hostnames and `provider=k8s
-    /// …`. These also find servers that start later or change their address.
-    pub dynamic_join_targets: Vec<String>,
-    /// One error message for each source that failed fully or partially.
-    pub failures: Vec<String>,
-    /// The StatefulSet's replicas, if the Kubernetes API could be read.
-    pub replicas: Option<u32>,
-    /// Whether `retry_join` names a server outside of this server's StatefulSet.
-    pub has_external_server: bool,
-    /// Whether a source returned this server too, which proves that the source's DNS name or
-    /// selector is correct.
-    pub includes_self: bool,
-}
 
 /// Discovers and queries the other servers, including any that appear only as their Raft peers.
 /// `own_ips` holds this server's addresses.
@@ -76,7 +40,7 @@ pub async fn discover(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpAddr
     join_all(
         undiscovered
             .iter_mut()
-            .map(|peer| peer.query_each_address(config)),
+            .map(|peer| query_each_address(peer, config)),
     )
     .await;
     for peer in &mut undiscovered {
@@ -110,7 +74,7 @@ pub async fn discover_with_timeout(
         discovery
             .peers
             .iter_mut()
-            .map(|peer| peer.query(config, limit)),
+            .map(|peer| query_with_timeout(peer, config, limit)),
     )
     .await;
     discovery
@@ -173,220 +137,44 @@ fn empty_source_hint(source: &Source) -> String {
     }
 }
 
-impl Discovery {
-    /// Returns the servers that report Raft peers. They have data, but not necessarily a leader.
-    pub fn peers_with_cluster(&self) -> impl Iterator<Item = (&Peer, &PeerView)> {
-        self.peers
-            .iter()
-            .filter_map(|peer| Some((peer, peer.view()?)))
+/// Returns troubleshooting hints if every source succeeded but none returned a peer.
+pub fn hints(discovery: &Discovery, config: &Config) -> Vec<String> {
+    if !discovery.peers.is_empty() || !discovery.failures.is_empty() {
+        return Vec::new();
     }
-
-    /// Returns a server that reports itself as the leader, with its view and its Raft address.
-    pub fn leader(&self) -> Option<(&Peer, &PeerView, SocketAddr)> {
-        self.peers_with_cluster().find_map(|(peer, view)| {
-            let leader = view.leader.filter(|leader| peer.is_at(leader.ip()))?;
-            Some((peer, view, leader))
-        })
+    if config.sources.is_empty() {
+        return vec!["no discovery source is configured: set --discover or retry_join".into()];
     }
-
-    /// Returns the cluster views of the peers that have the IP address of `server`.
-    pub fn views_at(&self, server: &SocketAddr) -> impl Iterator<Item = &PeerView> {
-        self.peers
-            .iter()
-            .filter(|peer| peer.is_at(server.ip()))
-            .filter_map(Peer::view)
+    if discovery.includes_self && discovery.replicas.is_none() {
+        return vec![
+            "discovery works, but returns only this server. If Kubernetes has not created the \
+             other Pods, set podManagementPolicy: Parallel in the StatefulSet"
+                .into(),
+        ];
     }
+    config.sources.iter().map(empty_source_hint).collect()
+}
 
-    /// Returns troubleshooting hints if every source succeeded but none returned a peer.
-    pub fn hints(&self, config: &Config) -> Vec<String> {
-        if !self.peers.is_empty() || !self.failures.is_empty() {
-            return Vec::new();
-        }
-        if config.sources.is_empty() {
-            return vec!["no discovery source is configured: set --discover or retry_join".into()];
-        }
-        if self.includes_self && self.replicas.is_none() {
-            return vec![
-                "discovery works, but returns only this server. If Kubernetes has not created the \
-                 other Pods, set podManagementPolicy: Parallel in the StatefulSet"
-                    .into(),
-            ];
-        }
-        config.sources.iter().map(empty_source_hint).collect()
-    }
-
-    /// Whether `other` is the view of another cluster: it is known to share no node ID with the
-    /// view of any discovered server.
-    fn is_foreign(&self, other: &PeerView) -> bool {
-        self.peers_with_cluster()
-            .all(|(_, view)| view.membership().is_same_cluster(&other.membership()) == Some(false))
-    }
-
-    /// Returns the node ID that the peers list for a node name.
-    pub fn listed_id(&self, name: &str) -> Option<&String> {
-        self.peers_with_cluster()
-            .flat_map(|(_, view)| view.servers())
-            .find(|server| server.node == name)
-            .map(|server| &server.id)
-    }
-
-    /// Recognizes servers at their former addresses. After the per-Pod Services were recreated,
-    /// each old address appears as an unresponsive peer, named after its IP. Such a peer is merged
-    /// into the server that had the address according to `addresses`, the cluster marker's map of
-    /// Pod names to addresses. `own_name` is this server's Pod name. Returns this server's old
-    /// address if it was among those peers.
-    pub fn merge_recorded_addresses(
-        &mut self,
-        addresses: &BTreeMap<String, IpAddr>,
-        own_name: &str,
-    ) -> Option<IpAddr> {
-        let mut own_address = None;
-        for (server, ip) in addresses {
-            // Only use an address that is unresponsive and that no other server has taken over.
-            let index = self.peers.iter().position(|peer| {
-                let is_unresponsive = matches!(
-                    peer.status,
-                    PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
-                );
-                is_unresponsive && peer.name == ip.to_string()
-            });
-            let Some(index) = index else {
-                continue;
-            };
-            if server == own_name {
-                own_address = Some(*ip);
-            } else if let Some(peer) = self.peers.iter_mut().find(|peer| peer.name == *server) {
-                peer.service.push(*ip);
-            } else {
-                continue;
-            }
-            self.peers.remove(index);
-        }
-        own_address
-    }
-
-    /// Returns the addresses that the agent can join, running servers first. See
-    /// [`Peer::join_address`].
-    pub fn join_addresses(&self, config: &Config) -> Vec<String> {
-        let mut peers: Vec<&Peer> = self.peers.iter().collect();
-        peers.sort_by_key(|peer| !peer.is_running());
-        peers
-            .iter()
-            .filter_map(|peer| peer.join_address(config.serf_port))
-            .collect()
-    }
-
-    /// Returns the agent's `retry_join`: the current addresses, followed by
-    /// [`Self::dynamic_join_targets`].
-    pub fn join_list(&self, config: &Config) -> Vec<String> {
-        [
-            self.join_addresses(config),
-            self.dynamic_join_targets.clone(),
-        ]
-        .concat()
+/// Queries the server with a timeout of `limit`.
+async fn query_with_timeout(peer: &mut Peer, config: &Config, limit: Duration) {
+    if timeout(limit, query_each_address(peer, config))
+        .await
+        .is_err()
+    {
+        peer.status = PeerStatus::Unknown("did not respond in time".to_owned());
     }
 }
 
-impl Peer {
-    /// Creates a peer that has not been queried yet. If it has no address to query, its status
-    /// stays `NotRunning` with `no_address_message`.
-    fn new(
-        name: String,
-        addresses: impl IntoIterator<Item = IpAddr>,
-        no_address_message: &str,
-    ) -> Self {
-        let (addresses, status) = (
-            addresses.into_iter().collect(),
-            PeerStatus::NotRunning(no_address_message.to_owned()),
-        );
-        Self {
-            name,
-            addresses,
-            service: Vec::new(),
-            serf_port: None,
-            is_discovered: true,
-            node_name: None,
-            status,
+/// Tries the server's addresses in order until one responds.
+async fn query_each_address(peer: &mut Peer, config: &Config) {
+    for ip in &peer.addresses {
+        let serf_port = peer.serf_port.unwrap_or(config.serf_port);
+        (peer.status, peer.node_name) = query::query_peer(config, *ip, serf_port).await;
+        if !matches!(
+            peer.status,
+            PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
+        ) {
+            break;
         }
-    }
-
-    fn at(ip: IpAddr) -> Self {
-        Self::new(ip.to_string(), [ip], "")
-    }
-
-    /// Queries the server with a timeout of `limit`.
-    async fn query(&mut self, config: &Config, limit: Duration) {
-        if timeout(limit, self.query_each_address(config))
-            .await
-            .is_err()
-        {
-            self.status = PeerStatus::Unknown("did not respond in time".to_owned());
-        }
-    }
-
-    /// Tries the server's addresses in order until one responds.
-    async fn query_each_address(&mut self, config: &Config) {
-        for ip in &self.addresses {
-            let serf_port = self.serf_port.unwrap_or(config.serf_port);
-            (self.status, self.node_name) = query::query_peer(config, *ip, serf_port).await;
-            if !matches!(
-                self.status,
-                PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
-            ) {
-                break;
-            }
-        }
-    }
-
-    pub fn view(&self) -> Option<&PeerView> {
-        match &self.status {
-            PeerStatus::InCluster(view) => Some(view),
-            _ => None,
-        }
-    }
-
-    /// Whether the server's agent responded and does not belong to another cluster.
-    pub fn is_running(&self) -> bool {
-        matches!(
-            self.status,
-            PeerStatus::InCluster(_) | PeerStatus::Uninitialized
-        )
-    }
-
-    /// Whether `ip` belongs to the server or its per-Pod Service.
-    pub fn is_at(&self, ip: IpAddr) -> bool {
-        self.addresses.contains(&ip) || self.service.contains(&ip)
-    }
-
-    /// Whether two entries are the same server. Names are compared only if there is no address,
-    /// because Pods in different namespaces can share a name.
-    fn is_same(&self, other: &Self) -> bool {
-        other.all_addresses().any(|ip| self.is_at(ip))
-            || other.address().is_none() && self.name == other.name
-    }
-
-    pub fn all_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.addresses.iter().chain(&self.service).copied()
-    }
-
-    /// The Pod IP, or else the Service address. The Pod IP is preferred because connecting to a
-    /// Service whose rules kube-proxy has not installed yet can hang for 10 s.
-    pub fn address(&self) -> Option<IpAddr> {
-        self.addresses.first().or(self.service.first()).copied()
-    }
-
-    pub fn gossip_address(&self, serf_port: u16) -> Option<SocketAddr> {
-        Some(SocketAddr::new(
-            self.address()?,
-            self.serf_port.unwrap_or(serf_port),
-        ))
-    }
-
-    /// The address to join, or `None` if the server may belong to another cluster.
-    pub fn join_address(&self, serf_port: u16) -> Option<String> {
-        if !self.is_discovered || matches!(self.status, PeerStatus::Foreign(_)) {
-            return None;
-        }
-        Some(self.gossip_address(serf_port)?.to_string())
     }
 }

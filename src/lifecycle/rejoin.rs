@@ -4,12 +4,13 @@
 //! gossip pools. `convene run` detects such a split while it supervises the agent. With `convene
 //! init` or `convene run --exec`, nothing supervises the agent, so the readiness probe detects it.
 
+use super::peers::discover_with_timeout;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::is_leaving;
-use crate::lifecycle::peers::{Discovery, discover_with_timeout};
 use convene_consul::rpc::connect;
 use convene_consul::{AgentClient, Error};
 use convene_report::Reason;
+use convene_rules::discovery::Discovery;
 use futures_util::future::join_all;
 use std::io::ErrorKind;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! `prepare_server` runs these steps:
 //!
 //! 1. `advertise` chooses the server's address.
-//! 2. `observation` reads the volume and the cluster marker, and queries the peers.
+//! 2. `facts` reads the volume and the cluster marker, and queries the peers.
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it.
 //! 5. `old_address` makes the peers' gossip accept a new address.
@@ -16,9 +16,8 @@
 
 mod advertise;
 mod commit;
-pub mod decide;
+mod facts;
 mod identity;
-mod observation;
 mod old_address;
 pub mod overrides;
 mod progress;
@@ -26,7 +25,6 @@ mod render;
 mod state_file;
 
 use crate::lifecycle::cluster::claims::deleted_claim;
-use crate::lifecycle::cluster::marker::MarkerStatus;
 use crate::lifecycle::cluster::pending_recovery;
 use crate::lifecycle::cluster::record::{read_marker, record_from_marker, update_volume};
 use crate::lifecycle::cluster::remove::remove_predecessor;
@@ -38,11 +36,13 @@ use crate::volume::START_NOW;
 use advertise::Advertised;
 use commit::{record_start, state_to_persist};
 use convene_report::{Failure, Reason};
-use decide::{
+use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::cluster::pending_recovery::cancellation_reason;
+use convene_rules::start::{
     Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, servers_with_data,
     should_suggest_start_now, start_now,
 };
-use observation::observe;
+use facts::observe;
 use progress::{LastResorts, WaitReporter};
 use render::write_config;
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ pub struct Prepared {
     /// The `-hcl=…` flag to append to the agent's command. It overrides all other flags and files.
     pub config_argument: OsString,
     /// The data directory lock, held until the agent has exited.
-    pub lock: Option<File>,
+    pub _lock: Option<File>,
 }
 
 /// Waits until the agent can start safely, and renders its config. Fails if manual intervention is
@@ -80,7 +80,7 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
     };
     Ok(Prepared {
         config_argument,
-        lock,
+        _lock: lock,
     })
 }
 
@@ -269,11 +269,8 @@ async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<Mar
 /// server lead a second cluster.
 fn cancel_obsolete_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
     if facts.volume.has_peers_json
-        && let Some(why) = pending_recovery::cancellation_reason(
-            &facts.volume,
-            facts.marker.marker(),
-            &facts.discovery,
-        )
+        && let Some(why) =
+            cancellation_reason(&facts.volume, facts.marker.marker(), &facts.discovery)
     {
         pending_recovery::cancel(context, &why)?;
         facts.volume.has_peers_json = false;
@@ -351,7 +348,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {
         config_argument,
-        lock,
+        _lock: lock,
     })
 }
 

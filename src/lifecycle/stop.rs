@@ -4,59 +4,51 @@
 //! A server that **leaves** is removed from the Raft configuration, which shrinks the quorum. A
 //! server that **stays** keeps its vote while it is down. Two decisions determine which happens:
 //!
-//! 1. [`cause::choose_mode`] selects a mode from the cause of the shutdown.
-//! 2. The [`rules`] decide when the server may stop, and cancel a leave that would harm the
+//! 1. [`choose_mode`] selects a mode from the cause of the shutdown.
+//! 2. The [rules](convene_rules::stop) decide when the server may stop, and cancel a leave that would harm the
 //!    cluster.
 //!
 //! The agent is stopped either way. Before a restart or a leave, the server takes the **restart
 //! lock**, a Lease that lets one server go down at a time. Without RBAC permissions there is no
 //! lock.
 //!
-//! Dependencies point one way. Each of these builds on the previous one: [`observation`],
-//! [`progress`], [`rules`], and the actions in `steps`, `leave` and [`leadership`]. Clients bypass
-//! all of this: see `self_leave`.
+//! `observe` and `commits` collect what the rules read, and `steps`, `leave` and [`leadership`]
+//! carry out their steps. Clients bypass all of this: see `self_leave`.
 
 pub mod cause;
 mod commits;
 pub mod leadership;
 mod leave;
-pub mod observation;
-mod observer;
-pub mod progress;
-pub mod restore;
-pub mod rules;
+mod observe;
 mod self_leave;
-pub mod stall;
 mod steps;
-pub mod timing;
-mod unchanged;
 
 use crate::lifecycle::cluster::confirm::disable_autopilot_cleanup;
 use crate::lifecycle::cluster::record::update_volume;
 use crate::lifecycle::cluster::remove::external_voters;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::LocalAgent;
-use crate::lifecycle::view::ServerAddrs;
 use crate::settings::Role;
-use crate::settings::args::{Leave, ShutdownArgs};
-use crate::volume::PersistedState;
-use cause::{
-    Cause, FoundCause, ShutdownMode, choose_mode, find_cause, force_leave_hint, leave_override,
-    stay_explanation,
-};
+use crate::settings::args::ShutdownArgs;
+use cause::{FoundCause, find_cause, leave_override};
 use commits::until_stalled;
 use convene_consul::RaftServer;
 use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
+use convene_rules::stop::cause::{
+    Cause, Leave, ShutdownMode, choose_mode, force_leave_hint, stay_explanation,
+};
+use convene_rules::stop::progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
+use convene_rules::stop::stall::StallDetector;
+use convene_rules::stop::timing::{self, KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIMEOUT};
+use convene_rules::stop::{StayReason, Verdict, verdict_at_deadline};
+use convene_rules::view::ServerAddrs;
+use convene_rules::volume::PersistedState;
 use leave::LeaveStatus;
 use nix::sys::signal::Signal;
-use progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
-use rules::{StayReason, Verdict};
-use stall::StallDetector;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
-use timing::{KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIMEOUT};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
@@ -111,7 +103,7 @@ impl Default for ShutdownOutcome {
     }
 }
 
-/// One server shutdown in progress. Its methods are spread over `observer`, `steps` and `leave`.
+/// One server shutdown in progress. Its methods are spread over `observe`, `steps` and `leave`.
 struct Shutdown<'a> {
     context: &'a Context,
     cause: Cause,
@@ -121,7 +113,7 @@ struct Shutdown<'a> {
     started: Instant,
     progress: ShutdownProgress,
     /// The Raft peer with the StatefulSet's lowest ordinal. Looked up only if the StatefulSet is
-    /// not readable: see "The first ordinal" in [`rules`].
+    /// not readable: see "The first ordinal" in [`convene_rules::stop`].
     first_ordinal: OnceCell<Option<SocketAddr>>,
     /// Whether the server stops without a confirmed quorum, which makes the final Event a warning.
     may_break_quorum: bool,
@@ -322,7 +314,7 @@ impl Shutdown<'_> {
             self.steps
                 .push("stopped waiting because the cluster cannot commit writes".to_owned());
         }
-        match verdict.unwrap_or(rules::verdict_at_deadline(&self.progress)) {
+        match verdict.unwrap_or(verdict_at_deadline(&self.progress)) {
             Verdict::Leave => self.leave().await,
             Verdict::Restart => self.restart().await,
             Verdict::RestartWithoutQuorum => {

@@ -6,7 +6,7 @@
 //! affects a decision.
 
 use crate::lifecycle::kubernetes::KubeApi;
-use crate::lifecycle::peers::{Discovery, Peer, PeerStatus};
+use crate::lifecycle::peers::hints;
 use crate::settings::{Config, Role};
 use convene_consul::AgentClient;
 use convene_consul::config::SERVER_PORT;
@@ -16,6 +16,7 @@ use convene_consul::quorum::bootstrap_expect;
 use convene_consul::rpc::connect;
 use convene_kubernetes::Error;
 use convene_report::{Failure, Reason};
+use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -231,7 +232,7 @@ fn discovery_failed(discovery: &Discovery) -> Failure {
 
 fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {
     let Some(peer) = discovery.peers.first() else {
-        return Failure::new(Reason::NoServerFound, discovery.hints(config).join("; "));
+        return Failure::new(Reason::NoServerFound, hints(discovery, config).join("; "));
     };
     let fix = match config.sources.first() {
         Some(Source::Pods(_)) => "Compare the selector with `kubectl get pods --show-labels`",

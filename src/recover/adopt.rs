@@ -3,16 +3,17 @@
 
 use super::facts::discover_peers;
 use super::log_snapshot::{LogSnapshot, ReplayProtection};
-use super::preconditions::{
-    PreconditionResult, no_leader_if_discovery_succeeded, print_preconditions,
-};
 use super::replay::{self, ReplayBlocker};
-use crate::lifecycle::cluster::marker::{Marker, MarkerStatus, new_id};
+use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::cluster::record::{RecordOutcome, read_marker, try_record};
 use crate::lifecycle::context::Context;
-use crate::lifecycle::start::decide::is_another_server;
-use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
+use convene_rules::cluster::marker::{Marker, MarkerStatus};
+use convene_rules::recover::{
+    PreconditionResult, no_leader_if_discovery_succeeded, print_preconditions,
+};
+use convene_rules::start::is_another_server;
+use convene_rules::volume::PersistedState;
 
 /// Prepares the copied volume to start a new cluster, if all preconditions are met and `yes` is
 /// set. Returns false if a precondition fails.

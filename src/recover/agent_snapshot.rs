@@ -4,7 +4,6 @@
 //! The snapshot contains only committed entries, so nothing needs undoing if the recovery is
 //! cancelled.
 
-use super::this_server::ThisServer;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::run::process::STAND_IN_ENV_VAR;
 use crate::volume::RecoverySpace;
@@ -12,6 +11,7 @@ use convene_consul as consul;
 use convene_consul::config::command::RunningAgent;
 use convene_consul::raft_files::Replay;
 use convene_report::error_chain;
+use convene_rules::recover::facts::ThisServer;
 use std::error::Error;
 use std::fs;
 use std::io::Write;

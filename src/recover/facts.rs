@@ -1,43 +1,18 @@
 //! Gathers the input to the recovery preconditions: the state of this server and of its peers.
 
-use super::others::{OtherServer, PeerInspector};
-use super::this_server::{ThisServer, read_this_server};
+use super::others::PeerInspector;
+use super::this_server::{is_same_cluster, read_this_server};
 use crate::lifecycle::context::Context;
-use crate::lifecycle::peers::{Discovery, discover};
+use crate::lifecycle::peers::discover;
 use convene_consul::config::source::{Host, Source};
 use convene_consul::rpc::Connection;
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_consul::{AgentClient, RaftPeer};
 use convene_kubernetes::this_pod::is_in_pod;
 use convene_report::Failure;
+use convene_rules::discovery::Discovery;
+use convene_rules::recover::facts::{OtherLeader, RecoveryFacts, ThisServer};
 use std::net::SocketAddr;
-
-#[derive(Debug, Default)]
-pub struct RecoveryFacts {
-    pub this_server: ThisServer,
-    /// The leader that the local agent reports.
-    pub leader: Option<SocketAddr>,
-    /// The result of querying the leader that a peer reports.
-    pub other_leader: OtherLeader,
-    /// Whether this server has ever been ready in a cluster.
-    pub was_in_cluster: bool,
-    /// The other servers in the Raft configuration, plus any that joined while this server was
-    /// down.
-    pub others: Vec<OtherServer>,
-    pub discovery: Discovery,
-}
-
-/// The status of a leader that a peer reports. That leader may have failed seconds ago, so it
-/// counts as confirmed only if it responds itself.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub enum OtherLeader {
-    #[default]
-    Unconfirmed,
-    /// It leads the cluster that this server's data belongs to.
-    OfThisCluster,
-    /// It leads a cluster that is not known to be this server's.
-    OfAnotherCluster,
-}
 
 /// Queries this server's agent, Kubernetes and the other servers.
 pub async fn gather_facts(
@@ -128,7 +103,7 @@ async fn other_leader(
         if !matches!(connection.leader().await, Ok(Some(_))) {
             continue;
         }
-        if this_server.is_in_cluster_of(&mut connection, view).await != Some(true) {
+        if is_same_cluster(this_server, &mut connection, view).await != Some(true) {
             return OtherLeader::OfAnotherCluster;
         }
         leader_status = OtherLeader::OfThisCluster;

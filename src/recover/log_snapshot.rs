@@ -13,12 +13,14 @@
 use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::run::recovery_agent::{RecoveryOutcome, apply_peers_json};
-use crate::volume::{DataDir, LOG_COPY, PersistedState, RaftPeer};
+use crate::volume::{DataDir, LOG_COPY};
+use convene_consul::RaftPeer;
 use convene_consul::config::command::RunningAgent;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
 use convene_consul::recovery::memory::{CGROUP, ContainerMemory, MEMORY_FILES};
 use convene_consul::recovery::{RECOVERY_SNAPSHOT_FLAG_FILE, recovery_drops_entries};
 use convene_report::{Failure, Reason};
+use convene_rules::volume::PersistedState;
 use serde_json::json;
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, TcpListener};

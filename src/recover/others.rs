@@ -1,49 +1,21 @@
 //! Determines whether each of the other servers still has its data.
 
-use super::this_server::ThisServer;
-use crate::lifecycle::cluster::marker::Marker;
+use super::this_server::is_same_cluster;
+use crate::lifecycle::cluster::marker;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
-use crate::lifecycle::peers::{Discovery, GREETING, Peer, PeerStatus, PeerView, greeting};
+use crate::lifecycle::peers::{GREETING, greeting};
 use convene_consul::rpc::Connection;
 use convene_consul::serf_snapshot::{KnownMembers, name_of_peer};
 use convene_consul::survivors::{OldVolume, is_lost};
-use convene_consul::{LogPosition, Member, RaftPeer};
+use convene_consul::{Member, RaftPeer};
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::{Failure, Reason};
+use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
+use convene_rules::recover::facts::{DataStatus, OtherServer, ThisServer};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use std::net::{IpAddr, SocketAddr};
-
-/// Another server in the cluster. `name` is its Pod name, or its address if the name is unknown.
-#[derive(Debug)]
-pub struct OtherServer {
-    pub name: String,
-    /// The node ID. For a server that joined while this server was down, the ID is empty if that
-    /// server responds, and otherwise its PVC's UID.
-    pub id: String,
-    pub voter: bool,
-    pub data: DataStatus,
-}
-
-/// Whether another server still has its data.
-#[derive(Debug, Clone)]
-pub enum DataStatus {
-    /// The server responds and has its data. Holds its last log term and index, if known.
-    Intact(Option<LogPosition>),
-    /// The data is permanently lost: the PVC was deleted, or the volume is empty.
-    Lost,
-    /// The user declared the data lost, but this PVC still exists.
-    DeclaredLost { claim: String },
-    /// The server may still have data, but that cannot be verified. Holds the explanation.
-    Unverified(String),
-}
-
-impl OtherServer {
-    pub fn is_intact(&self) -> bool {
-        matches!(self.data, DataStatus::Intact(_))
-    }
-}
 
 /// The information from which the other servers' status is derived.
 pub struct PeerInspector<'a> {
@@ -85,7 +57,7 @@ impl PeerInspector<'_> {
             }
         }
         // Then add those that are known only by their PVC in the cluster marker.
-        let marker = if_allowed(Marker::read(self.context).await)
+        let marker = if_allowed(marker::read(self.context).await)
             .map_err(|error| Failure::from_error(Reason::ClusterMarkerUnreadable, &error))?;
         let prefix = claim_prefix(self.context).await;
         for claim in marker.flatten().unwrap_or_default().owners {
@@ -263,11 +235,7 @@ impl PeerInspector<'_> {
         };
         let last_log = connection.last_log_position().await.ok();
         // Log positions from different clusters are not comparable.
-        match self
-            .this_server
-            .is_in_cluster_of(&mut connection, view)
-            .await
-        {
+        match is_same_cluster(self.this_server, &mut connection, view).await {
             Some(false) => DataStatus::Unverified(
                 "has data from another cluster: back up both, and decide which one to keep"
                     .to_owned(),

@@ -2,11 +2,11 @@
 
 use super::agent_snapshot;
 use super::log_snapshot::{ReplayProtection, lacks_memory};
-use super::this_server::ThisServer;
 use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_report::{Failure, Reason};
+use convene_rules::recover::facts::ThisServer;
 use std::fs;
 
 /// A problem that blocks recovery until a snapshot by the running agent covers the log.

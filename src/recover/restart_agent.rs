@@ -1,9 +1,9 @@
 //! Restarts this server's agent so that it reads `peers.json`.
 
-use super::preconditions::PreconditionResult;
 use crate::settings::{Config, is_on_volume};
 use convene_consul::config::command::RunningAgent;
 use convene_kubernetes::this_pod::is_in_pod;
+use convene_rules::recover::PreconditionResult;
 use nix::sys::signal::{Signal, kill};
 
 /// Checks that the data directory survives a container restart. Any volume does, including an

@@ -2,50 +2,39 @@
 
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::vote::check_agent_is_local;
-use crate::lifecycle::peers::PeerView;
 use convene_consul::raft_files::RaftFiles;
 use convene_consul::rpc::Connection;
 use convene_consul::survivors::Membership;
-use convene_consul::{AgentClient, AgentSelf, Error, LogPosition, RaftPeer};
+use convene_consul::{AgentClient, AgentSelf, Error, LogPosition};
 use convene_report::{Failure, Reason};
+use convene_rules::discovery::PeerView;
+use convene_rules::recover::facts::ThisServer;
 use std::net::SocketAddr;
 
 /// The number of attempts to query the local agent, each with a 2 s timeout. Without a leader,
 /// `/v1/agent/self` can take 40 s (Consul 1.22.6).
 const MAX_ATTEMPTS: u32 = 20;
 
-#[derive(Debug, Default)]
-pub struct ThisServer {
-    pub node_id: String,
-    /// Whether the agent is running.
-    pub is_running: bool,
-    /// The last log term and index. `None` if the agent does not report them.
-    pub last_log: Option<LogPosition>,
-    /// This server's copy of the Raft configuration, including itself. Empty if it never joined a
-    /// cluster.
-    pub raft_peers: Vec<RaftPeer>,
-    /// The Connect CA's cluster ID, which is unrelated to the ID in the cluster marker.
-    pub cluster_id: Option<String>,
-}
-
-impl ThisServer {
-    /// Whether another server's data belongs to the same cluster, or `None` if unknown. The
-    /// connection must not be reused afterwards.
-    pub async fn is_in_cluster_of(
-        &self,
-        connection: &mut Connection,
-        view: &PeerView,
-    ) -> Option<bool> {
-        let own_membership = Membership {
-            cluster_id: self.cluster_id.as_deref(),
-            node_ids: self.raft_peers.iter().map(|peer| &*peer.id).collect(),
-        };
-        let cluster_id = connection.cluster_id().await.ok();
-        own_membership.is_same_cluster(&Membership {
-            cluster_id: cluster_id.as_deref(),
-            ..view.membership()
-        })
-    }
+/// Whether another server's data belongs to the same cluster, or `None` if unknown. The
+/// connection must not be reused afterwards.
+pub async fn is_same_cluster(
+    this_server: &ThisServer,
+    connection: &mut Connection,
+    view: &PeerView,
+) -> Option<bool> {
+    let own_membership = Membership {
+        cluster_id: this_server.cluster_id.as_deref(),
+        node_ids: this_server
+            .raft_peers
+            .iter()
+            .map(|peer| &*peer.id)
+            .collect(),
+    };
+    let cluster_id = connection.cluster_id().await.ok();
+    own_membership.is_same_cluster(&Membership {
+        cluster_id: cluster_id.as_deref(),
+        ..view.membership()
+    })
 }
 
 /// Queries the local agent, falling back to the data directory. Returns `None` if there is no data.

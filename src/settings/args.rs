@@ -1,7 +1,9 @@
 //! Flags shared by several commands, and their value parsers.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use convene_consul::config::source::Source;
+use convene_rules::start::AdoptVolume;
+use convene_rules::stop::cause::Leave;
 use std::net::{AddrParseError, IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -86,22 +88,6 @@ pub struct ShutdownArgs {
         value_parser = duration
     )]
     pub grace_period: Duration,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum AdoptVolume {
-    /// Archive the volume's data, and join as an empty server.
-    Fresh,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Leave {
-    /// Leave only if the server is scaled down, or will return at another address.
-    Auto,
-    /// Leave at every shutdown.
-    Always,
-    /// Never leave.
-    Never,
 }
 
 fn parse_expect(text: &str) -> Result<Option<u32>, String> {

@@ -3,12 +3,12 @@
 use super::Config;
 use super::access::{apply_env_overrides, http_addr, is_on_this_host};
 use super::args::DiscoveryArgs;
-use crate::volume::PersistedState;
 use convene_consul::config::AgentConfig;
 use convene_consul::config::command::AgentCommand;
 use convene_consul::credentials::Tls;
 use convene_consul::http::Route;
 use convene_network::dns::Dns;
+use convene_rules::volume::PersistedState;
 use std::path::Path;
 
 /// The user's agent config, and whether it is complete.

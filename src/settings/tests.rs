@@ -2,7 +2,7 @@
 
 use super::address::host_ips;
 use super::*;
-use crate::volume::PersistedState;
+use convene_rules::volume::PersistedState;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 

@@ -2,7 +2,7 @@
 
 use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, retry_joins, start_plain, until_voters};
 use crate::consul::run::pods::node_id;
-use convene::lifecycle::cluster::committed::{RaftSample, committed_peers};
+use convene_rules::cluster::committed::{RaftSample, committed_peers};
 use std::net::SocketAddr;
 use support::command::consul_binary;
 use support::http::request;

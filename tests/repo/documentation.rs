@@ -47,6 +47,7 @@ fn code_lines(markdown: &Markdown) -> impl Iterator<Item = &str> {
 fn pages() -> Vec<Page> {
     let mut files = [
         "README.md",
+        "ARCHITECTURE.md",
         "CONTRIBUTING.md",
         "SECURITY.md",
         "CHANGELOG.md",

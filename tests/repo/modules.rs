@@ -1,4 +1,4 @@
-//! Checks the layering of `src/`: the rules are pure, and each kind of I/O has one owner.
+//! Checks the layering of `src/`: each kind of I/O has one owner, and majorities are left to the rules.
 
 use crate::common::files::find;
 use std::collections::BTreeMap;
@@ -6,37 +6,8 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn rule_modules_use_no_io_or_clock() {
-    let sources = sources();
-    for file in [
-        "lifecycle/view",
-        "lifecycle/quorum",
-        "lifecycle/monitor/rules",
-        "lifecycle/monitor/polling",
-        "lifecycle/monitor/state",
-        "lifecycle/monitor/state/address",
-        "lifecycle/monitor/state/agent",
-        "lifecycle/monitor/state/disk",
-        "lifecycle/monitor/state/probes",
-        "lifecycle/monitor/state/replication",
-        "lifecycle/monitor/state/restart",
-        "lifecycle/monitor/state/serving",
-        "lifecycle/monitor/state/voter",
-        "lifecycle/monitor/schedule",
-        "lifecycle/monitor/failover",
-        "lifecycle/start/decide",
-        "lifecycle/stop/rules",
-        "lifecycle/stop/progress",
-    ] {
-        for word in ["tokio", "Context", "async", "Instant", "AgentClient"] {
-            assert!(!sources[file].contains(word), "{file}: {word}");
-        }
-    }
-}
-
-#[test]
 fn reference_includes_the_monitor_rule_table() {
-    let table: Vec<_> = include_str!("../../src/lifecycle/monitor/rules.rs")
+    let table: Vec<_> = include_str!("../../crates/rules/src/monitor.rs")
         .lines()
         .filter_map(|line| line.strip_prefix("//! "))
         .filter(|line| line.starts_with('|'))
@@ -54,14 +25,14 @@ fn rpc_connections_and_quorum_math_stay_in_their_modules() {
     };
     assert_eq!(
         using("Connection::"),
-        ["lifecycle/observe/port", "lifecycle/observe/query"]
+        ["lifecycle/observe/port", "lifecycle/peers/query"]
     );
     assert_eq!(
         using("TcpStream::connect"),
         ["lifecycle/gossip", "lifecycle/observe/port"]
     );
     for count in ["is_majority(", "quorum_size("] {
-        assert_eq!(using(count), ["lifecycle/quorum"]);
+        assert_eq!(using(count), [""; 0]);
     }
 }
 

@@ -4,10 +4,11 @@
 use crate::common::files::assert_up_to_date;
 use clap::{Arg, Command, CommandFactory};
 use convene::cli::{Cli, example};
-use convene::volume::RENDERED_CONFIG;
+use convene_consul::config::command::RENDERED_CONFIG;
 use convene_doctor::checks::CHECKS;
 use convene_report::Reason;
 use convene_report::metrics::Metrics;
+use convene_rules::volume::STATE;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -298,7 +299,9 @@ fn files() -> String {
         "\n\n",
     );
     let files = constants.into_iter().map(|(item, comment)| {
-        let item = item.replace("command::RENDERED_CONFIG", &format!("{RENDERED_CONFIG:?}"));
+        let item = item
+            .replace("command::RENDERED_CONFIG", &format!("{RENDERED_CONFIG:?}"))
+            .replace("convene_rules::volume::STATE", &format!("{STATE:?}"));
         vec![code(item.split('"').nth(1).unwrap()), comment]
     });
     format!(

@@ -23,15 +23,22 @@
 //! Restarts back off exponentially from a minute up to an hour, except for a hung disk or a new
 //! address. `docs/reference/servers.md` lists the exact conditions of each action.
 
-use super::auto_repair::Repair;
-use super::polling::observations;
-use super::restart_cause::RestartCause;
-use super::schedule::{Query, Task};
-use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, log_stalled_failure};
-use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
-use crate::lifecycle::view::{DiskView, LeaderStatus, ReplicationStatus, ServerAddrs};
+pub mod auto_repair;
+pub mod check_error;
+pub mod failover;
+pub mod polling;
+pub mod restart_cause;
+pub mod schedule;
+pub mod state;
+
+use crate::view::{DiskView, LeaderStatus, PeerDiskStatus, ReplicationStatus, ServerAddrs};
+use auto_repair::Repair;
 use convene_consul::LogPosition;
 use convene_report::{Failure, Reason};
+use polling::observations;
+use restart_cause::RestartCause;
+use schedule::{Query, Task};
+use state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, log_stalled_failure};
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -11,8 +11,8 @@
 //! time of the query. A voter whose log is unknown counts as caught up for a shutdown, which
 //! happens anyway, but never for an auto-repair action.
 
-use crate::lifecycle::peers::{Discovery, Peer, PeerView};
-use crate::lifecycle::view::{ClusterView, Commits, Replicas, ReplicationStatus, ServerAddrs};
+use crate::discovery::{Discovery, Peer, PeerView};
+use crate::view::{ClusterView, Commits, Replicas, ReplicationStatus, ServerAddrs};
 use convene_consul::quorum::{is_majority, quorum_size};
 use convene_consul::{LogPosition, RaftPeer};
 use k8s_openapi::api::core::v1::Pod;

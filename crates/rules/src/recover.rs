@@ -1,10 +1,11 @@
 //! The preconditions for a recovery, as pure functions of the gathered facts.
 
-use super::facts::{OtherLeader, RecoveryFacts};
-use super::others::{DataStatus, OtherServer};
-use crate::lifecycle::peers::Discovery;
+pub mod facts;
+
+use crate::discovery::Discovery;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
+use facts::{DataStatus, OtherLeader, OtherServer, RecoveryFacts};
 
 /// The result of checking a precondition.
 #[derive(Debug)]
@@ -176,3 +177,6 @@ fn check_latest_data(facts: &RecoveryFacts) -> PreconditionResult {
     }
     PreconditionResult::Met("no other server has newer data".to_owned())
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,7 @@
 //! Decides whether a server starts, waits or refuses to start. These functions do no I/O.
 //!
 //! An *empty* server has no Raft data. Its *predecessor* is the Raft peer that it was before it
-//! lost its data. The *marker* is the [cluster marker](crate::lifecycle::cluster::marker).
+//! lost its data. The *marker* is the [cluster marker](crate::cluster::marker).
 //!
 //! Raft is safe for any server that still has its log and its votes. Only a server that has lost
 //! them is held back, and only while another server still has data. [`decide`] evaluates the rules
@@ -9,7 +9,7 @@
 //!
 //! | rule | the server's volume | decision |
 //! |---|---|---|
-//! | `Client` | belongs to a client | join the servers (in [`super`]) |
+//! | `Client` | belongs to a client | join the servers |
 //! | `OtherVolume` | belongs to another server | refuse, unless the operator adopted the volume |
 //! | | has a damaged state file, so it may belong to another server | refuse, unless the operator adopted the volume |
 //! | | is empty or possibly stale, and the marker is unreadable | wait |
@@ -30,13 +30,11 @@
 mod join;
 mod vote;
 
-use crate::lifecycle::cluster::ledger::VolumeRecord;
-use crate::lifecycle::cluster::marker::MarkerStatus;
-use crate::lifecycle::peers::{Discovery, PeerStatus};
-use crate::settings::Config;
-pub use crate::settings::Identity;
-use crate::settings::args::AdoptVolume;
+use crate::cluster::ledger::VolumeRecord;
+use crate::cluster::marker::MarkerStatus;
+use crate::discovery::{Discovery, PeerStatus};
 use crate::volume::{PersistedState, STATE};
+use clap::ValueEnum;
 use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
@@ -68,6 +66,22 @@ const MARKER_TIMEOUT_WITHOUT_LEADER: Duration = Duration::from_secs(5);
 /// them are empty.
 const MARKER_TIMEOUT_IF_ALL_EMPTY: Duration = Duration::from_secs(60);
 
+/// The attributes that identify a server as the owner of a volume.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Identity<'a> {
+    /// The Pod name, if it is also the Consul node name.
+    pub pod: Option<&'a str>,
+    pub namespace: Option<&'a str>,
+    pub stateful_set: Option<&'a str>,
+}
+
+/// The value of `--adopt-volume`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum AdoptVolume {
+    /// Archive the volume's data, and join as an empty server.
+    Fresh,
+}
+
 /// The inputs of the start decision.
 #[derive(Debug, Clone)]
 pub struct StartFacts<'a> {
@@ -91,8 +105,7 @@ pub struct StartFacts<'a> {
     /// The parse error, if convene's state file on the volume ([`STATE`]) is damaged.
     pub state_file_error: Option<String>,
     /// A peer that is still on its original PVC while this volume is on a new one, which means that
-    /// this volume may be a stale copy. See
-    /// [`crate::lifecycle::cluster::claims::peer_on_old_claim`].
+    /// this volume may be a stale copy.
     pub peer_on_old_claim: Option<String>,
     pub marker: MarkerStatus,
     /// The UIDs of peers' deleted PVCs, which the marker may not reflect yet.
@@ -163,12 +176,17 @@ impl Expect {
     /// Derives the server count with [`bootstrap_expect`]. If the user set no count and
     /// `retry_join` points outside the StatefulSet, the server is meant to join an existing
     /// cluster.
-    pub fn new(config: &Config, discovery: &Discovery) -> Self {
-        let joins_outside = config.has_unresolved_joins || discovery.has_external_server;
-        match bootstrap_expect(config.expect, discovery.replicas) {
-            _ if config.expect.is_none() && joins_outside => Self::ToJoin,
+    pub fn new(
+        user_expect: Option<u32>,
+        ordinal: Option<&Ordinal>,
+        has_unresolved_joins: bool,
+        discovery: &Discovery,
+    ) -> Self {
+        let joins_outside = has_unresolved_joins || discovery.has_external_server;
+        match bootstrap_expect(user_expect, discovery.replicas) {
+            _ if user_expect.is_none() && joins_outside => Self::ToJoin,
             Some(servers) => Self::Servers(servers),
-            None if config.ordinal.is_some() && !discovery.failures.is_empty() => Self::Unknown,
+            None if ordinal.is_some() && !discovery.failures.is_empty() => Self::Unknown,
             None => Self::ToJoin,
         }
     }
@@ -184,7 +202,7 @@ impl Expect {
 
 impl Rule {
     /// Returns a plan under this rule that neither bootstraps nor archives data.
-    pub(super) const fn start(self) -> StartPlan {
+    pub const fn start(self) -> StartPlan {
         StartPlan {
             rule: self,
             bootstrap_expect: None,
@@ -669,7 +687,7 @@ fn must_defer_to_first_pod(facts: &StartFacts<'_>) -> bool {
         && Ordinal::of_pod(facts.pod_name).is_some_and(|pod| pod.number > 0)
 }
 
-pub(super) fn wait(reason: Reason, message: impl Into<String>) -> Decision {
+pub fn wait(reason: Reason, message: impl Into<String>) -> Decision {
     Decision::Wait(Failure::new(reason, message))
 }
 

@@ -1,8 +1,8 @@
 //! Decides when a server may stop, and whether it leaves the cluster first. The functions here are
-//! pure. The [cause](super::cause) selects a mode, and [`next_step`] applies the first matching
+//! pure. The [cause](cause) selects a mode, and [`next_step`] applies the first matching
 //! rule of that mode. The mode `Stop` never waits, so it has no rules.
 //!
-//! In the other two modes, a leader that is [restoring a snapshot](super::restore) neither
+//! In the other two modes, a leader that is [restoring a snapshot](restore) neither
 //! transfers leadership nor stops while there is time to wait.
 //!
 //! # Restart: the server keeps its vote
@@ -10,7 +10,7 @@
 //! | situation | step |
 //! |---|---|
 //! | The servers are being uninstalled, or the agent is not running or never joined a cluster. | Stop. |
-//! | The cluster [cannot commit](super::stall) even with this server. | Skip all the waits below. |
+//! | The cluster [cannot commit](stall) even with this server. | Skip all the waits below. |
 //! | This server is the leader, and its per-Pod Service has a new address. | Transfer leadership first. |
 //! | Several per-Pod Services have new addresses, including this one, so no majority is reachable. | Stop after 2 s. No server can become ready until the others have restarted too. |
 //! | A scaled-down server needs this server's vote to leave. | Wait for up to half of the grace period, or for 5 s if convene cannot determine whether such a server exists. |
@@ -64,15 +64,23 @@
 //! pick any successor, even one that is leaving too. So the leader first transfers leadership to a
 //! lower ordinal, which a scale-down keeps. If that fails, the leader leaves last.
 
-use super::cause::ShutdownMode;
-use super::observation::{PendingLeave, Siblings};
-use super::progress::{KeepVoteReason, LockPhase, ShutdownProgress};
-use super::timing::{
+pub mod cause;
+pub mod observation;
+pub mod progress;
+pub mod restore;
+pub mod stall;
+pub mod timing;
+mod unchanged;
+
+use crate::view::{LeaderStatus, ServerAddrs};
+use cause::ShutdownMode;
+use observation::{PendingLeave, Siblings};
+use progress::{KeepVoteReason, LockPhase, ShutdownProgress};
+use std::time::Duration;
+use timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REMOVAL_TIME,
     STOP_RESERVE,
 };
-use crate::lifecycle::view::{LeaderStatus, ServerAddrs};
-use std::time::Duration;
 
 /// The shortest time in which a leave completes: [`REMOVAL_TIME`], plus recording the result.
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(7);
@@ -225,7 +233,7 @@ pub fn next_step(progress: &ShutdownProgress) -> ShutdownStep {
     }
 }
 
-/// The verdict if the [deadline](super::timing::deadline) passes before the rules reach one.
+/// The verdict if the [deadline](timing::deadline) passes before the rules reach one.
 pub fn verdict_at_deadline(progress: &ShutdownProgress) -> Verdict {
     if progress.params.mode == ShutdownMode::Leave && progress.keep_vote_reason.is_none() {
         return Verdict::GiveUp;

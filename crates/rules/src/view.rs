@@ -1,11 +1,12 @@
-//! Observations of this server, its disk and its peers, as plain data. [`super::observe`] collects
-//! them, and [`super::quorum`] computes majorities from them.
+//! Observations of this server, its disk and its peers, as plain data. [`super::quorum`] computes
+//! majorities from them.
 //!
 //! `None` means unknown unless documented otherwise, and is never evidence of a fault.
 
 use convene_consul::LogPosition;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -107,6 +108,25 @@ pub struct DiskView {
     /// Time since the volume's block device last completed a write, from any process. `None` if the
     /// kernel has no counter for the device.
     pub device_idle: Option<Duration>,
+}
+
+/// The `/disk` response of a server that has just completed an fsync.
+///
+/// Different versions of convene exchange this during an upgrade, so the JSON must stay compatible.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PeerDiskStatus {
+    /// The addresses under which the server may appear in the Raft configuration.
+    pub addresses: ServerAddrs,
+    /// The leader that the server's agent reports. Proves that the agent runs, and identifies its
+    /// cluster.
+    pub leader: Option<SocketAddr>,
+    /// The leader's term and the server's last log index, if the server is starved: it was
+    /// restarted after its volume had been full, and has received no entries since.
+    pub starved_at: Option<LogPosition>,
+    /// The total time that the server has recently spent waiting for fsync. Earlier versions omit
+    /// it.
+    #[serde(rename = "busy")]
+    pub recent_fsync_wait: Option<Duration>,
 }
 
 impl LeaderStatus {

@@ -1,11 +1,14 @@
-//! The schema of the state file.
+//! What a server's volume records: convene's state file, and Raft's snapshots.
 
 use crate::formats;
-use convene_consul::{AgentClient, RaftPeer};
+use convene_consul::{AgentClient, LogPosition, RaftPeer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, from_slice, from_value, to_value};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+
+/// The path of the state file in the data directory.
+pub const STATE: &str = "convene/state.json";
 
 /// The state that convene persists across restarts.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -96,6 +99,22 @@ pub struct PendingRecovery {
     pub unrecorded: bool,
 }
 
+/// A complete or partial Raft snapshot on the volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SnapshotFile {
+    pub term: u64,
+    pub index: u64,
+    pub bytes: u64,
+    pub is_partial: bool,
+}
+
+impl SnapshotFile {
+    /// The position of the last log entry that the snapshot covers.
+    pub fn position(&self) -> LogPosition {
+        (self.term, self.index)
+    }
+}
+
 impl PersistedState {
     pub fn parse(stored: &[u8]) -> serde_json::Result<Self> {
         from_value(formats::read_state(from_slice(stored)?).into())
@@ -115,8 +134,7 @@ mod tests {
 
     #[test]
     fn state_file_round_trips() {
-        let fixture = "tests/fixtures/format-3/volume/convene/state.json";
-        let stored = std::fs::read_to_string(fixture).unwrap();
+        let stored = include_str!("../../../tests/fixtures/format-3/volume/convene/state.json");
         let state = PersistedState::parse(stored.as_bytes()).unwrap();
         let text = state.to_text().unwrap();
         // The stored file may lack fields that were added later.

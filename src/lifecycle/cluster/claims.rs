@@ -1,11 +1,11 @@
 //! Inspects the servers' PersistentVolumeClaims (PVCs) to detect lost data and copied volumes.
 
-use super::marker::Marker;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
-use crate::volume::PersistedState;
 use convene_kubernetes::Error;
 use convene_kubernetes::pod::{mounts_pvc, pvc_for_directory};
+use convene_rules::cluster::marker::Marker;
+use convene_rules::volume::PersistedState;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 /// Returns the UID of the PVC that held a server's latest data, if that PVC has been deleted. UIDs

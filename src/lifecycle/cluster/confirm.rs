@@ -4,9 +4,7 @@
 //! `convene run` records readiness while it supervises the agent. For an unsupervised agent,
 //! `convene check ready` does it instead.
 
-use super::committed::{RaftSample, committed_peers};
-use super::ledger::ReadyView;
-use super::marker::{MarkerStatus, new_id};
+use super::marker::new_id;
 use super::record::{Error, record, record_from_marker};
 use super::remove::{can_remove_peers, remove_scaled_down_peers};
 use super::{pending_recovery, restart_lock};
@@ -15,6 +13,9 @@ use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::LocalAgent;
 use convene_consul::{self as consul, AgentClient, RaftPeer};
 use convene_report::Reason;
+use convene_rules::cluster::committed::{RaftSample, committed_peers};
+use convene_rules::cluster::ledger::ReadyView;
+use convene_rules::cluster::marker::MarkerStatus;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;

@@ -5,7 +5,8 @@
 //! [`super::pending_recovery`] decides whether an existing file may be applied.
 
 use crate::settings::Config;
-use crate::volume::{DataDir, Error, PEERS_INFO, PEERS_JSON, RaftPeer};
+use crate::volume::{DataDir, Error, PEERS_INFO, PEERS_JSON};
+use convene_consul::RaftPeer;
 use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};

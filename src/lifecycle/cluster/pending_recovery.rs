@@ -1,51 +1,13 @@
-//! Decides whether a prepared recovery is still valid, and cancels it if not.
-//!
-//! `convene recover` writes `peers.json`. The recovery takes effect when the cluster marker gets a
-//! new cluster ID, which makes the other servers' data stale. The command writes that ID itself if
-//! the agent is stopped. Otherwise the ID is written on the next start or, if the Kubernetes API is
-//! unavailable then, once the server is ready.
-//!
-//! A recovery is cancelled if the cluster has a leader, both at startup and while the agent runs.
-//! As long as there is no leader, a `peers.json` written by the operator is applied too.
+//! Applies the [rules](convene_rules::cluster::pending_recovery) for a prepared recovery, and checks
+//! that the agent can safely apply its `peers.json`.
 
-use super::ledger::VolumeRecord;
-use super::marker::Marker;
 use super::peers_json;
 use super::record::{Error, update_volume};
 use crate::lifecycle::context::Context;
-use crate::lifecycle::peers::Discovery;
-use crate::volume::{PersistedState, RecoverySpace};
+use crate::volume::RecoverySpace;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_report::{Failure, Reason, error_chain};
 use tracing::warn;
-
-/// Returns the reason why applying `peers.json` would make this server lead a second cluster, or
-/// `None` if the recovery may proceed.
-pub fn cancellation_reason(
-    volume: &VolumeRecord,
-    marker: Option<&Marker>,
-    discovery: &Discovery,
-) -> Option<String> {
-    let mut views = discovery.peers_with_cluster();
-    if let Some((peer, leader)) = views.find_map(|(peer, view)| Some((&peer.name, view.leader?))) {
-        return Some(format!("{peer} reports leader {leader}"));
-    }
-    // If the state file has no recovery, the operator wrote `peers.json` by hand. Such a file is
-    // only cancelled if a leader exists, which was checked above.
-    let state = volume
-        .state
-        .as_ref()
-        .filter(|state| state.recovery.is_some())?;
-    if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
-        return Some("a later recovery was run on another server".to_owned());
-    }
-    // Cancel if enough servers have returned to elect a leader, unless the marker already has the
-    // recovery's cluster ID, which makes their data stale. If the voters are unknown, quorum cannot
-    // be evaluated, so let the recovery proceed.
-    let can_elect = !marker_has_recovery_id(state, marker)
-        && discovery.can_elect(state.raft_peers.as_ref()?, volume.node_id.as_deref());
-    can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
-}
 
 /// Cancels a prepared recovery if the running agent reports a leader. Otherwise the recovery would
 /// be applied on some much later start, and discard everything the cluster has written since.
@@ -117,12 +79,4 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let reason = Reason::RecoveryDropsEntries;
     context.events.warn(reason, &message).await;
     Ok(())
-}
-
-/// Whether the marker already has the recovery's cluster ID, which makes all peers' data stale.
-fn marker_has_recovery_id(state: &PersistedState, marker: Option<&Marker>) -> bool {
-    let recovery = state.recovery.as_ref();
-    marker
-        .zip(recovery)
-        .is_some_and(|(marker, recovery)| marker.ids.contains(&recovery.id))
 }

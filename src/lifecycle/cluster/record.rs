@@ -1,12 +1,13 @@
 //! Applies [`Ledger`] transitions: reads the cluster marker and the volume, and persists what has
 //! changed. No other module writes the marker or the state file, `convene/state.json`.
 
-use super::ledger::{Ledger, VolumeRecord, WriteFirst};
-use super::marker::{Marker, MarkerStatus};
+use super::marker;
 use super::peers_json;
 use crate::lifecycle::context::Context;
 use crate::volume::{self, CANCELLED_PEERS_JSON, DataDir, NODE_ID, PEERS_JSON};
 use convene_report::{Failure, Reason};
+use convene_rules::cluster::ledger::{Ledger, VolumeRecord, WriteFirst};
+use convene_rules::cluster::marker::MarkerStatus;
 use std::sync::Once;
 use tracing::{info, warn};
 
@@ -110,7 +111,7 @@ pub async fn try_record(
         if ledger.marker != marker
             && let MarkerStatus::Present(new_marker) = &ledger.marker
         {
-            match new_marker.write(context).await {
+            match marker::write(new_marker, context).await {
                 Ok(true) => {}
                 Ok(false) => return Ok(RecordOutcome::Retry(read_marker(context).await)),
                 Err(error) => return Ok(handle_write_error(context, &volume, &error)),
@@ -163,7 +164,7 @@ pub fn update_volume(
 
 /// Reads the cluster marker. A server without convene's RBAC Role gets [`MarkerStatus::Unused`].
 pub async fn read_marker(context: &Context) -> MarkerStatus {
-    match Marker::read(context).await {
+    match marker::read(context).await {
         Ok(marker) => marker.map_or(MarkerStatus::Unused, MarkerStatus::Present),
         // Without convene's Role, the service account can read neither the marker nor the
         // StatefulSet. That is a supported setup, in which convene falls back to DNS. Test for the

@@ -6,15 +6,16 @@
 //! cannot. The next server that becomes ready marks the removal as complete if the peer is no
 //! longer in the Raft configuration.
 
-use super::marker::Marker;
+use super::marker;
 use super::record::record_or_refuse;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::port;
-use crate::lifecycle::quorum::leave_lowers_quorum;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_report::{Failure, Reason};
+use convene_rules::cluster::marker::Marker;
+use convene_rules::quorum::leave_lowers_quorum;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -159,7 +160,7 @@ pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option
     let Some(stateful_set) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
         return Some(Vec::new());
     };
-    let (marker, servers) = tokio::join!(Marker::read(context), agent.raft_configuration());
+    let (marker, servers) = tokio::join!(marker::read(context), agent.raft_configuration());
     if servers.as_ref().is_err_and(Error::is_denied) {
         return Some(Vec::new());
     }
@@ -180,7 +181,7 @@ pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<Raft
     let Some(ordinal) = &context.config.ordinal else {
         return Vec::new();
     };
-    let (marker, servers) = tokio::join!(Marker::read(context), configuration_with_retries(agent));
+    let (marker, servers) = tokio::join!(marker::read(context), configuration_with_retries(agent));
     let Ok(servers) = servers else {
         return Vec::new();
     };

@@ -2,12 +2,14 @@
 //! peers. A leader uses the responses to check that another server could take over: see
 //! [`peer_disk`].
 
-use super::observer::AgentObserver;
-use super::{Monitor, rules};
+use super::Monitor;
+use super::queries::AgentObserver;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::observe::peer_disk::{self, FSYNC_TIMEOUT, PeerDiskStatus};
+use crate::lifecycle::observe::peer_disk::{self, FSYNC_TIMEOUT};
 use crate::lifecycle::peers::discover_with_timeout;
 use convene_report::{Failure, Reason};
+use convene_rules::monitor as rules;
+use convene_rules::view::PeerDiskStatus;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

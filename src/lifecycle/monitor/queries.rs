@@ -1,20 +1,20 @@
 //! Runs the [queries](Query) against the agent and records their results. The monitor, the HTTP
 //! probes and `convene check` all use it, so they agree on the agent's health.
 
-use super::polling::query_interval;
-use super::schedule::{Query, Task};
-use super::state::MonitorState;
 use crate::lifecycle::executor::SerialExecutor;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{
-    LocalAgent, REPLICATION_TIMEOUT, check_members, classify_leader_result, is_leaving,
-    unavailable_failure, vote,
+    LocalAgent, REPLICATION_TIMEOUT, check_members, classify_leader_result, is_leaving, vote,
 };
 use crate::settings::{Config, Role};
 use clap::ValueEnum;
 use convene_consul::Error;
 use convene_consul::log::LogPattern;
 use convene_report::{Failure, Reason};
+use convene_rules::monitor::check_error::unavailable_failure;
+use convene_rules::monitor::polling::query_interval;
+use convene_rules::monitor::schedule::{Query, Task};
+use convene_rules::monitor::state::MonitorState;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -208,7 +208,7 @@ impl AgentObserver {
 
     /// Checks whether this server can forward requests to the leader. Also detects the Consul bug
     /// that drops a live leader from the agent's internal table of servers, in which case
-    /// [`super::rules`] restarts the agent.
+    /// the monitor restarts the agent.
     async fn query_forwarding(&self) {
         let agent = &self.config.agent_client;
         let error = match agent.reach_leader().await {

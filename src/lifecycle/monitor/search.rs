@@ -5,12 +5,11 @@
 //! that found no peers when it started.
 
 use super::Monitor;
-use super::restart_cause::RestartCause;
-use super::rules::{self, AfterSearch};
-use crate::lifecycle::cluster::marker::Marker;
+use crate::lifecycle::cluster::marker;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::{classify_leader_result, is_leaving};
 use crate::lifecycle::peers::discover;
+use crate::lifecycle::peers::hints;
 use crate::lifecycle::rejoin::join;
 use crate::lifecycle::wiring;
 use crate::settings::Role;
@@ -20,6 +19,8 @@ use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::start_and_replicas;
 use convene_report::Reason;
 use convene_report::metrics::METRICS;
+use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::monitor::{AfterSearch, after_search};
 use futures_util::future::join_all;
 use tracing::warn;
 
@@ -51,7 +52,7 @@ impl Monitor {
             leader_result.as_ref().err(),
             peers_report_leader,
         );
-        let next_step = rules::after_search(
+        let next_step = after_search(
             &self.state(),
             classify_leader_result(&leader_result),
             cluster_has_leader,
@@ -68,7 +69,7 @@ impl Monitor {
         if next_step == AfterSearch::Wait || is_leaving(&config.agent_client).await {
             return self.state().record_search(cluster_has_leader, false);
         }
-        let addresses = discovery.join_addresses(config);
+        let addresses = discovery.join_addresses(config.serf_port);
         let mut has_joined = false;
         // Join every address instead of stopping at the first success, which may come from a
         // Service that routes back to this server.
@@ -92,7 +93,7 @@ impl Monitor {
             Ok(Some(_)) => None,
             _ => wiring::diagnose(config, &discovery, self.context.state().in_cluster).await,
         };
-        let failures = [discovery.hints(config), discovery.failures].concat();
+        let failures = [hints(&discovery, config), discovery.failures].concat();
         let failures = failures.join("; ");
         if let Some(cause) = cause {
             // Include the `failures` field only for `NoServerFound`, so that this reason has the
@@ -138,7 +139,7 @@ fn servers_have_leader(
 async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     let state = context.state();
     let old = state.bootstrap_expect.filter(|_| !state.in_cluster)?;
-    if Marker::read(context)
+    if marker::read(context)
         .await
         .ok()?
         .is_some_and(|marker| marker.formed)

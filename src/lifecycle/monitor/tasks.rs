@@ -1,9 +1,6 @@
 //! Executes the tasks that the [`rules`] have found to be due.
 
-use super::failover::{CONNECT_INTERVAL, Failover};
-use super::restart_cause::RestartCause;
-use super::schedule::Task;
-use super::{Monitor, rules};
+use super::Monitor;
 use crate::lifecycle::cluster::confirm::{confirm_ready, disable_autopilot_cleanup, save_cluster};
 use crate::lifecycle::cluster::record;
 use crate::lifecycle::context::Context;
@@ -13,7 +10,6 @@ use crate::lifecycle::own_pod::PodStatus;
 use crate::lifecycle::peers::service_by_api;
 use crate::lifecycle::rejoin::join_running_servers;
 use crate::lifecycle::stop::leadership::{NextLeader, transfer};
-use crate::lifecycle::view::ServerAddrs;
 use crate::lifecycle::wiring;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
@@ -23,6 +19,11 @@ use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, pod};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, error_chain};
+use convene_rules::monitor as rules;
+use convene_rules::monitor::failover::{CONNECT_INTERVAL, Failover};
+use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::monitor::schedule::Task;
+use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use kube::ResourceExt;
 use std::net::IpAddr;
@@ -158,7 +159,7 @@ impl Monitor {
         }
     }
 
-    /// Tests which of the StatefulSet's Pods are reachable, for [fast failover](super::failover).
+    /// Tests which of the StatefulSet's Pods are reachable, for [fast failover](convene_rules::monitor::failover).
     async fn connect_to_pods(&self) {
         let server_port = self.context.config.server_port;
         let ips = self.state().failover.addresses();

@@ -6,12 +6,12 @@
 //! restarts. The progress is stored on the volume, because each `convene check ready` is a new
 //! process.
 
-use super::check_error::{VoterCheckError, failed};
 use super::{LocalAgent, port};
 use crate::volume::{DataDir, LOG_APPLIED};
 use convene_consul::AgentSelf;
 use convene_consul::sockets::socket_ids;
 use convene_report::Reason;
+use convene_rules::monitor::check_error::{VoterCheckError, failed};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;

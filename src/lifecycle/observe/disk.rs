@@ -3,8 +3,8 @@
 
 pub mod device;
 
-use crate::lifecycle::view::DiskView;
 use crate::volume::DataDir;
+use convene_rules::view::DiskView;
 use device::BlockDevice;
 use std::ops::Range;
 use std::path::Path;

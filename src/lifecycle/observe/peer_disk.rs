@@ -1,10 +1,9 @@
-//! The `/disk` endpoint's format and client. Before convene kills a leader or transfers leadership,
+//! The client of the `/disk` endpoint. Before convene kills a leader or transfers leadership,
 //! it queries this endpoint on the peers' probe ports to make sure that they could take over.
 
-use crate::lifecycle::view::ServerAddrs;
+use convene_consul::AgentClient;
 use convene_consul::http::Route;
-use convene_consul::{AgentClient, LogPosition};
-use serde::{Deserialize, Serialize};
+use convene_rules::view::PeerDiskStatus;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,25 +11,6 @@ use std::time::Duration;
 /// After this time, it responds with an error.
 pub const FSYNC_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The response of a server that has just completed an fsync.
-///
-/// Different versions of convene exchange this during an upgrade, so the JSON must stay compatible.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct PeerDiskStatus {
-    /// The addresses under which the server may appear in the Raft configuration.
-    pub addresses: ServerAddrs,
-    /// The leader that the server's agent reports. Proves that the agent runs, and identifies its
-    /// cluster.
-    pub leader: Option<SocketAddr>,
-    /// The leader's term and the server's last log index, if the server is starved: it was
-    /// restarted after its volume had been full, and has received no entries since.
-    pub starved_at: Option<LogPosition>,
-    /// The total time that the server has recently spent waiting for fsync. Earlier versions omit
-    /// it.
-    #[serde(rename = "busy")]
-    pub recent_fsync_wait: Option<Duration>,
-}
 
 /// Queries the probe port at `address`. `None` for any failure: a disk counts as healthy only if
 /// its server confirms that.

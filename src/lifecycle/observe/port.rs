@@ -1,9 +1,9 @@
 //! Queries any server on its RPC port (`ports.server`, 8300 by default), which this crate also
 //! calls the *server port*. These RPCs need no ACL token unless noted otherwise.
 
-use crate::lifecycle::view::{ServerAddrs, ServerStatus};
 use convene_consul::rpc::{Connection, connect, connect_with_timeout};
 use convene_consul::{AgentClient, DataIndexes, Error, RaftServer};
+use convene_rules::view::{ServerAddrs, ServerStatus};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

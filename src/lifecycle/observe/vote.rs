@@ -1,12 +1,13 @@
 //! Checks whether this server is a voter that has applied the log. Also detects when the responding
 //! agent belongs to another server.
 
-use super::check_error::{VoterCheckError, failed};
 use super::{LocalAgent, catch_up, check_members};
 use crate::settings::Config;
-use crate::volume::{DataDir, PersistedState};
+use crate::volume::DataDir;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_report::{Failure, Reason};
+use convene_rules::monitor::check_error::{VoterCheckError, failed};
+use convene_rules::volume::PersistedState;
 use std::net::{IpAddr, SocketAddr};
 
 /// Fails if the response came from another server's agent. This can happen if `CONSUL_HTTP_ADDR`

@@ -1,6 +1,5 @@
 //! Resolves the discovery sources to candidate peer addresses, without connecting to them.
 
-use super::{Discovery, Peer};
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::settings::Config;
 use convene_consul::config::source::{Host, Selector, Source};
@@ -9,6 +8,7 @@ use convene_kubernetes::pod::{addresses, annotation, has_terminated, is_terminat
 use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_network::dns;
 use convene_report::{Failure, Reason};
+use convene_rules::discovery::{Discovery, Peer};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;

@@ -3,10 +3,9 @@
 
 use crate::settings::Config;
 use convene_consul::rpc::{Connection, connect};
-use convene_consul::survivors::Membership;
-use convene_consul::{Error, LogPosition, RaftServer};
+use convene_consul::{Error, RaftServer};
+use convene_rules::discovery::{PeerStatus, PeerView};
 use std::collections::BTreeSet;
-use std::fmt;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -22,60 +21,6 @@ pub const GREETING: &str = "convene prepares\n";
 /// The greeting of a server without data. An optional third line contains its node name.
 pub const EMPTY_GREETING: &str = "convene prepares\nwithout data\n";
 const MAX_GREETING_BYTES: u64 = 1024;
-
-/// What a query has revealed about a discovered server.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PeerStatus {
-    InCluster(PeerView),
-    /// The agent is running, but has never been part of a cluster.
-    Uninitialized,
-    /// convene has not started the server's agent yet, and the server has no data.
-    Empty,
-    /// convene has not started the server's agent yet, and the server has data.
-    Starting,
-    /// The server is not running. The text gives the evidence.
-    NotRunning(String),
-    /// The server did not respond, and may be part of a cluster. The text gives the error.
-    Unknown(String),
-    /// The server belongs to another cluster. The text gives the evidence.
-    Foreign(String),
-}
-
-/// A cluster as reported by one of its servers.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PeerView {
-    pub leader: Option<SocketAddr>,
-    pub raft_peers: BTreeSet<SocketAddr>,
-    /// The Raft peers with their voter status, node IDs and names. `None` if the token may not read
-    /// them, or if the server has had no contact with a peer since it started.
-    pub servers: Option<Vec<RaftServer>>,
-    /// The term and index of the server's last log entry.
-    pub last_log: Option<LogPosition>,
-}
-
-impl PeerView {
-    /// The voters, or all Raft peers if their voter status is unknown.
-    pub fn possible_voters(&self) -> BTreeSet<SocketAddr> {
-        let Some(servers) = &self.servers else {
-            return self.raft_peers.clone();
-        };
-        let voters = servers.iter().filter(|server| server.voter);
-        voters.filter_map(RaftServer::socket).collect()
-    }
-
-    /// The Raft peers with their node IDs and names. Empty if these are unknown.
-    pub fn servers(&self) -> &[RaftServer] {
-        self.servers.as_deref().unwrap_or_default()
-    }
-
-    /// The identifiers that show which cluster the server belongs to.
-    pub fn membership(&self) -> Membership<'_> {
-        Membership {
-            cluster_id: None,
-            node_ids: self.servers().iter().map(|server| &*server.id).collect(),
-        }
-    }
-}
 
 /// Returns a server's status and, for an empty server, the node name from its greeting.
 pub async fn query_peer(
@@ -212,46 +157,6 @@ pub async fn greeting(server: SocketAddr) -> Result<Option<String>, ErrorKind> {
         .await
         .is_ok();
     Ok(has_closed.then(|| String::from_utf8_lossy(&text).into_owned()))
-}
-
-impl PeerStatus {
-    /// The status as a single word, for output. All states without a running agent share one name.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::InCluster(_) => "InCluster",
-            Self::Uninitialized => "Uninitialized",
-            Self::Empty | Self::Starting | Self::NotRunning(_) => "NotRunning",
-            Self::Unknown(_) => "Unknown",
-            Self::Foreign(_) => "Foreign",
-        }
-    }
-}
-
-impl fmt::Display for PeerStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InCluster(PeerView {
-                leader, raft_peers, ..
-            }) => {
-                let leader = leader.map_or("without a leader".to_owned(), |leader| {
-                    format!("with leader {leader}")
-                });
-                write!(
-                    f,
-                    "is in a cluster of {} servers {leader}",
-                    raft_peers.len()
-                )
-            }
-            Self::Uninitialized => f.write_str("is running, but was never part of a cluster"),
-            Self::Empty => {
-                f.write_str("is waiting for convene to start its agent, and has no data")
-            }
-            Self::Starting => f.write_str("is waiting for convene to start its agent"),
-            Self::NotRunning(reason) | Self::Unknown(reason) | Self::Foreign(reason) => {
-                f.write_str(reason)
-            }
-        }
-    }
 }
 
 #[cfg(test)]

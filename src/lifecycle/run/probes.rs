@@ -10,7 +10,7 @@
 use super::http::serve;
 use crate::lifecycle::executor::restart_on_panic;
 use crate::lifecycle::monitor::disk_status::disk_status;
-use crate::lifecycle::monitor::observer::{AgentObserver, Probe};
+use crate::lifecycle::monitor::queries::{AgentObserver, Probe};
 use convene_report::metrics::{METRICS, METRICS_CONTENT_TYPE as METRICS_TYPE};
 use convene_report::{Failure, Reason};
 use hyper::header::CONTENT_TYPE;

@@ -6,8 +6,8 @@ use crate::lifecycle::peers::{
     EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses,
 };
 use crate::settings::{Advertise, Config};
-use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
+use convene_rules::volume::PersistedState;
 use futures_util::future::join_all;
 use std::convert::Infallible;
 use std::future::pending;

@@ -1,20 +1,21 @@
 //! Records a start in the cluster marker and on the volume before the agent is launched.
 
 use super::advertise::Advertised;
-use super::decide::{
-    Decision, Rule, StartFacts, StartPlan, decide, inherited_node_id, inherits_vote, wait,
-};
 use super::handle_unwritable_volume;
-use crate::lifecycle::cluster::ledger::{AgentStart, NodeIdSource};
-use crate::lifecycle::cluster::marker::{MarkerStatus, new_id};
+use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::cluster::record::{
     self, RecordOutcome, archive, record_from_marker, try_record,
 };
 use crate::lifecycle::context::Context;
-use crate::lifecycle::peers::Discovery;
 use crate::settings::{Container, Role};
-use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
+use convene_rules::cluster::ledger::{AgentStart, NodeIdSource};
+use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::discovery::Discovery;
+use convene_rules::start::{
+    Decision, Rule, StartFacts, StartPlan, decide, inherited_node_id, inherits_vote, wait,
+};
+use convene_rules::volume::PersistedState;
 use tracing::warn;
 
 /// Records a start in the marker and on the volume. Returns `Decision::Start(start)`, unless the

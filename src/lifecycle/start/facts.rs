@@ -1,19 +1,18 @@
 //! Gathers the inputs of the start decision from the volume, the cluster marker and the peers.
 //! Read-only.
 
-use super::decide::{Expect, StartFacts, starts_regardless_of_peers};
 use crate::lifecycle::cluster::claims::{self, deleted_claim};
-use crate::lifecycle::cluster::marker::{Marker, MarkerStatus};
 use crate::lifecycle::cluster::record::read_volume;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
-use crate::lifecycle::peers::{
-    Discovery, Peer, PeerStatus, discover, discover_with_timeout, service_by_api,
-};
+use crate::lifecycle::peers::{discover, discover_with_timeout, service_by_api};
 use crate::settings::Config;
 use crate::volume::StateFile;
 use convene_consul::config::source::Source;
 use convene_report::Failure;
+use convene_rules::cluster::marker::{Marker, MarkerStatus};
+use convene_rules::discovery::{Discovery, Peer, PeerStatus};
+use convene_rules::start::{Expect, StartFacts, starts_regardless_of_peers};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -32,7 +31,7 @@ const QUICK_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const POD_IP_TIMEOUT: Duration = Duration::from_secs(5);
 const POD_IP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Reads the volume, queries the peers, and returns the input for [`super::decide`]. `own_ips`
+/// Reads the volume, queries the peers, and returns the input for [`convene_rules::start`]. `own_ips`
 /// holds this server's addresses, and `start_time` is when discovery started.
 pub(super) async fn observe<'a>(
     context: &'a Context,
@@ -88,7 +87,12 @@ pub(super) async fn observe<'a>(
         add_node_names(context, &mut discovery).await;
     }
     Ok(StartFacts {
-        expect: Expect::new(config, &discovery),
+        expect: Expect::new(
+            config.expect,
+            config.ordinal.as_ref(),
+            config.has_unresolved_joins,
+            &discovery,
+        ),
         discovery,
         waited: start_time.elapsed(),
         ..facts

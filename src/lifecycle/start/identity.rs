@@ -1,9 +1,9 @@
 //! Diagnoses waits caused by a user-supplied `-node` or `-node-id`. This only affects what is
 //! reported, never whether a server starts.
 
-use super::decide::{Decision, StartFacts, decide};
 use crate::settings::Config;
 use convene_report::{Failure, Reason};
+use convene_rules::start::{Decision, StartFacts, decide};
 use tracing::warn;
 
 /// Replaces `blocker` with a more specific failure if `-node` or `-node-id` caused it.

@@ -17,13 +17,13 @@
 //!
 //! All of this is best effort. The agent starts in any case.
 
-use super::decide::StartFacts;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip::{KEYRING, encryption, exchange};
 use crate::lifecycle::observe::port::any_accepts;
-use crate::lifecycle::peers::{Peer, PeerStatus};
 use convene_consul::gossip::{self, Encryption, GossipMember, MemberState};
 use convene_report::Reason;
+use convene_rules::discovery::{Peer, PeerStatus};
+use convene_rules::start::StartFacts;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

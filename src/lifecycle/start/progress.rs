@@ -25,7 +25,7 @@ const LAST_RESORT_DELAY: Duration = Duration::from_secs(60);
 /// The steps that could end a wait, but can lose data.
 #[derive(Default)]
 pub(super) struct LastResorts {
-    /// See [`super::decide::destructive_repair`].
+    /// See [`convene_rules::start::destructive_repair`].
     pub repair: Option<String>,
     /// Whether creating the [`START_NOW`] file would help.
     pub start_now: bool,

@@ -5,15 +5,16 @@
 //! files. `docs/reference/agent.md` lists the settings.
 
 use super::advertise::Advertised;
-use super::decide::{Rule, StartPlan};
 use super::handle_unwritable_volume;
 use super::overrides::warn_about_overrides;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::peers::Discovery;
+use crate::lifecycle::peers::hints;
 use crate::settings::{Config, Role};
 use crate::volume::RENDERED_CONFIG;
 use convene_network::dns::Host;
 use convene_report::{Failure, Reason};
+use convene_rules::discovery::Discovery;
+use convene_rules::start::{Rule, StartPlan};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -49,11 +50,11 @@ pub(super) fn write_config(
     // Finding no peers is expected for a single server. It is also normal for the first of several
     // servers, so log the hints at info level.
     if config.role == Role::Server && config.expect != Some(1) {
-        for hint in discovery.hints(config) {
+        for hint in hints(discovery, config) {
             info!(reason = %Reason::NoServerFound, "{hint}");
         }
     }
-    let join_targets = discovery.join_list(config);
+    let join_targets = discovery.join_list(config.serf_port);
     info!(
         rule = ?start.rule,
         bootstrap_expect = start.bootstrap_expect,

@@ -3,11 +3,12 @@
 //! The state file records which server owns the volume and whether its data is stale. A server
 //! therefore starts without that file only if other evidence shows that the volume is its own.
 
-use super::decide::StartFacts;
-use crate::lifecycle::cluster::marker::MarkerStatus;
 use crate::lifecycle::context::Context;
-use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
+use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG};
 use convene_report::{Failure, Reason};
+use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::start::StartFacts;
+use convene_rules::volume::STATE;
 use serde_json::Value;
 
 /// Moves a damaged state file aside, if that is safe. A later startup step writes a new one.

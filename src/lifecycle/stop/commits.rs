@@ -2,13 +2,13 @@
 //! Needs no Kubernetes API, so it also works while the cause of the shutdown is still unknown.
 
 use super::POLL_INTERVAL;
-use super::observation::Observation;
-use super::stall::StallDetector;
-use super::timing::QUICK_TIMEOUT;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::disk::device::BlockDevice;
 use crate::lifecycle::observe::{LocalAgent, port, temp_snapshot};
-use crate::lifecycle::view::{ClusterView, Commits, ServerAddrs};
+use convene_rules::stop::observation::Observation;
+use convene_rules::stop::stall::StallDetector;
+use convene_rules::stop::timing::QUICK_TIMEOUT;
+use convene_rules::view::{ClusterView, Commits, ServerAddrs};
 use futures_util::future::join_all;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep, sleep_until};

@@ -1,12 +1,12 @@
 //! Transfers leadership before the leader's agent stops, which spares the cluster an election
 //! timeout.
 
-pub use super::rules::NextLeader;
 use crate::lifecycle::observe::{LocalAgent, port};
-use crate::lifecycle::view::ServerAddrs;
 use convene_consul::{AgentClient, DataIndexes, Error, RaftServer};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::{Kube, pod};
+pub use convene_rules::stop::NextLeader;
+use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;

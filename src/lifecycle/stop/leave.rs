@@ -1,19 +1,20 @@
 //! Makes the agent leave, waits until it is removed from the Raft configuration, and records that.
 
 use super::leadership::{NextLeader, transfer};
-use super::rules::StayReason;
-use super::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
 use super::{POLL_INTERVAL, Shutdown, leave_failure};
 use crate::lifecycle::cluster::confirm::confirm_removals;
 use crate::lifecycle::cluster::record::record;
 use crate::lifecycle::cluster::restart_lock;
 use crate::lifecycle::gossip;
 use crate::lifecycle::observe::vote::check_agent_is_local;
-use crate::lifecycle::observe::{agent_self_with_retries, port, unavailable_failure};
-use crate::lifecycle::view::ServerAddrs;
+use crate::lifecycle::observe::{agent_self_with_retries, port};
 use convene_consul::Error;
 use convene_consul::config::command::RunningAgent;
 use convene_report::{Failure, Reason, error_chain};
+use convene_rules::monitor::check_error::unavailable_failure;
+use convene_rules::stop::StayReason;
+use convene_rules::stop::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
+use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use std::net::SocketAddr;

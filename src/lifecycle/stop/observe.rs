@@ -1,19 +1,20 @@
 //! Collects an [`Observation`] from the agent, its peers, gossip and Kubernetes. Only reads.
 
-use super::cause::{Cause, ShutdownMode, is_service_gone};
+use super::cause::is_service_gone;
 use super::commits::observe_commits;
-use super::observation::{LockResult, Observation, PendingLeave, Siblings};
-use super::timing::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::lifecycle::cluster::remove::scaled_down_peers;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
 use crate::lifecycle::observe::{port, replicas};
 use crate::lifecycle::peers::discover;
-use crate::lifecycle::view::{ClusterView, Replicas, ServerAddrs};
 use convene_consul::Member;
 use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_kubernetes::{Error, pod};
+use convene_rules::stop::cause::{Cause, ShutdownMode};
+use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
+use convene_rules::stop::timing::QUICK_TIMEOUT;
+use convene_rules::view::{ClusterView, Replicas, ServerAddrs};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;

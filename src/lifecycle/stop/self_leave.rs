@@ -2,11 +2,12 @@
 //! default, and servers only if the user configured it, for example with `leave_on_terminate`.
 
 use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::agent_self_with_retries;
 use crate::lifecycle::observe::vote::check_agent_is_local;
-use crate::lifecycle::observe::{agent_self_with_retries, unavailable_failure};
 use crate::settings::Role;
 use convene_consul::Error;
 use convene_report::{Failure, Reason};
+use convene_rules::monitor::check_error::unavailable_failure;
 use nix::sys::signal::Signal;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,19 +1,19 @@
-//! The loop of a restart or a leave: observe, apply the [rules](super::rules), and run the step.
+//! The loop of a restart or a leave: observe, apply the [rules](convene_rules::stop), and run the step.
 
-use super::cause::{Cause, ShutdownMode};
 use super::leadership::{NextLeader, transfer};
-use super::observation::LockResult;
-use super::rules::{ShutdownStep, Verdict, next_step};
-use super::timing::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::lifecycle::cluster::remove::remove_scaled_down_peers;
 use crate::lifecycle::cluster::restart_lock;
 use crate::lifecycle::observe::port;
-use crate::lifecycle::view::ServerAddrs;
 use convene_kubernetes::Error;
 use convene_kubernetes::ownership::lock_collision;
 use convene_kubernetes::restart_lock::Attempt;
 use convene_report::Reason;
+use convene_rules::stop::cause::{Cause, ShutdownMode};
+use convene_rules::stop::observation::LockResult;
+use convene_rules::stop::timing::QUICK_TIMEOUT;
+use convene_rules::stop::{ShutdownStep, Verdict, next_step};
+use convene_rules::view::ServerAddrs;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};

@@ -1,11 +1,11 @@
 //! Tests that each manifest mistake gets its diagnosis, and that a correct manifest gets none.
 
 use super::*;
-use crate::lifecycle::peers::PeerView;
 use crate::settings::Container;
 use crate::settings::args::StartArgs;
 use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::stateful_set::Ordinal;
+use convene_rules::discovery::PeerView;
 use std::ffi::OsString;
 use std::net::{IpAddr, TcpListener};
 

@@ -1,7 +1,7 @@
 //! The state machine for what the cluster marker and a server's volume record about its data.
 //!
-//! Every transition is a method of [`Ledger`]. These methods perform no I/O, which is left to
-//! [`super::record`], so the voting model in `tests/votes` runs the same code as a real server.
+//! Every transition is a method of [`Ledger`]. The program passes the method for an event to its
+//! `cluster::record` module, which reads and writes the marker and the volume.
 //!
 //! A server can be killed between writing the marker and writing the volume, so each transition
 //! specifies which to write first ([`WriteFirst`]):
@@ -13,10 +13,6 @@
 //! | archive stale data and start empty | marker | The volume still has the stale data, which is detected as stale again. |
 //! | become ready | marker | Readiness is recorded again after the next start. But if the server kept running through a peer's `convene recover`, its volume lacks the new cluster ID and is considered stale. |
 //! | `convene recover` abandons the other servers | volume | Their data is still valid, and the recovery continues on the next start. |
-//!
-//! The code that observes an event passes the matching method to [`super::record`]. Startup uses
-//! [`Ledger::found_empty`] and [`Ledger::start`], [`super::confirm`] uses [`Ledger::ready`] and
-//! [`Ledger::confirm_removals`], and shutdown uses [`Ledger::leave`] and [`Ledger::left`].
 
 use super::marker::{Marker, MarkerStatus};
 use crate::volume::{PendingRecovery, PersistedState};

@@ -4,7 +4,7 @@
 //! The servers' PersistentVolumeClaims (PVCs) own the marker, so Kubernetes garbage-collects it
 //! when the last PVC is deleted.
 //!
-//! [`super::ledger`] computes changes to the marker, and [`super::record`] persists them.
+//! [`super::ledger`] computes changes to the marker.
 
 mod config_map;
 
@@ -14,7 +14,6 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use uuid::Uuid;
 
 /// The placeholder node ID for a server that was removed from the cluster while it was down. It
 /// matches no volume, so all of that server's data is stale.
@@ -78,11 +77,6 @@ pub struct Marker {
     pub object: Box<ConfigMap>,
 }
 
-/// Generates a random cluster ID or node ID.
-pub fn new_id() -> String {
-    Uuid::new_v4().to_string()
-}
-
 /// Whether `owner` is the PVC of `server`. A StatefulSet names its PVCs `TEMPLATE-POD`.
 pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
     owner
@@ -95,7 +89,7 @@ impl Marker {
     /// Records that the volume with `node_id`, on the PVC `claim`, holds a server's latest data.
     /// This makes all of the server's other volumes stale. Preserves the
     /// [`LatestData::StartedToVote`] state.
-    pub(in crate::lifecycle) fn record_data(
+    pub fn record_data(
         &mut self,
         server: &str,
         node_id: Option<&str>,

@@ -1,6 +1,5 @@
 //! The error type of the voter check, shared by its membership and catch-up parts.
 
-use super::unavailable_failure;
 use convene_consul::Error;
 use convene_report::{Failure, Reason};
 
@@ -20,6 +19,26 @@ impl From<Error> for VoterCheckError {
 }
 
 /// Returns a conclusive failure of the voter check.
-pub(super) fn failed<T>(reason: Reason, message: &str) -> Result<T, VoterCheckError> {
+pub fn failed<T>(reason: Reason, message: &str) -> Result<T, VoterCheckError> {
     Err(VoterCheckError::Failed(Failure::new(reason, message)))
+}
+
+/// Turns an error from the agent's HTTP API into a failure with a suggested fix.
+pub fn unavailable_failure(error: &Error) -> Failure {
+    let fix = match error {
+        Error::Refused { .. } | Error::NotListening { .. } => {
+            "check the container's log. If the agent is running, set CONSUL_HTTP_ADDR to the \
+             address of its HTTP API"
+        }
+        Error::Status {
+            status: 429 | 503, ..
+        } => "check `limits` in the agent's config",
+        Error::File { .. } | Error::Tls { .. } => "fix that file",
+        Error::Timeout { .. } | Error::Status { .. } => "check the container's log",
+        _ => {
+            "if the agent requires a client certificate, set CONSUL_CLIENT_CERT and \
+             CONSUL_CLIENT_KEY. If its HTTP API has a different address, set CONSUL_HTTP_ADDR"
+        }
+    };
+    Failure::new(Reason::AgentUnavailable, format!("{error}; {fix}"))
 }

@@ -9,12 +9,11 @@
 //!
 //! The feature is enabled by the RBAC permission to patch `pods/status`.
 
-use crate::lifecycle::view::Replicas;
+use crate::view::Replicas;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -119,7 +118,7 @@ impl Failover {
         let (first_ordinal, _) = start_and_replicas(&self.replicas.stateful_set);
         let first_updated_ordinal = first_ordinal.saturating_add(partition);
         let is_exempt_from_rollout = strategy.type_.as_deref() == Some("OnDelete")
-            || Ordinal::of_pod(&pod.name_any())
+            || Ordinal::of_pod(pod.metadata.name.as_deref().unwrap_or_default())
                 .is_some_and(|ordinal| ordinal.number < first_updated_ordinal);
         // If the StatefulSet controller has not observed the latest generation yet, a rollout may
         // be about to start, so treat the Pod as outdated.

@@ -4,7 +4,7 @@
 use super::failover::CONNECT_INTERVAL;
 use super::schedule::{Query, Task};
 use super::state::{DiskSpace, MonitorState};
-use crate::lifecycle::view::LeaderStatus;
+use crate::view::LeaderStatus;
 use std::time::Duration;
 
 /// For a result that readiness or a failover is currently waiting on.

@@ -23,11 +23,11 @@ pub use restart::RestartGate;
 pub use voter::VoterHealth;
 
 use super::auto_repair::AutoRepair;
+use super::check_error::VoterCheckError;
 use super::failover::Failover;
 use super::restart_cause::RestartCause;
 use super::schedule::{Query, Schedule, Task};
-use crate::lifecycle::observe::check_error::VoterCheckError;
-use crate::lifecycle::view::{ClusterView, LeaderStatus};
+use crate::view::{ClusterView, LeaderStatus};
 use crate::volume::SnapshotFile;
 use convene_report::Failure;
 use serving::Serving;

@@ -6,10 +6,10 @@ mod properties;
 mod slow_disks;
 
 use super::ReplicationStatus::{Behind, CaughtUp, Leader, NoLeader, Unknown};
+use super::check_error::VoterCheckError;
 use super::*;
-use crate::lifecycle::observe::check_error::VoterCheckError;
-use crate::lifecycle::quorum::tests::{at, healthy, servers};
-use crate::lifecycle::view::ClusterView;
+use crate::quorum::tests::{at, healthy, servers};
+use crate::view::ClusterView;
 use crate::volume::SnapshotFile;
 
 const DISK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(20));
@@ -710,7 +710,7 @@ fn stalled_majority_reports_not_replicated_unless_the_disk_is_hung() {
 
 #[test]
 fn log_stalled_failure_includes_the_disk_error() {
-    let error = std::io::Error::from(nix::errno::Errno::EIO).to_string();
+    let error = "Input/output error (os error 5)".to_owned();
     let disk = DiskView {
         error: Some(error.clone()),
         ..DiskView::default()

@@ -1,6 +1,6 @@
 //! Tests for the majority calculations, and cluster fixtures that other tests share.
 
-use crate::lifecycle::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
+use crate::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
 use std::net::SocketAddr;
 
 /// Returns the Raft address of the server with this number.

@@ -1,12 +1,11 @@
 //! Tests the recovery preconditions, and when a prepared recovery is cancelled.
 
-use super::others::{DataStatus, OtherServer};
-use super::preconditions::PreconditionResult;
-use super::this_server::ThisServer;
+use super::PreconditionResult;
+use super::facts::{DataStatus, OtherServer, ThisServer};
 use super::*;
-use crate::lifecycle::cluster::ledger::VolumeRecord;
-use crate::lifecycle::cluster::pending_recovery::cancellation_reason;
-use crate::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
+use crate::cluster::ledger::VolumeRecord;
+use crate::cluster::pending_recovery::cancellation_reason;
+use crate::discovery::{Discovery, Peer, PeerStatus, PeerView};
 use crate::volume::{PendingRecovery, PersistedState};
 use convene_consul::RaftPeer;
 use std::collections::BTreeSet;

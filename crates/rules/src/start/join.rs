@@ -2,9 +2,9 @@
 
 use super::vote::vote;
 use super::{Decision, Rule, StartFacts, wait};
-use crate::lifecycle::cluster::ledger::VolumeRecord;
-use crate::lifecycle::cluster::marker::MarkerStatus;
-use crate::lifecycle::peers::{Discovery, Peer, PeerView};
+use crate::cluster::ledger::VolumeRecord;
+use crate::cluster::marker::MarkerStatus;
+use crate::discovery::{Discovery, Peer, PeerView};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 

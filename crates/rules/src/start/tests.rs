@@ -3,13 +3,10 @@
 mod without_marker;
 
 use super::*;
-use crate::lifecycle::cluster::marker::Marker;
-use crate::lifecycle::peers::{Peer, PeerView};
-use crate::settings::Container;
-use crate::settings::args::StartArgs;
+use crate::cluster::marker::Marker;
+use crate::discovery::{Peer, PeerView};
 use crate::volume::PendingRecovery;
 use convene_consul::RaftServer;
-use convene_consul::config::command::AgentCommand;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 const THIS_SERVER: &str = "consul-server-2";
@@ -839,18 +836,18 @@ fn outside_of_kubernetes_a_server_may_get_a_new_name() {
 #[test]
 fn expected_server_count_makes_two_clusters_impossible() {
     let expect = |user_expect, replicas, has_external_server, failures: &[&str]| {
-        let words = ["consul", "agent", "-server"].map(Into::into).to_vec();
-        let command = AgentCommand::read(words).unwrap();
-        let mut config = Config::read(&StartArgs::default(), &command, Container::Agent);
-        config.expect = user_expect;
-        config.ordinal = Ordinal::of_pod(THIS_SERVER);
         let discovery = Discovery {
             replicas,
             has_external_server,
             failures: failures.iter().map(ToString::to_string).collect(),
             ..Discovery::default()
         };
-        Expect::new(&config, &discovery)
+        Expect::new(
+            user_expect,
+            Ordinal::of_pod(THIS_SERVER).as_ref(),
+            false,
+            &discovery,
+        )
     };
     assert_eq!(expect(None, Some(3), false, &[]), Expect::Servers(3));
     // Three StatefulSets have one server each, such as one for each zone.

@@ -3,8 +3,8 @@
 //! back. Writes that existed only on the lost servers are lost.
 
 use super::{Decision, Rule, StartFacts, wait};
-use crate::lifecycle::cluster::marker::{Marker, MarkerStatus, is_claim_of};
-use crate::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
+use crate::cluster::marker::{Marker, MarkerStatus, is_claim_of};
+use crate::discovery::{Discovery, Peer, PeerStatus, PeerView};
 use convene_report::Reason;
 use std::net::SocketAddr;
 

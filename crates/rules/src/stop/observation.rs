@@ -1,6 +1,6 @@
 //! What a shutdown observes in each round, as plain data.
 
-use crate::lifecycle::view::{ClusterView, ServerAddrs};
+use crate::view::{ClusterView, ServerAddrs};
 use crate::volume::SnapshotFile;
 
 /// The state of the cluster at one moment, with what Kubernetes and gossip add to it.

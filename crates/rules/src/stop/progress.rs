@@ -1,5 +1,5 @@
 //! The state of a shutdown: its parameters, the history of its observations, and the steps it has
-//! taken. This is the only input of the [rules](super::rules). All times are measured from the
+//! taken. This is the only input of the [rules](super). All times are measured from the
 //! start of the shutdown.
 
 use super::cause::ShutdownMode;
@@ -9,7 +9,7 @@ use super::stall::StallDetector;
 use super::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE, last_throttle_extension,
 };
-use crate::lifecycle::view::{LeaderStatus, ServerAddrs};
+use crate::view::{LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
 /// The parameters that are fixed when a shutdown starts.
@@ -19,7 +19,7 @@ pub struct ShutdownParams {
     pub grace_period: Duration,
     /// Whether the server runs in a Pod, and so may receive requests through Services.
     pub is_in_pod: bool,
-    /// Whether the server will return, and `--leave=auto` lets [`super::rules`] cancel its leave.
+    /// Whether the server will return, and `--leave=auto` lets [the rules](super) cancel its leave.
     pub is_expected_back: bool,
     /// Whether the server may never return. If it gave up its leave, it would remain a dead voter.
     pub is_permanent: bool,

@@ -12,7 +12,7 @@
 
 use super::observation::Observation;
 use super::unchanged::Unchanged;
-use crate::lifecycle::view::Commits;
+use crate::view::Commits;
 use convene_consul::LogPosition;
 use std::time::Duration;
 

@@ -3,13 +3,13 @@
 use super::ShutdownStep::{KeepVote, TakeLock, TransferLeadership, Wait, WaitForOthersToLeave};
 use super::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
 use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
+use super::observation::{LockResult, Observation};
+use super::progress::ShutdownParams;
+use super::timing::{KILL_AFTER, deadline};
 use super::*;
-use crate::lifecycle::quorum::tests::{self as views, at, servers};
-use crate::lifecycle::stop::observation::{LockResult, Observation};
-use crate::lifecycle::stop::progress::ShutdownParams;
-use crate::lifecycle::stop::timing::KILL_AFTER;
-use crate::lifecycle::stop::timing::deadline;
-use crate::lifecycle::view::{ClusterView, ServerStatus};
+use crate::quorum::tests as views;
+use crate::quorum::tests::{at, servers};
+use crate::view::{ClusterView, ServerStatus};
 use crate::volume::SnapshotFile;
 
 /// Modifies the observation from a given second on.

@@ -1,11 +1,11 @@
 //! Builds the inputs of convene's rules from the state of a model.
 
-use convene::lifecycle::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
-use convene::lifecycle::cluster::marker::MarkerStatus;
-use convene::lifecycle::peers::{Discovery, Peer, PeerStatus};
-use convene::lifecycle::start::decide::{Expect, Identity, Rule, StartFacts, StartPlan};
-use convene::lifecycle::view::{ClusterView, ServerStatus};
-use convene::volume::PersistedState;
+use convene_rules::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
+use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::discovery::{Discovery, Peer, PeerStatus};
+use convene_rules::start::{Expect, Identity, Rule, StartFacts, StartPlan};
+use convene_rules::view::{ClusterView, ServerStatus};
+use convene_rules::volume::PersistedState;
 use raft::{Raft, ip};
 use std::time::Duration;
 

@@ -31,7 +31,7 @@
 //!
 //! All searches use a fixed seed, and shrink a failing schedule before printing it. Set
 //! `CONVENE_SCHEDULES=200000` to change the number of schedules per search. Run long searches with
-//! `cargo test --test votes --config profile.test.opt-level=2`.
+//! `cargo test -p convene-rules --test model --config profile.test.opt-level=2`.
 
 // Clippy allows panics only in `#[test]` functions, but test helpers need them too.
 #![allow(

@@ -3,10 +3,10 @@
 
 use crate::facts::{name, peer, start_facts};
 use crate::world::ModelServer;
-use convene::lifecycle::cluster::marker::{Marker, MarkerStatus};
-use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
-use convene::lifecycle::start::decide::{Decision, Rule, StartFacts, StartPlan, decide};
 use convene_consul::RaftServer;
+use convene_rules::cluster::marker::{Marker, MarkerStatus};
+use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
+use convene_rules::start::{Decision, Rule, StartFacts, StartPlan, decide};
 use raft::socket;
 use std::collections::BTreeSet;
 use std::time::Duration;

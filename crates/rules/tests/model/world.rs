@@ -7,10 +7,10 @@ mod records;
 
 use crate::facts::name;
 use crate::rules::{StartRules, status};
-use convene::lifecycle::cluster::ledger::VolumeRecord;
-use convene::lifecycle::cluster::marker::{LatestData, Marker};
-use convene::lifecycle::peers::PeerStatus;
-use convene::volume::PersistedState;
+use convene_rules::cluster::ledger::VolumeRecord;
+use convene_rules::cluster::marker::{LatestData, Marker};
+use convene_rules::discovery::PeerStatus;
+use convene_rules::volume::PersistedState;
 use raft::{ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 use records::{is_stale, owner};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,17 +2,11 @@
 
 use super::{ClaimId, LatestData, Marker};
 use crate::formats;
-use crate::lifecycle::context::Context;
-use convene_kubernetes::Error;
-use convene_kubernetes::ownership::{FORMED, MarkerOwnership};
-use convene_kubernetes::stateful_set::marker_name;
-use convene_report::Reason;
+use convene_kubernetes::ownership::FORMED;
 use k8s_openapi::api::core::v1::ConfigMap;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::str::FromStr;
-use std::sync::Once;
-use tracing::warn;
 
 // The keys in the ConfigMap's `data`. `convene_kubernetes::ownership` must list each stored key.
 const ID: &str = "id";
@@ -25,56 +19,6 @@ const LEAVING: &str = "leaving";
 const LOST: &str = "lost";
 /// The suffix on the PVC of a server that started without data to vote, until it becomes ready.
 const VOTES_SUFFIX: &str = "/votes";
-
-impl Marker {
-    /// Reads the marker of this server's StatefulSet. A missing ConfigMap yields an empty marker,
-    /// whereas an error leaves it unknown whether a cluster exists.
-    ///
-    /// Returns `None` without access to the Kubernetes API, or if the ConfigMap is the user's. Also
-    /// returns `None` if the server has no PVC: its data is then deleted with its Pod, so there is
-    /// no volume to track.
-    pub async fn read(context: &Context) -> Result<Option<Self>, Error> {
-        if let Ok(None) = context.try_pvc().await {
-            return Ok(None);
-        }
-        let (kube, stateful_set_name) = context.kube_and_stateful_set_name()?;
-        let name = marker_name(stateful_set_name);
-        let Some(config_map) = kube.get::<ConfigMap>(&name).await? else {
-            return Ok(Some(Self::default()));
-        };
-        let ownership = MarkerOwnership::of(&config_map);
-        if let Some(collision) = ownership.collision(&name) {
-            static LOG_ONCE: Once = Once::new();
-            LOG_ONCE.call_once(|| warn!(reason = %Reason::NameCollision, "{collision}"));
-        }
-        Ok((ownership != MarkerOwnership::Foreign).then(|| config_map.into()))
-    }
-
-    /// Writes the marker. Returns false on a conflict with another server's write.
-    pub(in crate::lifecycle::cluster) async fn write(
-        &self,
-        context: &Context,
-    ) -> Result<bool, Error> {
-        let (kube, stateful_set_name) = context.kube_and_stateful_set_name()?;
-        let mut object = (*self.object).clone();
-        let data = object.data.get_or_insert_default();
-        formats::stamp_marker_format(data);
-        for (key, value) in [
-            (FORMED, self.formed.to_string()),
-            (ID, Vec::from_iter(self.ids.clone()).join(" ")),
-            (NODE_IDS, format_pairs(&self.node_ids)),
-            (CLAIMS, format_pairs(&self.latest_data)),
-            (ADDRESSES, format_pairs(&self.addresses)),
-            (LEAVING, format_pairs(&self.leaving)),
-        ] {
-            data.insert(key.to_owned(), value);
-        }
-        object.metadata.name = Some(marker_name(stateful_set_name));
-        object.metadata.namespace = Some(kube.namespace.clone());
-        object.metadata.owner_references = Some(self.owners.clone());
-        kube.write(&object).await
-    }
-}
 
 impl Display for LatestData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -107,6 +51,26 @@ impl FromStr for LatestData {
         } else {
             Self::On(claim)
         })
+    }
+}
+
+impl From<&Marker> for ConfigMap {
+    fn from(marker: &Marker) -> Self {
+        let mut object = (*marker.object).clone();
+        let data = object.data.get_or_insert_default();
+        formats::stamp_marker_format(data);
+        for (key, value) in [
+            (FORMED, marker.formed.to_string()),
+            (ID, Vec::from_iter(marker.ids.clone()).join(" ")),
+            (NODE_IDS, format_pairs(&marker.node_ids)),
+            (CLAIMS, format_pairs(&marker.latest_data)),
+            (ADDRESSES, format_pairs(&marker.addresses)),
+            (LEAVING, format_pairs(&marker.leaving)),
+        ] {
+            data.insert(key.to_owned(), value);
+        }
+        object.metadata.owner_references = Some(marker.owners.clone());
+        object
     }
 }
 

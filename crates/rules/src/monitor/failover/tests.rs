@@ -55,7 +55,12 @@ fn marked_ordinals(failover: &Failover, rounds: &[(u32, &[usize])]) -> String {
         for _ in 0..*repeat_count {
             failover.record_round(&results);
             if let Some((pod, address)) = failover.pod_to_mark() {
-                ordinals += pod.name_any().trim_start_matches("consul-");
+                ordinals += pod
+                    .metadata
+                    .name
+                    .clone()
+                    .unwrap()
+                    .trim_start_matches("consul-");
                 failover.record_marked(address);
             }
         }

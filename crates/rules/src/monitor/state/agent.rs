@@ -1,7 +1,7 @@
 //! Whether the local agent responds and is connected to a cluster. Applies to servers and clients.
 
 use super::streak::Streak;
-use crate::lifecycle::view::LeaderStatus;
+use crate::view::LeaderStatus;
 use convene_report::Failure;
 use std::time::Duration;
 

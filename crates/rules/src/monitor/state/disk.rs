@@ -1,8 +1,7 @@
 //! The state of this server's disk (fsync latency, free space, snapshots) and of its peers' disks.
 
 use super::streak::{Streak, update_known};
-use crate::lifecycle::observe::peer_disk::PeerDiskStatus;
-use crate::lifecycle::view::DiskView;
+use crate::view::{DiskView, PeerDiskStatus};
 use crate::volume::SnapshotFile;
 use convene_consul::LogPosition;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Derives the probe results from the state. A success carries a one-line summary for the user.
 
 use super::MonitorState;
-use crate::lifecycle::view::{DiskView, LeaderStatus};
+use crate::view::{DiskView, LeaderStatus};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 

@@ -1,9 +1,9 @@
 //! The restart backoff, and restarts that tasks request.
 
-use crate::lifecycle::monitor::restart_cause::RestartCause;
+use crate::monitor::restart_cause::RestartCause;
 use std::time::Duration;
 
-/// Holds a task's restart request until the [rules](crate::lifecycle::monitor::rules) evaluate it,
+/// Holds a task's restart request until the [rules](crate::monitor) evaluate it,
 /// and drops requests during backoff.
 #[derive(Default)]
 pub struct RestartGate {

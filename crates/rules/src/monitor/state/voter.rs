@@ -1,7 +1,7 @@
 //! Whether this server is a voter that has applied the log and can forward requests to the leader.
 
 use super::streak::Streak;
-use crate::lifecycle::observe::check_error::VoterCheckError;
+use crate::monitor::check_error::VoterCheckError;
 use convene_report::{Failure, Reason};
 use std::time::Duration;
 

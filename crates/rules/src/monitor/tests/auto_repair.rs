@@ -1,8 +1,8 @@
 //! Tests for which actions stop, and which continue, while auto-repair is disabled.
 
 use super::*;
-use crate::lifecycle::monitor::auto_repair::AutoRepair;
-use crate::lifecycle::monitor::failover::tests::failover_with_pods;
+use crate::monitor::auto_repair::AutoRepair;
+use crate::monitor::failover::tests::failover_with_pods;
 
 type StateSetup = fn(&mut MonitorState);
 

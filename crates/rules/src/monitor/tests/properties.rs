@@ -3,7 +3,7 @@
 //! misinterprets some response.
 
 use super::*;
-use crate::lifecycle::monitor::failover::tests::failover_with_pods;
+use crate::monitor::failover::tests::failover_with_pods;
 use fastrand::Rng;
 
 const SIMULATED_SECONDS: u64 = 90;

@@ -3,19 +3,19 @@
 
 use super::world::{GRACE_PERIOD, PodPhase, PodRules, PodShutdown, PodWorld, ShutdownStage};
 use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
-use convene::lifecycle::cluster::ledger::{Ledger, VolumeRecord};
-use convene::lifecycle::cluster::marker::MarkerStatus;
-use convene::lifecycle::peers::{Discovery, Peer, PeerStatus, PeerView};
-use convene::lifecycle::start::decide::{
-    Decision, Identity, Rule, StartFacts, StartPlan, decide, inherited_node_id,
-};
-use convene::lifecycle::stop::cause::ShutdownMode;
-use convene::lifecycle::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
-use convene::lifecycle::stop::progress::{ShutdownParams, ShutdownProgress};
-use convene::lifecycle::stop::rules::{NextLeader, ShutdownStep, StayReason, Verdict, next_step};
-use convene::lifecycle::view::ServerStatus;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
+use convene_rules::cluster::ledger::{Ledger, VolumeRecord};
+use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
+use convene_rules::start::{
+    Decision, Identity, Rule, StartFacts, StartPlan, decide, inherited_node_id,
+};
+use convene_rules::stop::cause::ShutdownMode;
+use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
+use convene_rules::stop::progress::{ShutdownParams, ShutdownProgress};
+use convene_rules::stop::{NextLeader, ShutdownStep, StayReason, Verdict, next_step};
+use convene_rules::view::ServerStatus;
 use raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The Pods and their events. A [`PodEvent`] whose preconditions do not hold is a no-op.
 
-use convene::lifecycle::stop::progress::ShutdownProgress;
+use convene_rules::stop::progress::ShutdownProgress;
 use raft::{ConfigPeer, Raft, RaftCluster, RaftNode};
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 
 use super::records::{is_stale, owner};
 use super::{Backup, DiskWorld, ModelDisk, ModelServer};
-use convene::lifecycle::cluster::ledger::VolumeRecord;
+use convene_rules::cluster::ledger::VolumeRecord;
 use raft::RaftCluster;
 use std::collections::BTreeSet;
 

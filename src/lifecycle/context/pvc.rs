@@ -1,0 +1,51 @@
+//! Finds the PersistentVolumeClaim that holds this server's data.
+
+use super::Context;
+use convene_kubernetes::{Error, pod};
+use convene_report::Reason;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::Resource as _;
+
+impl Context {
+    /// Returns the PVC that holds this server's data. `None` if there is none or it is unreadable.
+    pub async fn pvc(&self) -> Option<&OwnerReference> {
+        self.try_pvc().await.ok()?
+    }
+
+    /// Like [`Self::pvc`], but fails if the Kubernetes API is unavailable or denies the request.
+    /// Failures are not cached, because the permission may be granted later.
+    pub async fn try_pvc(&self) -> Result<Option<&OwnerReference>, Error> {
+        self.pvc
+            .get_or_try_init(|| self.find_pvc())
+            .await
+            .map(Option::as_ref)
+    }
+
+    /// Looks up the PVC that is mounted at the data directory. Warns if the StatefulSet has a
+    /// volume claim template but mounts it elsewhere.
+    async fn find_pvc(&self) -> Result<Option<OwnerReference>, Error> {
+        if self.kube_and_stateful_set_name().is_err() {
+            return Ok(None);
+        }
+        let stateful_set = self.stateful_set().await?;
+        let spec = stateful_set
+            .and_then(|object| object.spec)
+            .unwrap_or_default();
+        if let Some(name) = pod::pvc_for_directory(&spec, &self.config.pod_name, &self.data.path) {
+            let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
+            let owner = claim.and_then(|claim| claim.owner_ref(&()));
+            return owner.map(Some).ok_or(Error::Missing { name });
+        }
+        if let Some((template, path)) = pod::first_templated_volume(&spec) {
+            let directory = self.data.path.display();
+            let message = format!(
+                "{directory} is not on a persistent volume, so its data is lost with this Pod. \
+                 Save the data with `consul snapshot save`. Then mount the volume {template} \
+                 there, instead of at {path}"
+            );
+            self.events.warn(Reason::DataNotPersistent, &message).await;
+        }
+        Ok(None)
+    }
+}
