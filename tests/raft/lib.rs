@@ -6,7 +6,12 @@
 //! loss.
 
 // Clippy allows panics only in `#[test]` functions, but test helpers need them too.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
 
 mod cluster;
 pub mod search;
