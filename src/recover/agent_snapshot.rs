@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// does not depend on it.
 pub async fn save_backup(context: &Context, this_server: &ThisServer, log: &Replay) -> String {
     let skip_reason = if this_server.last_log.is_none() {
-        "the agent does not respond"
+        "the agent reports no Raft log"
     } else if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
         "the recovery may need the disk space"
     } else if log.has_droppable() == Some(true) && !has_stand_in_api(context) {

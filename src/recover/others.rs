@@ -233,7 +233,11 @@ impl PeerInspector<'_> {
         else {
             return DataStatus::Intact(None);
         };
-        let last_log = connection.last_log_position().await.ok();
+        let last_log = connection
+            .stats()
+            .await
+            .unwrap_or_default()
+            .last_log_position();
         // Log positions from different clusters are not comparable.
         match is_same_cluster(self.this_server, &mut connection, view).await {
             Some(false) => DataStatus::Unverified(

@@ -54,10 +54,7 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
             check_agent_is_local(agent_self, data.state()?.as_ref())?;
             // If the node ID is set in the configuration, the volume may not have it yet.
             node_id.get_or_insert_with(|| agent_self.config.node_id.clone());
-            let last_log = agent_self
-                .numeric_raft_stat("last_log_term")
-                .zip(agent_self.numeric_raft_stat("last_log_index"));
-            (agent_self.raft_peers(), last_log)
+            (agent_self.raft_peers(), agent_self.last_log_position())
         }
         None if data.has_raft_log()? => {
             // Prefer the peers in the Raft files: with `convene init`, those in convene's state
@@ -106,7 +103,7 @@ async fn query_own_last_log(context: &Context) -> Option<LogPosition> {
         let address = SocketAddr::new(ip, context.config.server_port);
         if let Ok(mut connection) = Connection::connect(&context.config.agent_client, address).await
         {
-            return connection.last_log_position().await.ok();
+            return connection.stats().await.ok()?.last_log_position();
         }
     }
     None

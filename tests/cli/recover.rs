@@ -94,6 +94,22 @@ fn server_that_joined_during_the_downtime_may_have_newer_data() {
     );
 }
 
+/// A server that has a snapshot and an empty log reports the index 0, however new its data is.
+#[test]
+fn server_with_an_empty_log_may_have_newer_data() {
+    for (other_index, expected) in [(8, (0, vec![])), (0, refused(&["LatestData"]))] {
+        let (_kubernetes, [first, second, last]) = three_stopped_servers();
+        let mut responses = leaderless(&first, 9);
+        responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
+            "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
+            first.ip, second.ip
+        ));
+        serve_agent(SocketAddr::new(first.ip, 8500), responses);
+        serve_peer(last.ip, leaderless(&last, other_index));
+        assert_eq!(recover(&first, &["--stopped=consul-server-1"]), expected);
+    }
+}
+
 #[test]
 fn server_that_joined_during_the_downtime_must_be_declared_stopped() {
     let (kubernetes, servers) = three_stopped_servers();

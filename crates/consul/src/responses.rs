@@ -115,8 +115,8 @@ pub struct CaRoots {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RaftStats {
-    pub(crate) last_term: u64,
-    pub(crate) last_index: u64,
+    last_term: u64,
+    last_index: u64,
     /// A Go duration such as `12.5ms` or `1m3s`, or `never`. `0` on the leader.
     last_contact: String,
 }

@@ -10,7 +10,7 @@ mod tls;
 use crate::credentials::certificates::{CertificateCache, Certificates};
 use crate::credentials::{Secret, Tls, load_token};
 use crate::responses::{Leader, Peers, RaftConfiguration};
-use crate::{AgentClient, CaRoots, DataIndexes, Error, LogPosition, RaftServer, RaftStats};
+use crate::{AgentClient, CaRoots, DataIndexes, Error, RaftServer, RaftStats};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
@@ -258,13 +258,6 @@ impl Connection {
     pub async fn raft_peers(&mut self) -> Result<Vec<SocketAddr>, Error> {
         let peers: Option<Peers> = self.call("Status.Peers", &Arguments::default()).await?;
         Ok(peers.map(|Peers(peers)| peers).unwrap_or_default())
-    }
-
-    /// Returns the term and index of the server's last log entry. The index is 0 if the log is
-    /// empty: see [`RaftStats::last_log_position`].
-    pub async fn last_log_position(&mut self) -> Result<LogPosition, Error> {
-        let stats = self.stats().await?;
-        Ok((stats.last_term, stats.last_index))
     }
 
     pub async fn stats(&mut self) -> Result<RaftStats, Error> {

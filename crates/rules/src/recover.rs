@@ -170,7 +170,9 @@ fn check_latest_data(facts: &RecoveryFacts) -> PreconditionResult {
             None => {
                 return PreconditionResult::Unmet(format!(
                     "cannot compare this server's Raft log with that of {name}: both agents must \
-                     be running, and the token needs agent:read"
+                     be running. If they are, one has only a snapshot: compare last_log_index and \
+                     last_snapshot_index in `consul info`, then stop the server that is behind and \
+                     add it to --stopped"
                 ));
             }
         }
