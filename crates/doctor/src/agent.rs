@@ -303,11 +303,8 @@ async fn count_keys(api: &AgentClient, has_data: bool) -> Option<usize> {
     if !has_data {
         return None;
     }
-    match api.get::<Vec<IgnoredAny>>("/v1/kv/?keys&stale").await {
-        Ok(keys) => Some(keys.len()),
-        Err(Error::Status { status: 404, .. }) => Some(0),
-        Err(_) => None,
-    }
+    let keys: Vec<IgnoredAny> = api.get("/v1/kv/?keys&stale").await.ok()?;
+    Some(keys.len())
 }
 
 /// Drops the clients from a member list, because Consul before 1.15.5 ignores the `filter`

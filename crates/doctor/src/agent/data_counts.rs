@@ -97,12 +97,8 @@ async fn get<T: DeserializeOwned>(api: &AgentClient, path: &str) -> Result<T, Er
 }
 
 async fn count(api: &AgentClient, path: &str) -> Option<usize> {
-    match get::<Option<Vec<IgnoredAny>>>(api, path).await {
-        Ok(list) => Some(list.map_or(0, |list| list.len())),
-        // Consul returns 404 for an empty KV store.
-        Err(Error::Status { status: 404, .. }) if path.starts_with("/v1/kv/") => Some(0),
-        Err(_) => None,
-    }
+    let list: Option<Vec<IgnoredAny>> = get(api, path).await.ok()?;
+    Some(list.map_or(0, |list| list.len()))
 }
 
 /// Returns the token and policy counts. `None` unless ACLs are disabled or the caller has a
