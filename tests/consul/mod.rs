@@ -4,6 +4,7 @@
 mod backup;
 mod check;
 mod committed;
+mod contract;
 mod doctor;
 mod init;
 mod join;
