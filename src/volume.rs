@@ -105,7 +105,12 @@ impl Error {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::from_error(Reason::DataDirUnusable, &error)
+        let mut failure = Self::from_error(Reason::DataDirUnusable, &error);
+        if error.cause.kind() == io::ErrorKind::PermissionDenied {
+            failure.message += "; run convene as the user that owns Consul's files, for example \
+                                with securityContext.runAsUser on the init container";
+        }
+        failure
     }
 }
 

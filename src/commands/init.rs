@@ -10,9 +10,8 @@ use crate::lifecycle::run::{stand_in, unless_terminated};
 use crate::lifecycle::start::overrides::add_bootstrap_flag_of_pod;
 use crate::lifecycle::start::prepare;
 use crate::settings::{Config, Container, Role};
-use convene_consul::config::command::{
-    AgentCommand, RENDERED_CONFIG, check_pod, hides_config_from_init,
-};
+use convene_consul::config::command::{AgentCommand, RENDERED_CONFIG};
+use convene_pod::{Agent, agent_container, checks};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;
@@ -62,17 +61,10 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     log_config_warnings(&config);
     let mut context = Context::new(config).await?;
     let preparation = async {
-        if let Some(pod) = read_this_pod(&context).await {
-            add_bootstrap_flag_of_pod(&mut context, &pod);
-            context.config.has_hidden_config =
-                pod.spec.as_ref().is_some_and(hides_config_from_init);
-            variables::warn_for_pod(&pod);
-            if let Some(mismatch) = pod.spec.as_ref().and_then(check_pod) {
-                context
-                    .events
-                    .warn(mismatch.reason, &mismatch.message)
-                    .await;
-            }
+        if let Some(pod) = read_this_pod(&context).await.and_then(|pod| pod.spec)
+            && let Some(container) = agent_container(&pod, &[])
+        {
+            check_agent_container(&mut context, &Agent::read(&pod, container, &[])).await;
         }
         let _prepared = prepare(&context).await?;
         stand_in::log_start_without_stand_in(&context.config);
@@ -86,6 +78,21 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     match unless_terminated(&mut signals, preparation).await {
         Ok(result) => result.map(|()| ExitCode::SUCCESS),
         Err(code) => Ok(code),
+    }
+}
+
+/// Compares the agent's container with what this init container prepares.
+async fn check_agent_container(context: &mut Context, agent: &Agent<'_>) {
+    add_bootstrap_flag_of_pod(context, agent);
+    context.config.has_hidden_config = checks::hides_config_from_init(agent.pod);
+    variables::warn_for_agent_container(agent);
+    for (reason, mistake) in [
+        (Reason::ConfigNotLoaded, checks::config_not_loaded(agent)),
+        (Reason::InitMismatch, checks::init_mismatch(agent)),
+    ] {
+        if let Some(mistake) = mistake {
+            context.events.warn(reason, &mistake.to_string()).await;
+        }
     }
 }
 

@@ -2,9 +2,8 @@
 //! image reads them.
 
 use convene_consul::config::command::AgentCommand;
-use convene_consul::config::entrypoint::ignored_container_variables;
+use convene_pod::Agent;
 use convene_report::Reason;
-use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
 
 /// Warns for `convene run`, whose environment the agent inherits.
@@ -35,12 +34,11 @@ pub(super) fn warn_for_init_container(command: &AgentCommand) {
 
 /// Warns about the variables of the agent's container, which `convene init` can find only in the
 /// Pod spec. Without permission to read the Pod, only `convene doctor` reports them.
-pub(super) fn warn_for_pod(pod: &Pod) {
-    for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
-        ignored_container_variables(container, &[])
-            .into_iter()
-            .for_each(warn_ignored);
-    }
+pub(super) fn warn_for_agent_container(agent: &Agent) {
+    agent
+        .ignored_variables(&[])
+        .into_iter()
+        .for_each(warn_ignored);
 }
 
 fn warn_ignored(variable: &str) {

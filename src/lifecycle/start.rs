@@ -376,7 +376,7 @@ fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Res
     let failure = error.into();
     if context.config.role == Role::Server && !context.data.has_raft_log()? {
         let fix =
-            "free space on the volume, or let the Pod's user write to it (securityContext.fsGroup)";
+            "free space on the volume, or let the Pod's user write to it (runAsUser, fsGroup)";
         return Err(Failure::new(
             Reason::VolumeNotWritable,
             format!("{failure}; {fix}"),

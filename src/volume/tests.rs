@@ -237,3 +237,17 @@ fn data_directory_and_raft_directory_may_be_symlinks() {
     assert!(data.delete_file(CANCELLED_PEERS_JSON).unwrap());
     assert_eq!(fs::metadata(&raft_disk).unwrap().mode() & 0o777, 0o700);
 }
+
+#[test]
+fn only_a_permission_error_points_to_run_as_user() {
+    use std::io::ErrorKind::{PermissionDenied, StorageFull};
+    for (kind, expected) in [(PermissionDenied, true), (StorageFull, false)] {
+        let failure = Failure::from(Error {
+            action: "read",
+            path: "node-id".into(),
+            cause: kind.into(),
+        });
+        assert_eq!(failure.reason, Reason::DataDirUnusable);
+        assert_eq!(failure.message.contains("runAsUser"), expected);
+    }
+}

@@ -2,6 +2,7 @@
 
 mod access;
 mod hazards;
+mod mistakes;
 mod ports;
 mod wired;
 
@@ -81,6 +82,17 @@ fn plain() -> Value {
 fn with_pod_spec(mut set: Value, change: Value) -> Value {
     merge(&mut set["spec"]["template"]["spec"], &change);
     set
+}
+
+/// Mounts a ConfigMap in the agent's container.
+fn with_config_map(mut set: Value, name: &str, path: &str) -> Value {
+    let mounts = &mut set["spec"]["template"]["spec"]["containers"][0]["volumeMounts"];
+    let mount = json!({"name": "config", "mountPath": path});
+    mounts.as_array_mut().unwrap().push(mount);
+    with_pod_spec(
+        set,
+        json!({"volumes": [{"name": "config", "configMap": {"name": name}}]}),
+    )
 }
 
 /// Returns the StatefulSet after `inject`.
@@ -327,9 +339,7 @@ fn report_mentions_assumed_role_and_missing_token() {
     let with = |env: Value| json!({"args": ["agent", "-server", acls], "env": env});
     assert!(report(&with(json!([]))).contains(token));
     assert!(!report(&with(json!([{"name": token, "value": "/token"}]))).contains(token));
-    let server = stateful_set(
-        &json!({"args": ["agent", "-server"], "envFrom": [{"configMapRef": {"name": "acls"}}]}),
-    );
+    let server = with_config_map(plain(), "acls", "/consul/config");
     for (policy, lacks_token) in [("deny", true), ("allow", false)] {
         let data = json!({"a.json": format!(r#"{{"acl": {{"default_policy": "{policy}"}}}}"#)});
         let map = json!({"kind": "ConfigMap", "metadata": {"name": "acls"}, "data": data});
@@ -440,6 +450,7 @@ fn custom_probe_port_is_kept() {
     let ports = |container: &Value| container["ports"].clone();
     let chosen = json!({"args": ["agent", "-server"], "env": env});
     let changed = container(&stateful_set(&chosen));
+    assert_eq!(changed["command"][1], "run");
     assert_eq!(changed["readinessProbe"]["httpGet"]["port"], 9000);
     assert_eq!(
         ports(&changed),
@@ -717,13 +728,16 @@ fn missing_persistent_volume_is_reported() {
         let set = with_pod_spec(stateful_set(&container), json!({ "volumes": volumes }));
         inject(&set.to_string()).report.concat()
     };
-    let note = "volumeClaimTemplates";
+    let note = "DataNotPersistent";
     let args = |data: &str| json!({"args": ["agent", "-server", format!("-data-dir={data}")]});
     let temporary = json!([{"name": "tmp", "emptyDir": {}}]);
     let mut elsewhere = args("/tmp/consul");
     elsewhere["volumeMounts"] =
         json!([{"name": "data", "mountPath": "/consul"}, {"name": "tmp", "mountPath": "/tmp"}]);
     assert!(!report(args("/consul/data"), json!([])).contains(note));
+    let mount = json!([{"name": "data", "mountPath": "/data"}]);
+    let not_at_default = json!({"args": ["agent", "-server"], "volumeMounts": mount});
+    assert!(report(not_at_default, json!([])).contains(note));
     assert!(report(elsewhere, temporary.clone()).contains(note));
     let mut without_pvc = args("/consul/data");
     without_pvc["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/consul/data"}]);

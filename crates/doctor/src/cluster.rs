@@ -6,7 +6,6 @@
 //! - `slow.rs`: whether a Pod is slow to start rather than stuck
 //! - `split.rs`: whether the servers belong to more than one cluster
 
-pub mod command_line;
 mod diagnosis;
 mod known;
 pub mod loss;

@@ -6,13 +6,14 @@ mod inspector;
 mod kubernetes;
 pub mod pod;
 
-use crate::cluster::objects::{Objects, joined_command, runs_consul};
+use crate::cluster::objects::Objects;
 use crate::cluster::{DataCounts, RaftRole, Server, View, WriteAvailability};
 use crate::kubectl::{Kubectl, connect, supports_interactive};
 use convene_consul::credentials::Secret;
 use convene_consul::{AgentClient, env_var};
 use convene_kubernetes::Kube;
 use convene_kubernetes::stateful_set::Ordinal;
+use convene_pod::{CommandLine, Role, runs_consul};
 use convene_report::{Failure, Reason};
 use files::Shell;
 use futures_util::future::join_all;
@@ -289,11 +290,8 @@ async fn find_stateful_set(kube: &Kube) -> Result<String, Failure> {
 
 /// Whether the StatefulSet's name or command indicates servers rather than clients.
 fn looks_like_servers(stateful_set: &StatefulSet) -> bool {
-    let command = joined_command(&Objects::of(stateful_set.clone()).container);
     stateful_set.name_any().contains("server")
-        || command
-            .split_whitespace()
-            .any(|word| matches!(word, "-server" | "--server" | "-server=true"))
+        || Objects::of(stateful_set.clone()).agent().role() == Role::Server
 }
 
 /// Builds the error for a missing StatefulSet. `description` follows "no StatefulSet" in the
@@ -322,5 +320,5 @@ fn first_container_runs_agent(deployment: &Deployment) -> Option<bool> {
     let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
     let container = pod.containers.first()?;
     // Exclude the `consul-secure` Deployment, which also uses Consul's image.
-    Some(runs_consul(container) && !joined_command(container).contains("convene secrets"))
+    Some(runs_consul(container) && !CommandLine::of(container).calls_convene("secrets"))
 }

@@ -2,9 +2,9 @@
 //! output is not a terminal.
 
 use crate::checks::{Check, DoctorReport, Finding, Problem, Severity};
-use crate::cluster::objects::image;
 use crate::cluster::{Server, View, WriteAvailability};
 use clap::builder::styling::{AnsiColor, Style};
+use convene_pod::Image;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -167,7 +167,7 @@ fn kv_entry_count(server: &Server) -> Option<usize> {
 fn version<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
     server.version().or_else(|| {
         let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
-        image(containers.find(|container| container.name == view.objects.container.name)?).1
+        Image::of(containers.find(|container| container.name == view.objects.container.name)?).tag
     })
 }
 

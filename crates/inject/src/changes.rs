@@ -1,11 +1,26 @@
-//! Diffs the objects that `inject` modifies, and lists the changes for the user.
+//! Diffs the objects that `inject` modifies, and summarizes the changes for the user.
 
 use super::values::name;
 use serde_json::Value;
 
+/// The fields whose new entries are summarized by the name of the field.
+const COLLECTIONS: [&str; 7] = [
+    "annotations",
+    "env",
+    "initContainers",
+    "labels",
+    "ports",
+    "volumeMounts",
+    "volumes",
+];
+
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// One description per change.
+    /// The names of the fields that are new or have new entries.
+    added_fields: Vec<String>,
+    /// The kind of each new object.
+    created_kinds: Vec<String>,
+    /// One description for each change to something that existed.
     lines: Vec<String>,
     /// The paths of the StatefulSet's fields that were added, changed or removed.
     paths: Vec<String>,
@@ -31,7 +46,7 @@ impl Changes {
                     let path = join(path, key);
                     match old.iter().find(|(other, _)| other == key) {
                         Some((_, before)) => self.compare(&path, before, value),
-                        None => self.record_added(&path, value),
+                        None => self.record_added(path),
                     }
                 }
                 for (key, _) in &old {
@@ -49,25 +64,14 @@ impl Changes {
         }
     }
 
-    /// Records a new field. A new collection, such as `env`, is listed entry by entry.
-    fn record_added(&mut self, path: &str, value: &Value) {
-        let is_collection = value.is_array()
-            || ["metadata", "labels", "annotations", "lifecycle"]
-                .iter()
-                .any(|field| path.ends_with(field));
-        match children(value) {
-            Some(entries) if is_collection => {
-                for (key, value) in entries {
-                    self.record_added(&join(path, key), value);
-                }
-            }
-            _ => {
-                // An environment variable is an object with its value in the field `value`.
-                let printed_value = format_scalar(value).or_else(|| format_scalar(&value["value"]));
-                let details = printed_value.map(|value| format!(": {value}"));
-                self.record("added", path, &details.unwrap_or_default());
-            }
+    /// Records a new field, or a new entry of a collection such as `env`.
+    fn record_added(&mut self, path: String) {
+        let collection = path.split('.').find(|key| COLLECTIONS.contains(key));
+        let field = collection.or(path.rsplit('.').next()).unwrap_or_default();
+        if !self.added_fields.iter().any(|other| other == field) {
+            self.added_fields.push(field.to_owned());
         }
+        self.paths.push(path);
     }
 
     fn record(&mut self, verb: &str, path: &str, details: &str) {
@@ -75,11 +79,16 @@ impl Changes {
         self.paths.push(path.to_owned());
     }
 
-    /// Records that an object other than the StatefulSet was added or updated.
-    pub fn record_object(&mut self, verb: &str, object: &Value, details: &str) {
+    pub fn record_created(&mut self, object: &Value) {
+        self.created_kinds
+            .extend(object["kind"].as_str().map(str::to_owned));
+    }
+
+    /// Records that an object other than the StatefulSet was updated.
+    pub fn record_updated(&mut self, object: &Value, details: &str) {
         let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
         self.lines
-            .push(format!("{verb} {kind}/{}{details}", name(object)));
+            .push(format!("updated {kind}/{}{details}", name(object)));
     }
 
     /// Whether the StatefulSet's field at `path` was added, changed or removed.
@@ -87,12 +96,27 @@ impl Changes {
         self.paths.iter().any(|changed| changed == path)
     }
 
-    /// Returns one line per change.
+    /// Returns the summary: a line for the new objects, one for the new fields, and one for each
+    /// change to something that existed.
     pub fn list(&self) -> Vec<String> {
-        if self.lines.is_empty() {
-            return vec!["- unchanged, since it already has convene".to_owned()];
+        let objects: Vec<String> = self
+            .created_kinds
+            .chunk_by(String::eq)
+            .map(|same_kind| match same_kind.len() {
+                1 => same_kind[0].clone(),
+                count => format!("{count} {}s", same_kind[0]),
+            })
+            .collect();
+        let mut lines: Vec<String> = [("created", &objects), ("added", &self.added_fields)]
+            .into_iter()
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(verb, names)| format!("- {verb} {}", names.join(", ")))
+            .chain(self.lines.iter().map(|line| format!("- {line}")))
+            .collect();
+        if lines.is_empty() {
+            lines.push("- unchanged, since it already has convene".to_owned());
         }
-        self.lines.iter().map(|line| format!("- {line}")).collect()
+        lines
     }
 }
 

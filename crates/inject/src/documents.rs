@@ -278,7 +278,19 @@ fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
         emit_comments: false,
         legacy_octal_numbers: true,
     };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+    let mut text = text.to_owned();
+    let result = loop {
+        let result = serde_saphyr::from_str_with_options(&text, options.clone());
+        let location = result
+            .as_ref()
+            .err()
+            .and_then(serde_saphyr::Error::location);
+        match location.and_then(|at| quote_string_at(&text, at.line(), at.column())) {
+            Some(quoted) => text = quoted,
+            None => break result,
+        }
+    };
+    result.map_err(|error| {
         let line = error
             .location()
             .map_or(0, |location| location.line() as usize);
@@ -300,11 +312,29 @@ fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
     })
 }
 
+/// Quotes the scalar at this position if kubectl reads it as a string although the parser rejects
+/// it: a lone `-` in a flow sequence, or a commit hash such as `12e4567`, which overflows a float.
+fn quote_string_at(text: &str, line: u64, column: u64) -> Option<String> {
+    let preceding_lines = text
+        .split_inclusive('\n')
+        .take(usize::try_from(line).ok()?.checked_sub(1)?);
+    let line_start: usize = preceding_lines.map(str::len).sum();
+    let (offset, _) = text[line_start..]
+        .char_indices()
+        .nth(usize::try_from(column).ok()?.checked_sub(1)?)?;
+    let (before, rest) = text.split_at(line_start + offset);
+    let length = rest.find(|next: char| next.is_whitespace() || ",]}".contains(next));
+    let (scalar, after) = rest.split_at(length.unwrap_or(rest.len()));
+    let is_string = scalar == "-" && after.starts_with([',', ']', '}'])
+        || scalar.parse().is_ok_and(f64::is_infinite);
+    is_string.then(|| format!("{before}\"{scalar}\"{after}"))
+}
+
 /// Returns the line numbers of all comments.
 fn comment_lines(text: &str) -> Vec<usize> {
     let options = granit_parser::options! { max_buffered_comment_events: usize::MAX };
     Parser::new_from_str_with_options(text, options)
-        .filter_map(Result::ok)
+        .map_while(Result::ok)
         .filter(|(event, _)| matches!(event, Event::Comment(..)))
         .map(|(_, span)| span.start.line())
         .collect()

@@ -10,7 +10,6 @@
 
 mod changes;
 mod documents;
-mod form;
 mod objects;
 mod placement;
 mod ports;
@@ -18,6 +17,7 @@ mod programs;
 mod script;
 mod stateful_set;
 mod template;
+mod typed;
 mod values;
 mod version;
 
@@ -26,14 +26,15 @@ use convene_report::Failure;
 use documents::Manifest;
 use serde_json::Value;
 use stateful_set::ServerSet;
+use typed::TypedObjects;
 use values::{name, update_generated};
 
 /// The output of [`inject`].
 #[derive(Debug)]
 pub struct Injected {
     pub manifest: String,
-    /// The changes and warnings for each StatefulSet, followed by anything that was dropped from
-    /// the rewritten documents, such as comments.
+    /// General remarks, such as dropped comments. Then, for each StatefulSet of servers, a summary
+    /// of the changes, the warnings and the next steps.
     pub report: Vec<String>,
 }
 
@@ -41,7 +42,7 @@ pub struct Injected {
 pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
     let mut manifest = Manifest::read(text)?;
     let input: Vec<Value> = manifest.objects().cloned().collect();
-    let mut report = Vec::new();
+    let (mut report, mut summaries) = (Vec::new(), Vec::new());
     // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
     for position in manifest.positions().into_iter().rev() {
         let set = manifest.get_mut(position);
@@ -50,41 +51,53 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
         };
         let title = format!("statefulset/{}", name(set));
         let before = set.clone();
-        let Some(servers) = ServerSet::find(&before, &input)? else {
+        let objects = TypedObjects::read(&before, &input);
+        let Some(servers) = ServerSet::find(&before, &input, &objects)? else {
             report.push(format!(
                 "{title}: skipped, since neither its commands nor the ConfigMaps in this manifest \
-                 configure a Consul server (for example with the flag -server)"
+                 configure a Consul server. If it may run servers, add their ConfigMap to the \
+                 input, or the flag -server to their command"
             ));
             continue;
         };
         *set = servers.with_convene(image);
-        let mut changes = Changes::between(&before, set);
+        let after = set.clone();
+        let mut changes = Changes::between(&before, &after);
         for position in manifest.positions() {
-            if let Some(object) = manifest.get_mut(position)
-                && servers.extend_binding(object)
-            {
-                changes.record_object("updated", object, ": also binds the new ServiceAccount");
+            let Some(object) = manifest.get_mut(position) else {
+                continue;
+            };
+            if servers.extend_binding(object) {
+                changes.record_updated(object, ": also binds the new ServiceAccount");
+            }
+            if servers.publish_unready_pods(object) {
+                changes.record_updated(
+                    object,
+                    ": set publishNotReadyAddresses, since a start script may wait for a \
+                     server's DNS name. DNS now also returns unready and terminating Pods",
+                );
             }
         }
         let mut new_objects = Vec::new();
         for companion in servers.companion_objects()? {
             match manifest.find(&companion) {
                 None => {
-                    changes.record_object("added", &companion, "");
+                    changes.record_created(&companion);
                     new_objects.push(companion);
                 }
                 Some(existing) => {
                     if update_generated(existing, &companion) {
-                        changes.record_object("updated", existing, "");
+                        changes.record_updated(existing, "");
                     }
                 }
             }
         }
         manifest.insert(position, new_objects);
+        let output: Vec<Value> = manifest.objects().cloned().collect();
         let mut lines = vec![format!("{title}:")];
         lines.extend(changes.list());
-        lines.extend(servers.notes(&changes));
-        report.push(lines.join("\n  "));
+        lines.extend(servers.notes(&changes, &TypedObjects::read(&after, &output)));
+        summaries.push(lines.join("\n  "));
     }
     report.reverse();
     report.extend(
@@ -92,7 +105,7 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
             .iter()
             .filter_map(|object| deployment_note(object, &input)),
     );
-    if report.is_empty() {
+    if report.is_empty() && summaries.is_empty() {
         report.push("unchanged, since the manifest has no StatefulSet".to_owned());
     }
     if manifest.remove_api_server_fields() {
@@ -109,12 +122,19 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
             lines.join(", ")
         ));
     }
+    // The warnings and next steps come last, where they are seen.
+    report.extend(summaries.into_iter().rev());
     Ok(Injected { manifest, report })
 }
 
 /// Returns advice if `object` is a Deployment of Consul servers, which `inject` does not modify.
 fn deployment_note(object: &Value, input: &[Value]) -> Option<String> {
-    if object["kind"] != "Deployment" || matches!(ServerSet::find(object, input), Ok(None)) {
+    if object["kind"] != "Deployment"
+        || matches!(
+            ServerSet::find(object, input, &TypedObjects::read(object, input)),
+            Ok(None)
+        )
+    {
         return None;
     }
     Some(format!(

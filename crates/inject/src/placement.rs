@@ -1,18 +1,17 @@
 //! Detects how a container starts the Consul agent, and wraps that command in `convene run`.
 
-use super::form::{Form, calls_convene, pre_stop};
-use super::programs::{CONSUL_ENTRYPOINT, CONVENE, is_consul, is_convene, is_shell};
+use super::programs::{CONVENE, is_consul, is_shell};
 use super::script::{self, ScriptRewrite};
 use super::values::{items, strings};
-use super::version;
+use convene_consul::config::command::RENDERED_CONFIG;
+use convene_consul::config::entrypoint::ENTRYPOINT;
+use convene_pod::{Agent, Form, Image, arguments, is_convene};
 use serde_json::{Value, json};
 
 /// The environment variable that enables convene's HTTP probes. If the agent is started by a script
 /// that `inject` cannot read, users also set this variable to declare that the script calls
 /// convene.
 pub const PROBE_PORT_VAR: &str = "CONVENE_PROBE_PORT";
-/// The config file that `convene init` writes, relative to the data directory.
-pub const AGENT_CONFIG: &str = "convene/agent.json";
 /// The prefix for a container's command.
 const RUN_PREFIX: [&str; 3] = [CONVENE, "run", "--"];
 /// The default command of Bitnami's image. `run.sh` starts Consul by absolute path and cannot be
@@ -39,8 +38,6 @@ pub enum Placement {
     Script(ScriptEdit),
     /// The container runs Bitnami's default command, which [`BITNAMI_SCRIPT`] replaces.
     Bitnami,
-    /// Without arguments, Consul's image runs `agent -dev`, which persists nothing.
-    NoArguments,
     /// The agent is started by a script that `inject` cannot edit, so the user has to edit it.
     /// Holds the script's path or a description, for the error message.
     Unclear(String),
@@ -58,43 +55,41 @@ pub struct ScriptEdit {
 
 impl Placement {
     /// Returns `None` if the container starts no agent.
-    pub fn find(container: &Value, form: Form) -> Option<Self> {
-        let command: Vec<&str> = strings(&container["command"])
-            .chain(strings(&container["args"]))
-            .collect();
+    pub fn find(container: &Value, agent: &Agent) -> Option<Self> {
+        let command = arguments(agent.container);
         if command.iter().any(|word| is_convene(word)) {
             return Some(Self::AlreadyUsesConvene);
         }
         if let Some(placement) = Self::in_script(container, script::exec_convene, Self::AddExec) {
             return Some(placement);
         }
-        if form == Form::Init {
-            return Self::find_in_init_form(container, &command);
+        if agent.form == Form::Init {
+            return Self::find_in_init_form(container, agent);
         }
-        if variables(container).any(|variable| variable["name"] == PROBE_PORT_VAR) {
+        if agent.variable(PROBE_PORT_VAR).is_some() && agent.form == Form::Run {
             return Some(Self::AlreadyUsesConvene);
         }
         if inline_script(container).is_some() {
             return Self::in_script(container, script::wrap_agent, Self::Script);
         }
-        Self::in_command(container, &command)
+        Self::in_command(agent)
     }
 
     /// Like [`Self::find`], for a Pod whose init container runs `convene init`. The agent's command
     /// then needs no `convene run`, so at most a missing `exec` is added.
-    fn find_in_init_form(container: &Value, command: &[&str]) -> Option<Self> {
+    fn find_in_init_form(container: &Value, agent: &Agent) -> Option<Self> {
         if let Some(placement) = Self::in_script(container, script::exec_agent, Self::AddExec) {
             return Some(placement);
         }
         // Even if the command is not recognized, a `convene leave` hook or a reference to convene's
         // config file shows that the container runs an agent.
-        let runs_agent = calls_convene(pre_stop(container), "leave")
-            || command.iter().any(|word| word.contains(AGENT_CONFIG));
-        match Self::in_command(container, command) {
-            Some(Self::NoArguments) => Some(Self::NoArguments),
-            Some(_) => Some(Self::AlreadyUsesConvene),
-            None => runs_agent.then_some(Self::AlreadyUsesConvene),
-        }
+        let runs_agent = agent.pre_stop().calls_convene("leave")
+            || agent
+                .command
+                .words()
+                .any(|word| word.contains(RENDERED_CONFIG))
+            || Self::in_command(agent).is_some();
+        runs_agent.then_some(Self::AlreadyUsesConvene)
     }
 
     /// Applies `edit` to the container's inline script, and wraps a changed script in the variant
@@ -115,28 +110,28 @@ impl Placement {
     }
 
     /// Finds the placement for a command that is a plain argument list, without an inline script.
-    fn in_command(container: &Value, command: &[&str]) -> Option<Self> {
-        let uses_entrypoint = strings(&container["command"]).next().is_none();
+    fn in_command(agent: &Agent) -> Option<Self> {
+        let command = arguments(agent.container);
+        let uses_entrypoint = agent.container.command.iter().all(Vec::is_empty);
+        let has_consul_image = Image::of(agent.container).is_named_consul();
         if command
             .windows(2)
             .any(|pair| matches!(pair, [program, "agent"] if is_consul(program)))
         {
             // Setting `command` overrides the image's entrypoint, so call the entrypoint
             // explicitly.
-            let entrypoint =
-                (uses_entrypoint && runs_consul_image(container)).then_some(CONSUL_ENTRYPOINT);
+            let entrypoint = (uses_entrypoint && has_consul_image).then_some(ENTRYPOINT);
             return Some(Self::Command(
                 RUN_PREFIX.into_iter().chain(entrypoint).collect(),
             ));
         }
-        match command {
+        match command[..] {
             ["agent", ..] if uses_entrypoint => Some(Self::Command(RUN_PREFIX.to_vec())),
-            [] | [.., BITNAMI_DEFAULT_COMMAND] if is_bitnami(container) => Some(Self::Bitnami),
-            [] if runs_consul_image(container) => Some(Self::NoArguments),
-            _ if runs_consul_image(container) => {
-                let script_path = command.iter().find(|word| word.ends_with(".sh"))?;
-                Some(Self::Unclear((*script_path).to_owned()))
-            }
+            [] | [.., BITNAMI_DEFAULT_COMMAND] if agent.is_bitnami() => Some(Self::Bitnami),
+            [] if has_consul_image => Some(Self::Unclear(
+                "the entrypoint of its image, which this manifest does not show".to_owned(),
+            )),
+            _ if has_consul_image => Some(Self::Unclear(agent.command.script_file()?.to_owned())),
             _ => None,
         }
     }
@@ -154,7 +149,7 @@ impl Placement {
                 container["command"] = json!(["/bin/bash", "-ec"]);
                 container["args"] = json!([BITNAMI_SCRIPT]);
             }
-            Self::AlreadyUsesConvene | Self::NoArguments | Self::Unclear(_) | Self::NoSigterm => {}
+            Self::AlreadyUsesConvene | Self::Unclear(_) | Self::NoSigterm => {}
         }
     }
 }
@@ -171,23 +166,4 @@ fn inline_script(container: &Value) -> Option<(&'static str, usize, &str)> {
         .skip_while(|(.., word)| !is_shell(word))
         .skip_while(|(.., word)| !(word.starts_with('-') && word.ends_with('c')))
         .nth(1)
-}
-
-/// Whether the image is Consul's official one, possibly from a mirror.
-fn runs_consul_image(container: &Value) -> bool {
-    let image = container["image"].as_str().unwrap_or_default();
-    ["consul", "consul-enterprise"].contains(&version::image_name(image))
-}
-
-/// Whether the container runs a server from Bitnami's image, possibly from a mirror.
-fn is_bitnami(container: &Value) -> bool {
-    runs_consul_image(container)
-        && container.to_string().contains("bitnami")
-        && !variables(container).any(|variable| {
-            variable["name"] == "CONSUL_AGENT_MODE" && variable["value"] == "client"
-        })
-}
-
-fn variables(container: &Value) -> impl Iterator<Item = &Value> {
-    items(&container["env"])
 }

@@ -4,7 +4,7 @@
 //! unused port on a ClusterIP Service is harmless, whereas a missing one cuts a server off.
 
 use crate::template::template;
-use convene_consul::config::AgentConfig;
+use convene_consul::config::{AgentConfig, SERF_PORT};
 use serde_json::{Value, json};
 
 /// Returns the default ports, followed by any others that `configs` set.
@@ -31,6 +31,15 @@ pub fn service_ports(configs: &[AgentConfig]) -> Vec<Value> {
 fn config_key(port: &Value) -> String {
     let name = port["name"].as_str().unwrap_or_default();
     format!("ports.{}", name.trim_end_matches("-udp").replace('-', "_"))
+}
+
+/// Whether `configs` move a gossip port, which a Service lists for both TCP and UDP.
+pub fn has_new_udp_port(configs: &[AgentConfig]) -> bool {
+    let defaults = [("ports.serf_lan", SERF_PORT), ("ports.serf_wan", 8302)];
+    configs.iter().any(|config| {
+        (defaults.iter())
+            .any(|(key, default)| config.port(key).is_some_and(|port| port != *default))
+    })
 }
 
 /// Appends a port unless the list already has one with the same number and protocol. Port names

@@ -3,7 +3,8 @@
 //! The kubelet signals only the container's main process, and a shell does not forward signals. The
 //! script must therefore `exec` the command, outside of any pipeline, subshell or background job.
 
-use super::programs::{CONVENE, is_consul, is_convene};
+use super::programs::{CONVENE, is_consul};
+use convene_pod::is_convene;
 
 /// The result of trying to edit a script.
 #[derive(Debug, PartialEq, Eq)]

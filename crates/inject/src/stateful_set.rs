@@ -3,6 +3,7 @@
 mod agent_config;
 mod binary;
 mod companions;
+mod dns;
 mod hazards;
 mod lifecycle;
 mod liveness;
@@ -11,15 +12,20 @@ mod notes;
 mod permissions;
 mod special_cases;
 mod volumes;
+mod wiring;
 mod zones;
 
-use super::form::{Form, init_container, runs_init};
 use super::placement::{PROBE_PORT_VAR, Placement};
-use super::values::{add_if_missing, items, items_mut, name, object_at, remove, strings, upsert};
+use super::typed::{TypedObjects, typed};
+use super::values::{
+    add_if_missing, command_line, items, items_mut, name, object_at, remove, upsert,
+};
 use super::version;
 use agent_config::AgentRole;
 use binary::BINARY_VOLUME;
 use convene_kubernetes::pod::REACHABLE;
+use convene_pod::discovery::{pod_labels, selects};
+use convene_pod::{Agent, Form};
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
 use zones::spread_across_zones;
@@ -41,46 +47,53 @@ pub struct ServerSet<'a> {
     input: &'a [Value],
     /// The index of the agent's container.
     container_index: usize,
-    form: Form,
+    objects: &'a TypedObjects,
+    agent: Agent<'a>,
     placement: Placement,
 }
 
 impl<'a> ServerSet<'a> {
     /// Returns `None` if the StatefulSet runs no Consul servers.
-    pub fn find(set: &'a Value, input: &'a [Value]) -> Result<Option<Self>, Failure> {
+    pub fn find(
+        set: &'a Value,
+        input: &'a [Value],
+        objects: &'a TypedObjects,
+    ) -> Result<Option<Self>, Failure> {
         let pod = &set["spec"]["template"]["spec"];
-        let mut servers = Vec::new();
-        for (container_index, container) in items(&pod["containers"]).enumerate() {
-            let form = Form::of(pod, container);
-            let Some(placement) = Placement::find(container, form) else {
-                continue;
-            };
-            let agent = Self {
-                set,
-                input,
-                container_index,
-                form,
-                placement,
-            };
-            match agent.agent_role() {
-                AgentRole::Server | AgentRole::AssumedServer => servers.push(agent),
-                AgentRole::Client => {}
-                AgentRole::Unclear => {
-                    return Err(agent.rejection(
-                        Reason::CommandUnclear,
-                        &format!(
-                            "cannot tell whether the container {} runs a Consul server, since its \
-                             configuration is not in this manifest: add the flag -server or \
-                             -server=false to its command",
-                            container["name"]
-                        ),
-                    ));
-                }
-            }
-        }
-        let Some(server) = servers.pop() else {
+        let mut servers: Vec<Self> = items(&pod["containers"])
+            .enumerate()
+            .filter_map(|(container_index, container)| {
+                let agent = objects.agent(container_index)?;
+                let placement = Placement::find(container, &agent)?;
+                Some(Self {
+                    set,
+                    input,
+                    container_index,
+                    objects,
+                    agent,
+                    placement,
+                })
+            })
+            .collect();
+        // Next to a container that runs a server, one whose role is less clear is a sidecar.
+        let clearest_role = servers.iter().map(Self::agent_role).min();
+        servers.retain(|server| Some(server.agent_role()) == clearest_role);
+        let Some(server) = servers
+            .pop()
+            .filter(|_| clearest_role != Some(AgentRole::Client))
+        else {
             return Ok(None);
         };
+        if clearest_role == Some(AgentRole::Unclear) {
+            return Err(server.rejection(
+                Reason::CommandUnclear,
+                &format!(
+                    "the container {} may run a Consul server, but this manifest does not show \
+                     all of its configuration: add the flag -server or -server=false to its command",
+                    server.container()["name"]
+                ),
+            ));
+        }
         if !servers.is_empty() {
             return Err(server.rejection(
                 Reason::CommandUnclear,
@@ -103,7 +116,7 @@ impl<'a> ServerSet<'a> {
             &container["name"],
             container["image"].as_str().unwrap_or_default(),
         );
-        if self.placement == Placement::NoArguments || self.flags().any(|flag| flag == "dev") {
+        if self.agent.is_dev() {
             return Err(self.rejection(
                 Reason::ConsulWithoutData,
                 &format!(
@@ -121,8 +134,8 @@ impl<'a> ServerSet<'a> {
                 ),
             ));
         }
-        let command = match self.form {
-            Form::Entrypoint => "exec /convene/convene run -- consul agent …",
+        let command = match self.agent.form {
+            Form::Plain | Form::Run => "exec /convene/convene run -- consul agent …",
             Form::Exec => "exec /convene/convene run --exec -- consul agent …",
             Form::Init => "exec consul agent …",
         };
@@ -132,7 +145,7 @@ impl<'a> ServerSet<'a> {
                  runs it in a pipeline, in a subshell, in the background or before other \
                  commands: end the script with `{command}`"
             ),
-            Placement::Unclear(script) if self.form == Form::Entrypoint => format!(
+            Placement::Unclear(script) if !self.agent.form.exits_before_agent() => format!(
                 "cannot put convene into the container {name} automatically. In {script}, write \
                  `{command}` as the last command. Set the container's environment variable \
                  {PROBE_PORT_VAR} to \"8510\". Then run `convene inject` again"
@@ -155,30 +168,9 @@ impl<'a> ServerSet<'a> {
         &self.set["spec"]["template"]["spec"]["containers"][self.container_index]
     }
 
-    /// Returns the container that runs `convene init` for this agent.
-    fn init_container(&self) -> Option<&'a Value> {
-        // `convene init` is attributed only to the Pod's main container, not to another one with
-        // Consul's image, such as a backup sidecar.
-        init_container(&self.set["spec"]["template"]["spec"])
-            .filter(|_| self.form == Form::Init && self.is_main_container())
-    }
-
-    fn pod_labels(&self) -> &'a Value {
-        &self.set["spec"]["template"]["metadata"]["labels"]
-    }
-
-    /// Returns the agent's flags that are visible in the manifest, without their leading hyphens.
-    fn flags(&self) -> impl Iterator<Item = &'a str> {
-        let words = [self.container()]
-            .into_iter()
-            .chain(self.init_container())
-            .flat_map(|container| [&container["command"], &container["args"]])
-            .flat_map(strings);
-        let flags = words
-            .flat_map(str::split_whitespace)
-            .filter(|word| word.starts_with('-'));
-        // In a script, a flag may be followed directly by an operator or a quote.
-        flags.map(|flag| flag.trim_matches(['-', ';', '&', ')', '"', '\'']))
+    /// Whether a label selector matches the servers. A missing selector matches nothing.
+    fn is_selected_by(&self, selector: &Value) -> bool {
+        selector.is_object() && selects(&typed(selector), &pod_labels(&self.objects.spec))
     }
 
     /// Returns the Pod selector. Before `apps/v1`, it defaulted to the labels of the template.
@@ -257,7 +249,9 @@ impl<'a> ServerSet<'a> {
                 "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}},
             });
             add_if_missing(container, "env", pod_name.clone());
-            for init in items_mut(pod, "initContainers").filter(|init| runs_init(init)) {
+            for init in
+                items_mut(pod, "initContainers").filter(|init| command_line(init).runs_init())
+            {
                 add_if_missing(init, "env", pod_name.clone());
             }
         }

@@ -2,11 +2,8 @@
 //! malformed.
 
 use super::ports::add_port;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kube::core::{Selector, SelectorExt};
-use serde::Deserialize;
+use convene_pod::CommandLine;
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
 
 /// Returns an object's `metadata.name`.
 pub fn name(object: &Value) -> &str {
@@ -22,23 +19,21 @@ pub fn strings(list: &Value) -> impl Iterator<Item = &str> {
     items(list).filter_map(Value::as_str)
 }
 
-/// Returns the strings at any depth of a value.
-pub fn nested_strings(value: &Value) -> Vec<&str> {
-    match value {
-        Value::String(text) => vec![text],
-        Value::Array(items) => items.iter().flat_map(nested_strings).collect(),
-        Value::Object(fields) => fields.values().flat_map(nested_strings).collect(),
-        Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
-    }
+/// Returns the command of a container or of an `exec` action.
+pub fn command_line(container: &Value) -> CommandLine {
+    let arguments = strings(&container["command"]).chain(strings(&container["args"]));
+    CommandLine::parse(&Vec::from_iter(arguments))
 }
 
-/// Whether a label selector matches these labels. A missing or invalid selector matches nothing.
-pub fn selects(selector: &Value, labels: &Value) -> bool {
-    let labels = BTreeMap::deserialize(labels).unwrap_or_default();
-    LabelSelector::deserialize(selector)
-        .ok()
-        .and_then(|selector| Selector::try_from(selector).ok())
-        .is_some_and(|selector| selector.matches(&labels))
+/// Whether a part of a Pod spec mounts this ConfigMap, or reads environment variables from it.
+pub fn refers_to_config_map(value: &Value, config_map: &str) -> bool {
+    match value {
+        Value::Object(fields) => fields.iter().any(|(field, value)| {
+            field.starts_with("configMap") && value["name"] == config_map
+                || refers_to_config_map(value, config_map)
+        }),
+        _ => items(value).any(|item| refers_to_config_map(item, config_map)),
+    }
 }
 
 /// Returns the items of a list field. Unlike a mutable index, this does not insert a missing key.

@@ -1,5 +1,7 @@
 //! Checks an image's Consul version against the versions that convene supports.
 
+use convene_pod::Image;
+
 /// Major, minor and patch version.
 type Version = (u32, u32, u32);
 
@@ -28,18 +30,9 @@ pub fn next_upgrade(image: &str) -> Option<&'static str> {
     (!is_supported).then_some(*next_version)
 }
 
-/// Returns the image's name without registry, tag and digest.
-pub fn image_name(image: &str) -> &str {
-    let name = image.rsplit('/').next().unwrap_or_default();
-    name.split([':', '@']).next().unwrap_or_default()
-}
-
 /// Parses the version in an image's tag. A partial tag such as `1.8` means the latest 1.8 release.
 fn parse_version(image: &str) -> Option<Version> {
-    let image = image.split('@').next()?;
-    let (_, tag) = image
-        .rsplit_once(':')
-        .filter(|(_, tag)| !tag.contains('/'))?;
+    let tag = Image::parse(image).tag?;
     let mut numbers = tag
         .trim_start_matches('v')
         .split(['.', '-', '+', '_'])

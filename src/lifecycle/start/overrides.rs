@@ -3,39 +3,23 @@
 
 use crate::lifecycle::context::Context;
 use crate::settings::Role;
-use crate::volume::RENDERED_CONFIG;
 use convene_consul::config::AgentConfig;
-use convene_consul::config::command::with_flags;
+use convene_pod::Agent;
 use convene_report::Reason;
-use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tracing::warn;
 
 /// Adds `bootstrap_expect=1` to the known agent flags if the agent's container has `-bootstrap` or
 /// `-bootstrap-expect=1`, but `convene init` was not given that flag. The flag matters only for a
 /// server without data.
-pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
+pub fn add_bootstrap_flag_of_pod(context: &mut Context, agent: &Agent) {
     let Context { config, data, .. } = context;
     let is_empty_server =
         config.role == Role::Server && data.has_raft_log().is_ok_and(|has_data| !has_data);
-    let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    if is_empty_server && containers.any(forces_bootstrap) && !config.forces_bootstrap() {
+    if is_empty_server && agent.overrides.bootstraps_alone() && !config.forces_bootstrap() {
         config.overrides.put("bootstrap_expect", 1.into());
         config.expect.get_or_insert(1);
     }
-}
-
-/// Whether a container runs an agent that uses the rendered config and has a flag that bootstraps a
-/// single-server cluster.
-fn forces_bootstrap(container: &Container) -> bool {
-    let words = container.command.iter().chain(&container.args).flatten();
-    let flags: Vec<&str> = words
-        .map(String::as_str)
-        .skip_while(|word| *word != "agent")
-        .skip(1)
-        .collect();
-    flags.iter().any(|flag| flag.ends_with(RENDERED_CONFIG))
-        && with_flags(AgentConfig::default(), flags.into_iter()).bootstraps_alone()
 }
 
 /// Warns about each rendered setting that a flag overrides.
@@ -68,6 +52,7 @@ fn overridden_settings<'a>(overrides: &AgentConfig, rendered: &'a Value) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use convene_consul::config::command::with_flags;
     use serde_json::json;
 
     #[test]

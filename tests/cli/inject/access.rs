@@ -36,10 +36,7 @@ fn pods_may_be_listed_only_for_discovery_by_selector() {
         stateful_set(&json!({"command": command, "args": args, "env": env})).to_string()
     };
     let from_config_map = |join: &str| {
-        let set = with_pod_spec(
-            server_with(&["-config-dir=/consul/config"]),
-            json!({"volumes": [{"name": "config", "configMap": {"name": "config"}}]}),
-        );
+        let set = with_config_map(plain(), "config", "/consul/config");
         let data = json!({"join.hcl": format!("retry_join = [\"{join}\"]")});
         let map = json!({"kind": "ConfigMap", "metadata": {"name": "config"}, "data": data});
         format!("{set}\n---\n{map}")
@@ -136,40 +133,23 @@ fn permissions_that_may_get_lost_are_reported() {
 }
 
 #[test]
-fn report_lists_every_change() {
+fn report_summarizes_additions_and_lists_every_other_change() {
     let report = inject(MANIFEST).report.join("\n");
-    let mut changes: Vec<String> = report
+    let changes: Vec<&str> = report
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- ")?.split(':').next())
-        .filter(|change| !change.starts_with("added service/"))
-        .map(|change| change.replace("containers.consul.", ""))
         .collect();
-    changes.sort();
+    let [created, added, others @ ..] = &changes[..] else {
+        panic!("{report}");
+    };
+    assert!(created.contains("7 Services") && added.contains("podManagementPolicy"));
     let expected = [
-        "added automountServiceAccountToken",
-        "added env.CONVENE_GRACE_PERIOD",
-        "added env.CONVENE_PROBE_PORT",
-        "added initContainers.convene",
-        "added metadata.annotations.cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes",
-        "added metadata.labels.convene.dev/reachable",
-        "added podManagementPolicy",
-        "added ports.convene",
-        "added readinessProbe",
-        "added role/consul-convene",
-        "added rolebinding/consul-convene",
-        "added serviceAccountName",
-        "added serviceaccount/consul-convene",
-        "added terminationMessagePolicy",
-        "added updateStrategy.rollingUpdate",
-        "added volumeMounts./convene",
-        "added volumes.convene",
-        "changed command",
         "changed terminationGracePeriodSeconds",
-        "removed lifecycle.preStop",
-        "removed startupProbe",
+        "changed containers.consul.command",
+        "removed containers.consul.lifecycle.preStop",
+        "removed containers.consul.startupProbe",
     ];
-    assert_eq!(changes, expected);
-    assert_eq!(report.matches("- added service/").count(), 7);
+    assert_eq!(others, expected);
 }
 
 #[test]
@@ -231,6 +211,7 @@ fn network_policies_that_block_convene_are_reported() {
     let port = |port: u16| json!({"port": port});
     let servers = json!({"podSelector": {"matchLabels": {"app": "consul"}}});
     let web = json!({"podSelector": {"matchLabels": {"app": "web"}}});
+    let namespace = |name: &str| json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}}});
     let deny_all = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
     let api = json!({"to": [{"ipBlock": {"cidr": "10.0.0.1/32"}}], "ports": [port(6443)]});
     let allow = json!({"ingress": [{"from": [servers]}], "egress": [api, {"to": [servers]}]});
@@ -246,6 +227,10 @@ fn network_policies_that_block_convene_are_reported() {
             (false, false),
         ),
         (vec![json!({"ingress": [{"from": [web]}]})], (false, true)),
+        (
+            vec![json!({"ingress": [{"from": [namespace("monitoring")]}]})],
+            (false, true),
+        ),
         (
             vec![json!({"ingress": ports(&[port(8300)])})],
             (false, true),
@@ -280,6 +265,9 @@ fn network_policies_that_block_convene_are_reported() {
     let mut elsewhere = plain();
     elsewhere["metadata"]["namespace"] = json!("other");
     assert_eq!(blocked(&elsewhere, &deny_all), (false, false));
+    elsewhere["metadata"]["namespace"] = json!("prod");
+    let own_namespace = json!({"ingress": [{"from": [namespace("prod")]}]});
+    assert_eq!(blocked(&elsewhere, &[own_namespace]), (false, false));
     // `convene run --exec` has no probe port.
     let command = [
         "convene", "run", "--exec", "--", "consul", "agent", "-server",

@@ -1,6 +1,6 @@
 //! Tests the warnings about parts of a manifest that would defeat one of convene's safeguards.
 
-use super::{IMAGE, plain, stateful_set, with_pod_spec};
+use super::{IMAGE, plain, stateful_set, with_config_map};
 use serde_json::{Value, json};
 use std::fs;
 use support::server::LocalServer;
@@ -23,11 +23,6 @@ fn config_map(name: &str, data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data})
 }
 
-fn mounting(set: Value, config_map: &str) -> Value {
-    let volume = json!({"name": "settings", "configMap": {"name": config_map}});
-    with_pod_spec(set, json!({"volumes": [volume]}))
-}
-
 #[test]
 fn warns_about_objects_with_the_name_of_the_marker_or_the_lock() {
     const MARKER: &str = "consul-cluster";
@@ -39,8 +34,14 @@ fn warns_about_objects_with_the_name_of_the_marker_or_the_lock() {
         let objects = [&plain(), &config_map(MARKER, data)];
         assert_eq!(warns_about(MARKER, &objects), expected, "{}", objects[1]);
     }
-    assert!(warns_about(MARKER, &[&mounting(plain(), MARKER)]));
-    assert!(!warns_about(MARKER, &[&mounting(plain(), "consul")]));
+    assert!(warns_about(
+        MARKER,
+        &[&with_config_map(plain(), MARKER, "/etc/consul")]
+    ));
+    assert!(!warns_about(
+        MARKER,
+        &[&with_config_map(plain(), "consul", "/etc/consul")]
+    ));
 
     for (spec, expected) in [
         (json!({"leaseDurationSeconds": 15}), true),
@@ -72,8 +73,13 @@ fn warns_about_sigint_only_if_it_makes_the_servers_leave() {
             "consul",
             "agent",
             "-server",
+            "-config-dir=/etc/consul",
         ];
-        let set = mounting(stateful_set(&json!({ "command": command })), "consul");
+        let set = with_config_map(
+            stateful_set(&json!({ "command": command })),
+            "consul",
+            "/etc/consul",
+        );
         let files = config_map("consul", json!({"server.hcl": config, "start.sh": script}));
         assert_eq!(
             warns_about("SIGINT", &[&set, &files]),

@@ -1,6 +1,6 @@
 //! Tests the ports of the per-Pod Services that `convene inject` generates.
 
-use super::{find, objects, plain, stateful_set, with_pod_spec};
+use super::{find, objects, plain, stateful_set, with_config_map};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -36,6 +36,7 @@ fn services_include_ports_set_by_flags_or_the_environment() {
     let variable = json!({"name": "CONSUL_LOCAL_CONFIG", "value": r#"{"ports": {"https": 443}}"#});
     for (container, expected) in [
         (args(&["-server-port=9300"]), &["9300/TCP"][..]),
+        (args(&["-hcl=ports { server = 9300 }"]), &["9300/TCP"]),
         (args(&["--grpc-tls-port", "9503"]), &["9503/TCP"]),
         (
             json!({"command": ["sh", "-c", script]}),
@@ -55,8 +56,7 @@ fn services_include_ports_set_by_flags_or_the_environment() {
 
 #[test]
 fn services_include_ports_set_in_a_mounted_config_map() {
-    let volumes = json!({"volumes": [{"name": "config", "configMap": {"name": "mounted"}}]});
-    let set = with_pod_spec(plain(), volumes);
+    let set = with_config_map(plain(), "mounted", "/consul/config");
     for (name, file, expected) in [
         ("mounted", "ports {\n server = 9300\n}", &["9300/TCP"][..]),
         ("mounted", r#"{"ports": {"server": 9300}}"#, &["9300/TCP"]),
@@ -65,7 +65,7 @@ fn services_include_ports_set_in_a_mounted_config_map() {
         ("mounted", "#!/bin/sh\nexit 0", &[]),
         ("unrelated", "ports { server = 9300 }", &[]),
     ] {
-        let map = json!({"kind": "ConfigMap", "metadata": {"name": name}, "data": {"a": file}});
+        let map = json!({"kind": "ConfigMap", "metadata": {"name": name}, "data": {"a.hcl": file}});
         assert_eq!(extra_ports(&[map, set.clone()]), expected, "{file}");
     }
 }

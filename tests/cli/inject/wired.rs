@@ -4,8 +4,8 @@
 
 use super::*;
 
-const ENTRYPOINT: &str = include_str!("../../../deploy/examples/entrypoint-dns.yaml");
-const INIT: &str = include_str!("../../../deploy/examples/init-container-selector.yaml");
+pub const ENTRYPOINT: &str = include_str!("../../../deploy/examples/entrypoint-dns.yaml");
+pub const INIT: &str = include_str!("../../../deploy/examples/init-container-selector.yaml");
 const AGENT: &str = "consul agent -server -config-file=/consul/data/convene/agent.json";
 
 fn pod(set: &Value) -> &Value {
@@ -28,7 +28,11 @@ fn init_form(change: Value) -> Value {
         "args": ["init", "--install", "/shared", "--", "consul", "agent", "-server"],
         "volumeMounts": [{"name": "tools", "mountPath": "/shared"}],
     });
-    let pod = json!({"initContainers": [init], "volumes": [{"name": "tools", "emptyDir": {}}]});
+    let pod = json!({
+        "securityContext": {"runAsUser": 100},
+        "initContainers": [init],
+        "volumes": [{"name": "tools", "emptyDir": {}}],
+    });
     with_pod_spec(stateful_set(&container), pod)
 }
 
@@ -193,7 +197,10 @@ fn wiring_that_cannot_be_corrected_is_reported() {
     let hook = |command: Value| json!({"lifecycle": {"preStop": {"exec": {"command": command}}}});
     for (change, expected) in [
         (json!({}), None),
-        (json!({"command": ["/scripts/start.sh"]}), None),
+        (
+            json!({"command": ["/scripts/start.sh"]}),
+            Some("HeadlessService"),
+        ),
         (
             hook(json!(["/tools/convene", "leave", "--grace-period=2m"])),
             None,

@@ -3,7 +3,6 @@
 mod init_container;
 mod running;
 
-pub use init_container::{check_pod, hides_config_from_init};
 pub use running::{RunningAgent, running_agent};
 
 use crate::config::entrypoint::{
@@ -64,9 +63,10 @@ enum RenderedFile {
     Read,
 }
 
-struct Flag {
-    name: String,
-    value: String,
+/// One of the agent's flags, without its hyphens. A flag without a value has the value `true`.
+pub struct Flag {
+    pub name: String,
+    pub value: String,
 }
 
 impl AgentCommand {
@@ -113,7 +113,7 @@ impl AgentCommand {
         let (programs, agent_words) = command.words.split_at(program_at + 1);
         let entrypoint_adds_flags = programs.last().is_some_and(is_entrypoint);
         let mut flags = if entrypoint_adds_flags {
-            entrypoint_flags()
+            entrypoint_flags(&env_var)
         } else {
             Vec::new()
         };
@@ -351,7 +351,8 @@ fn config_key(flag: &str) -> String {
     let key = flag.replace('-', "_");
     match key.as_str() {
         "advertise" | "bind" | "client" => format!("{key}_addr"),
-        "join" => "start_join".to_owned(),
+        "advertise_wan" => "advertise_addr_wan".to_owned(),
+        "join" | "join_wan" => format!("start_{key}"),
         "node" => "node_name".to_owned(),
         "rejoin" => "rejoin_after_leave".to_owned(),
         _ => key
@@ -361,7 +362,7 @@ fn config_key(flag: &str) -> String {
 }
 
 /// Parses flags like Go's `flag` package.
-fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
+pub fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
     let mut flags = Vec::new();
     let mut words = words.into_iter().peekable();
     while let Some(word) = words.next() {
@@ -397,7 +398,7 @@ fn has_entrypoint() -> bool {
 }
 
 /// Returns the flags that the entrypoint script of Consul's image puts before the user's flags.
-fn entrypoint_flags() -> Vec<String> {
+pub fn entrypoint_flags(env_var: &dyn Fn(&str) -> Option<String>) -> Vec<String> {
     let directory = |name: &str, default: &str| env_var(name).unwrap_or_else(|| default.to_owned());
     let mut words = vec![
         format!("-data-dir={}", directory("CONSUL_DATA_DIR", "/consul/data")),

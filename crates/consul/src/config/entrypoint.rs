@@ -4,7 +4,6 @@
 //! convene never applies these variables itself, because that could, for example, enable ACLs in
 //! the middle of a rollout. It never prints their values, which may contain secrets.
 
-use k8s_openapi::api::core::v1::Container;
 use std::path::Path;
 
 /// The entrypoint script of Consul's image, which adds flags to the agent's command
@@ -95,29 +94,6 @@ fn is_forwarded(words: &[&str], name: &str, value: EnvValue) -> bool {
         || matches!(value, EnvValue::Literal(text) if tokenize(&text).all(|part| words.contains(&part)))
 }
 
-/// Like [`ignored_variables`], for a container in a manifest. `env_from_names` lists the
-/// environment variables set by its `envFrom`.
-pub fn ignored_container_variables(
-    container: &Container,
-    env_from_names: &[String],
-) -> Vec<&'static str> {
-    // Without a command, Kubernetes runs the image's entrypoint.
-    let program = container.command.clone();
-    let mut words = program.unwrap_or_else(|| vec![ENTRYPOINT.to_owned()]);
-    words.extend(container.args.iter().flatten().cloned());
-    ignored_variables(&words.join(" "), |name| {
-        let mut variables = container.env.iter().flatten();
-        match variables.rfind(|variable| variable.name == name) {
-            Some(variable) if variable.value_from.is_some() => Some(EnvValue::Unknown),
-            Some(variable) => variable.value.clone().map(EnvValue::Literal),
-            None => env_from_names
-                .iter()
-                .any(|other| other == name)
-                .then_some(EnvValue::Unknown),
-        }
-    })
-}
-
 /// Splits a command into flags, values and variable names. `convene run -- agent` runs the
 /// entrypoint script, so a `--` directly before `agent` is replaced with the script's name.
 fn tokenize(command: &str) -> impl Iterator<Item = &str> {
@@ -137,19 +113,19 @@ fn starts_agent(pair: &[&str]) -> bool {
 
 /// Whether `program` is Consul or its image's entrypoint script. Also matches renamed binaries,
 /// such as `consul-1.22`.
-pub(super) fn is_consul(program: impl AsRef<Path>) -> bool {
+pub fn is_consul(program: impl AsRef<Path>) -> bool {
     let name = program.as_ref().file_name().unwrap_or_default();
     name.to_string_lossy().to_lowercase().contains("consul") || is_entrypoint(program)
 }
 
-pub(super) fn is_entrypoint(program: impl AsRef<Path>) -> bool {
+/// Whether `program` is the entrypoint script of Consul's image.
+pub fn is_entrypoint(program: impl AsRef<Path>) -> bool {
     program.as_ref().ends_with(ENTRYPOINT)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     const LOCAL: &str = LOCAL_CONFIG;
     const BIND: &str = "CONSUL_BIND_INTERFACE";
@@ -212,23 +188,17 @@ mod tests {
             (Some("/start.sh"), "", &[]),
             (Some("vault"), "agent", &[]),
         ];
-        let env = json!([
-            {"name": LOCAL, "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}},
-            {"name": BIND, "value": "eth1"},
-            {"name": DATA, "value": "/data"},
-            {"name": UID, "value": "100"},
-            {"name": "CONSUL_CLIENT", "value": ""},
-            {"name": "CONSUL_DISABLE_PERM_MGMT", "value": "true"},
-        ]);
+        let value_of = |name: &str| match name {
+            LOCAL => Some(EnvValue::Unknown),
+            BIND => Some(EnvValue::Literal("eth1".to_owned())),
+            DATA => Some(EnvValue::Literal("/data".to_owned())),
+            UID => Some(EnvValue::Literal("100".to_owned())),
+            "CONSUL_CLIENT" => Some(EnvValue::Literal(String::new())),
+            _ => None,
+        };
         for (command, args, expected) in cases {
-            let command = command.map(|command| [command]);
-            let container = json!({"name": "a", "command": command, "args": [args], "env": env});
-            let container = serde_json::from_value(container).unwrap();
-            assert_eq!(
-                ignored_container_variables(&container, &[]),
-                expected,
-                "{command:?} {args}"
-            );
+            let command = format!("{} {args}", command.unwrap_or(ENTRYPOINT));
+            assert_eq!(ignored_variables(&command, value_of), expected, "{command}");
         }
     }
 }

@@ -97,16 +97,6 @@ impl Settings {
     }
 }
 
-/// Returns the data directory that `-hcl` sets in a manifest's command. Accepts only an absolute
-/// path, because any other value may be an unexpanded variable.
-pub fn data_dir_from_hcl_flags<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
-    let flags = words.skip_while(|word| !word.starts_with("-hcl"));
-    let flags = flags.filter(|word| !word.contains("-data-dir"));
-    let config = with_flags(AgentConfig::default(), flags);
-    let directory = config.text("data_dir")?;
-    directory.starts_with('/').then(|| directory.to_owned())
-}
-
 impl Default for Settings {
     /// The defaults of Consul's image.
     fn default() -> Self {

@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::identity::waits_with_new_id;
 use super::log_search::last_errors;
 use super::pods::{marker_refused, volumes_empty};
-use super::setup::{self, has_stable_addresses};
+use super::setup::has_stable_addresses;
 use super::wiring::has_not_formed;
 use crate::cluster::{AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names};
 use convene_consul::log::LogPattern;
@@ -142,7 +142,8 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     }
     let replicas = view.servers.len();
     // Check convene's `--expect` first, since it overrides Consul's `-bootstrap-expect`.
-    let expect = setup::convene_option(&view.objects, "expect").pop();
+    let manifest = view.objects.agent();
+    let expect = manifest.option("expect").pop();
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
     {
@@ -154,7 +155,7 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
             ),
         ));
     }
-    let expect = view.objects.flag("-bootstrap-expect");
+    let expect = manifest.flag("bootstrap-expect");
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
     {

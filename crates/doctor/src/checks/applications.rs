@@ -2,8 +2,8 @@
 
 use super::check::Finding;
 use crate::cluster::View;
-use crate::cluster::objects::joined_command;
 use convene_kubernetes::pod::{annotation, has_terminated};
+use convene_pod::joined_command;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeSet;

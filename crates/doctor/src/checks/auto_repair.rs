@@ -1,17 +1,18 @@
 //! Checks whether auto-repair was turned off for any server.
 
 use super::check::Finding;
-use super::setup::{LaunchMode, convene_option};
 use crate::cluster::View;
 use convene_kubernetes::auto_repair::{ANNOTATION, parse};
 use convene_kubernetes::pod::annotation;
+use convene_pod::Form;
 
 pub fn disabled(view: &View) -> Option<Finding> {
-    // Only `convene run` stays alongside the agent, so no other launch mode has auto-repair.
-    if LaunchMode::of(&view.objects) != LaunchMode::Run {
+    // Only `convene run` stays alongside the agent, so no other form has auto-repair.
+    let agent = view.objects.agent();
+    if agent.form != Form::Run {
         return None;
     }
-    let flag = convene_option(&view.objects, "auto-repair").pop();
+    let flag = agent.option("auto-repair").pop();
     let is_enabled_by_flag = flag.and_then(|value| parse(&value).ok());
     view.per_server_finding("pod", |server| {
         let pod_setting = annotation(server.pod.as_ref()?, ANNOTATION);

@@ -1,10 +1,9 @@
 //! Finds crash-looping client agents. A client that never starts is invisible to the servers.
 
 use super::check::Finding;
-use super::setup::sources;
 use crate::cluster::View;
-use crate::cluster::objects::{Objects, consul_container, runs_consul};
 use convene_kubernetes::pod::{has_terminated, is_terminating};
+use convene_pod::{Agent, agent_container, runs_consul};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
 
@@ -39,15 +38,11 @@ pub fn clients_crash(view: &View) -> Option<Finding> {
 /// Returns the name of the Consul container if the Pod is a client of these servers: it shares
 /// their namespace and release, or joins a DNS name in their namespace.
 fn client_container_name(view: &View, pod: &Pod) -> Option<String> {
-    let pod_spec = pod.spec.clone()?;
-    let objects = Objects {
-        container: consul_container(&pod_spec, &[]),
-        pod_spec,
-        ..Objects::default()
-    };
+    let pod_spec = pod.spec.as_ref()?;
+    let container = agent_container(pod_spec, &[])?;
     let may_be_server = (pod.owner_references().iter()).any(|owner| owner.kind == "StatefulSet");
     let is_job = (pod.owner_references().iter()).any(|owner| owner.kind == "Job");
-    if may_be_server || is_job || !runs_consul(&objects.container) {
+    if may_be_server || is_job || !runs_consul(container) {
         return None;
     }
     let namespace = &view.kubectl.namespace;
@@ -60,9 +55,12 @@ fn client_container_name(view: &View, pod: &Pod) -> Option<String> {
     } else {
         let is_in_our_namespace =
             |join_target: &String| join_target.split('.').skip(1).any(|part| part == namespace);
-        sources(&objects).iter().any(is_in_our_namespace)
+        Agent::read(pod_spec, container, &[])
+            .sources()
+            .iter()
+            .any(is_in_our_namespace)
     };
-    is_our_client.then_some(objects.container.name)
+    is_our_client.then(|| container.name.clone())
 }
 
 /// Whether a container is crash-looping. Between backoff periods, Kubernetes reports it as

@@ -1,9 +1,9 @@
 //! Checks whether Consul accepts unauthenticated requests from outside the Kubernetes cluster.
 
 use super::check::Finding;
-use super::manifests::selects;
 use crate::cluster::View;
 use convene_consul::http::HTTP_PORT;
+use convene_pod::discovery::service_selects;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -141,9 +141,8 @@ fn open_ports<'a>(view: &'a View, service: &'a Service) -> impl Iterator<Item = 
 }
 
 fn selects_servers(view: &View, service: &Service) -> bool {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone());
     let mut pods = view.servers.iter().flat_map(|server| &server.pod);
-    selector.is_some() && pods.any(|pod| selects(&selector, pod.labels()))
+    pods.any(|pod| service_selects(service, pod.labels()))
 }
 
 /// Resolves a Service port to its container port.

@@ -2,11 +2,10 @@
 //! so two clusters can merge when Pod IPs are reused.
 
 use super::check::Finding;
-use super::setup::sources;
 use crate::cluster::View;
-use crate::cluster::objects::{Objects, consul_container, runs_consul};
 use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, has_terminated};
+use convene_pod::{Agent, agent_container, runs_consul};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -16,7 +15,7 @@ use kube::ResourceExt;
 pub fn foreign_servers(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     let service = objects.stateful_set.service_name.as_deref();
-    if !stays_in_namespace(objects, &view.kubectl.namespace, service) {
+    if !stays_in_namespace(&objects.agent(), &view.kubectl.namespace, service) {
         return None;
     }
     let mut details = Vec::new();
@@ -48,19 +47,17 @@ pub fn foreign_servers(view: &View) -> Option<Finding> {
 fn is_foreign(view: &View, pod: &Pod) -> bool {
     let namespace = pod.namespace().unwrap_or_default();
     let pod_spec = pod.spec.clone().unwrap_or_default();
-    let objects = Objects {
-        container: consul_container(&pod_spec, &[]),
-        pod_spec,
-        ..Objects::default()
-    };
-    let service = objects.pod_spec.subdomain.as_deref();
-    namespace != view.kubectl.namespace && stays_in_namespace(&objects, &namespace, service)
+    namespace != view.kubectl.namespace
+        && agent_container(&pod_spec, &[]).is_some_and(|container| {
+            let agent = Agent::read(&pod_spec, container, &[]);
+            stays_in_namespace(&agent, &namespace, pod_spec.subdomain.as_deref())
+        })
 }
 
 /// Whether a manifest is known to look for servers only in its own namespace. `service` is the
 /// headless Service of its Pods.
-fn stays_in_namespace(objects: &Objects, namespace: &str, service: Option<&str>) -> bool {
-    let sources = sources(objects);
+fn stays_in_namespace(agent: &Agent, namespace: &str, service: Option<&str>) -> bool {
+    let sources = agent.sources();
     !sources.is_empty()
         && sources
             .iter()

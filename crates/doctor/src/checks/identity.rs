@@ -34,8 +34,8 @@ pub fn started_with_new_id(view: &View) -> Option<Finding> {
 
 pub fn same_node_id(view: &View) -> Option<Finding> {
     let servers_with_same_id = servers_sharing(view, |settings| settings.node_id.as_ref());
-    // The leading space keeps this from matching `-disable-host-node-id`.
-    let flag = view.objects.flag(" -node-id");
+    let agent = view.objects.agent();
+    let flag = agent.flag("node-id");
     let remove_flag_fix = flag.map(|id| view.replace_flag_commands(&format!("-node-id={id}"), &[]));
     if !servers_with_same_id.is_empty() {
         let mut fix: Vec<_> = servers_with_same_id

@@ -1,9 +1,9 @@
 //! Checks whether the liveness probe keeps killing the servers.
 
 use super::check::Finding;
-use super::manifests::needs_leader;
 use crate::cluster::View;
 use convene_consul::log::LogPattern;
+use convene_pod::checks::needs_leader;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
 

@@ -1,40 +1,22 @@
-//! Checks of the StatefulSet and its PodDisruptionBudget.
+//! Checks of the StatefulSet and its PodDisruptionBudget. Those that need only the manifest are in
+//! [`convene_pod::checks`], and get their commands here.
 
 use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
-use super::setup::{LaunchMode, convene_option, has_stable_addresses, lacks_token};
+use super::setup::{has_stable_addresses, lacks_token};
 use crate::cluster::View;
-use crate::cluster::objects::{is_temporary, joined_command};
 use crate::kubectl::quoted;
-use convene_consul::quorum::is_majority;
-use k8s_openapi::api::core::v1::Probe;
+use convene_pod::Form;
+use convene_pod::checks::{self, needs_leader};
+use convene_pod::discovery::selects;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use kube::core::{Selector, SelectorExt};
+use kube::core::Selector;
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::path::Path;
 
 /// The `minReadySeconds` after which a server that has joined is certainly a voter. Promotion takes
 /// 10 to 25 s.
 const MIN_READY_SECONDS: i32 = 30;
-/// The probe paths of `convene run` that report whether the server is a voter. Like `/joined`, they
-/// fail without a leader.
-const VOTER_PROBES: [&str; 2] = ["/ready", "/serving"];
-/// The lowest acceptable CPU limit, in millicores. Below it, a throttled leader can miss
-/// heartbeats.
-const MIN_CPU_MILLICORES: u32 = 1000;
-
-type LabelMap = BTreeMap<String, String>;
-
-/// Whether the `matchLabels` in `selector` match `labels`. Absent or empty `matchLabels` count as a
-/// match, because the selector may use `matchExpressions`, which this function does not evaluate.
-pub fn selects(selector: &Option<LabelMap>, labels: &LabelMap) -> bool {
-    selector
-        .iter()
-        .flatten()
-        .all(|(key, value)| labels.get(key) == Some(value))
-}
 
 /// Whether there is more than one server. Quorum checks do not apply to a single server.
 pub fn has_multiple_servers(view: &View) -> bool {
@@ -45,36 +27,6 @@ pub fn updates_paused(view: &View) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
     let patch = view.kubectl(&format!("patch {} -p '{change}'", view.stateful_set_ref()));
     Some(view.finding("", format!("# once all servers are voters\n{patch}")))
-}
-
-/// Returns the command or the URL path of a probe.
-fn probe_target(probe: &Option<Probe>) -> String {
-    let command = probe
-        .iter()
-        .filter_map(|probe| probe.exec.as_ref()?.command.as_ref())
-        .flatten();
-    let path = probe
-        .iter()
-        .filter_map(|probe| probe.http_get.as_ref()?.path.as_ref());
-    command
-        .chain(path)
-        .map(String::as_str)
-        .collect::<Vec<_>>()
-        .join(" ")
-}
-
-/// Whether a probe fails without a leader. An HTTP probe of `/v1/status/leader` does not, because
-/// Consul always returns 200. Only an exec probe can inspect the response body.
-pub fn needs_leader(probe: &Option<Probe>) -> bool {
-    let probe_target = probe_target(probe);
-    let has_leader_keyword = ["leader", "check ready", "check joined"]
-        .iter()
-        .any(|word| probe_target.contains(word));
-    let can_detect_no_leader = !probe_target.starts_with("/v1/");
-    probe_target.contains("operator")
-        || has_leader_keyword && can_detect_no_leader
-        || VOTER_PROBES.contains(&probe_target.as_str())
-        || probe_target == "/joined"
 }
 
 /// Finds `OrderedReady` combined with a readiness probe that needs a leader. `wiring.rs` decides
@@ -102,11 +54,7 @@ pub fn ordered_start(view: &View) -> Option<Finding> {
 
 /// Finds a readiness probe that lets a rollout continue before the restarted server is a voter.
 pub fn readiness_probe(view: &View) -> Option<Finding> {
-    let probe = probe_target(&view.objects.container.readiness_probe);
-    let checks_voter = ["check ready", "operator"]
-        .iter()
-        .any(|word| probe.contains(word))
-        || VOTER_PROBES.contains(&probe.as_str());
+    let checks_voter = checks::checks_voter(&view.objects.container.readiness_probe);
     let has_min_ready_delay = view
         .objects
         .stateful_set
@@ -138,55 +86,23 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
 
 /// Finds an HTTP probe that targets convene on a port where convene does not listen.
 pub fn probe_port(view: &View) -> Option<Finding> {
-    let probes = [
-        &view.objects.container.liveness_probe,
-        &view.objects.container.readiness_probe,
-    ];
-    let http_get = probes
-        .into_iter()
-        .flatten()
-        .find_map(|probe| probe.http_get.as_ref())?;
-    let path = http_get.path.as_deref()?;
-    let targets_convene = (path == "/live" || VOTER_PROBES.contains(&path))
-        && joined_command(&view.objects.container).contains("convene");
-    if targets_convene && LaunchMode::of(&view.objects).exits_before_agent() {
-        return Some(view.finding(
-            "with init or run --exec, no convene process remains to serve HTTP probes",
-            "use exec probes with convene check, as in \
-             deploy/examples/init-container-selector.yaml",
-        ));
-    }
-    let IntOrString::Int(port) = http_get.port else {
-        return None;
+    let agent = view.objects.agent();
+    let mistake = checks::probe_port(&agent)?;
+    let fix = match checks::convene_probe_port(agent.container) {
+        Some(IntOrString::Int(port))
+            if agent.form == Form::Run && agent.option("probe-port").is_empty() =>
+        {
+            let variable = json!({"name": "CONVENE_PROBE_PORT", "value": port.to_string()});
+            view.patch_container_commands("env", &json!([variable]))
+        }
+        _ => mistake.fix,
     };
-    // The value may be `ADDRESS:PORT`.
-    let configured_port = convene_option(&view.objects, "probe-port").pop();
-    let configured_port =
-        configured_port.and_then(|value| value.rsplit(':').next()?.parse::<i32>().ok());
-    if let Some(configured_port) =
-        configured_port.filter(|configured_port| targets_convene && *configured_port != port)
-    {
-        return Some(view.finding(
-            format!("the probe uses port {port}, but --probe-port is {configured_port}"),
-            "use the same port in the probes and in --probe-port",
-        ));
-    }
-    // Any of these can set the port.
-    let visible_settings = ["CONVENE_PROBE_PORT", "--probe-port", "envFrom"];
-    let manifest = json!(view.objects.container).to_string();
-    let is_port_configured = visible_settings
-        .iter()
-        .any(|setting| manifest.contains(setting));
-    let fix = view.patch_container_commands(
-        "env",
-        &json!([{"name": "CONVENE_PROBE_PORT", "value": port.to_string()}]),
-    );
-    (targets_convene && !is_port_configured).then(|| view.finding("", fix))
+    Some(view.finding(mistake.problem, fix))
 }
 
 pub fn liveness_probe(view: &View) -> Option<Finding> {
     let fix = view.patch_container_commands("livenessProbe", &json!(null));
-    needs_leader(&view.objects.container.liveness_probe).then(|| view.finding("", fix))
+    checks::liveness_probe(&view.objects.container).map(|_| view.finding("", fix))
 }
 
 pub fn cpu_limit(view: &View) -> Option<Finding> {
@@ -197,26 +113,16 @@ pub fn cpu_limit(view: &View) -> Option<Finding> {
         .filter_map(|server| server.pod.as_ref()?.spec.as_ref())
         .flat_map(|pod| &pod.containers);
     let mut consul = containers.filter(|container| container.name == view.objects.container.name);
-    let limit =
-        consul.find_map(|container| container.resources.as_ref()?.limits.as_ref()?.get("cpu"))?;
-    // Kubernetes normalizes limits below one core to millicores, such as `500m`.
-    let limit: u32 = limit.0.strip_suffix('m')?.parse().ok()?;
+    consul.find_map(checks::cpu_limit)?;
     let patch = view.patch_container_commands("resources", &json!({"limits": {"cpu": "2"}}));
     let fix = view.helm_fix_or("server.resources.limits.cpu: null", patch);
-    (limit < MIN_CPU_MILLICORES).then(|| view.finding("", fix))
+    Some(view.finding("", fix))
 }
 
 pub fn host_network_dns(view: &View) -> Option<Finding> {
-    let policy = view
-        .objects
-        .pod_spec
-        .dns_policy
-        .as_deref()
-        .unwrap_or("ClusterFirst");
     let fix =
         view.patch_template_commands(&json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}));
-    (view.objects.pod_spec.host_network == Some(true) && policy == "ClusterFirst")
-        .then(|| view.finding("", fix))
+    checks::host_network_dns(&view.objects.pod_spec).map(|_| view.finding("", fix))
 }
 
 pub fn even_servers(view: &View) -> Option<Finding> {
@@ -236,60 +142,34 @@ pub fn even_servers(view: &View) -> Option<Finding> {
         view.scale_command(odd_replicas)
     );
     let fix = view.helm_fix_or(&format!("server.replicas: {odd_replicas}"), scale);
-    (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
+    checks::even_servers(replicas).map(|_| view.finding("", fix))
 }
 
 /// Finds servers that have a PVC but write their data elsewhere, so that the data only appears to
 /// be persistent.
 pub fn data_outside_volume(view: &View) -> Option<Finding> {
-    let objects = &view.objects;
-    let data_dir = objects
-        .data_directory()
-        .filter(|data_dir| data_dir.starts_with('/') && !objects.is_in_memory())?;
-    let (pod, raft_dir) = (objects.pod_spec_of(""), Path::new(&data_dir).join("raft"));
-    let mounts = || objects.container.volume_mounts.iter().flatten();
-    let pvc_mount =
-        mounts().find(|mount| objects.claim_templates().any(|name| name == mount.name))?;
-    let mut volumes = pod.volumes.iter().flatten();
-    // The Raft directory is on the volume with the longest matching mount path.
-    let is_persistent = mounts()
-        .filter(|mount| raft_dir.starts_with(&mount.mount_path))
-        .max_by_key(|mount| mount.mount_path.len())
-        .and_then(|mount| volumes.find(|volume| volume.name == mount.name))
-        .is_some_and(|volume| !is_temporary(volume));
-    let (raft_dir, volume, path) = (raft_dir.display(), &pvc_mount.name, &pvc_mount.mount_path);
+    let mistake = checks::data_outside_volume(&view.objects.agent(), &view.objects.stateful_set)?;
     let fix = format!(
-        "back up the data with consul snapshot save\n\
-         set data_dir or -data-dir to {path}, and do not mount another volume below it. With the \
-         Helm chart of convene, remove data_dir from extraConfig and extraArgs\n\
-         restore the data with consul snapshot restore"
+        "{}. With the Helm chart of convene, remove data_dir from extraConfig and extraArgs",
+        mistake.fix
     );
-    let details =
-        format!("the data is in {raft_dir}, but the volume {volume} is mounted at {path}");
-    (!is_persistent).then(|| view.finding(details, fix))
+    Some(view.finding(mistake.problem, with_backup(&fix)))
 }
 
 pub fn data_not_persistent(view: &View) -> Option<Finding> {
-    if view.objects.keeps_data() || data_outside_volume(view).is_some() {
-        return None;
-    }
-    if view.objects.is_in_memory() {
+    let agent = view.objects.agent();
+    if agent.is_dev() {
         return Some(in_memory_finding(view));
     }
-    let data_dir = view.objects.data_directory();
-    let data_dir = data_dir
-        .as_deref()
-        .unwrap_or("the data directory of Consul");
-    let fix = format!(
-        "back up the data with consul snapshot save\n\
-         mount a persistent volume at {data_dir}. If you have none, recreate the StatefulSet with \
-         volumeClaimTemplates, as in deploy/server/statefulset.yaml\n\
+    let mistake = checks::data_not_persistent(&agent, &view.objects.stateful_set)?;
+    Some(view.finding(mistake.problem, with_backup(&mistake.fix)))
+}
+
+fn with_backup(fix: &str) -> String {
+    format!(
+        "back up the data with consul snapshot save\n{fix}\n\
          restore the data with consul snapshot restore"
-    );
-    Some(view.finding(
-        format!("no persistent volume is mounted at {data_dir}"),
-        fix,
-    ))
+    )
 }
 
 fn in_memory_finding(view: &View) -> Finding {
@@ -316,15 +196,7 @@ fn in_memory_finding(view: &View) -> Finding {
 }
 
 pub fn claims_deleted(view: &View) -> Option<Finding> {
-    let policy = view
-        .objects
-        .stateful_set
-        .persistent_volume_claim_retention_policy
-        .as_ref()?;
-    [&policy.when_scaled, &policy.when_deleted]
-        .into_iter()
-        .flatten()
-        .find(|when| *when == "Delete")?;
+    checks::claims_deleted(&view.objects.stateful_set)?;
     let patch = view.retain_claims_command();
     Some(view.finding(
         "",
@@ -342,10 +214,8 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
     let matching_budgets: Vec<_> = budgets
         .iter()
         .filter(|budget| {
-            let selector = budget.spec.clone().and_then(|spec| spec.selector);
-            selector
-                .and_then(|selector| Selector::try_from(selector).ok())
-                .is_some_and(|selector| selector.matches(&labels))
+            let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+            selector.is_some_and(|selector| selects(selector, &labels))
         })
         .collect();
     if matching_budgets.len() > 1 {
@@ -384,18 +254,8 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
         .status
         .as_ref()
         .filter(|status| status.expected_pods > 0)?;
-    let (servers, required_healthy) = (status.expected_pods, status.desired_healthy);
-    let evictable = servers - required_healthy;
-    // The budget must allow an eviction. It may allow several only if a majority remains.
-    if evictable == 1
-        || evictable > 1
-            && is_majority(
-                required_healthy.unsigned_abs() as usize,
-                servers.unsigned_abs() as usize,
-            )
-    {
-        return None;
-    }
+    let servers = usize::try_from(status.expected_pods).ok()?;
+    let mistake = checks::disruption_budget(servers, status.desired_healthy.try_into().ok()?)?;
     let object = format!("poddisruptionbudget/{}", budget.name_any());
     // Keep the field that the manifest uses. With both set, the next `kubectl apply` would fail.
     let has_minimum = budget
@@ -409,14 +269,7 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
     };
     let patch = view.patch(&object, &json!({ "spec": limit }));
     let fix = view.helm_fix_or("server.disruptionBudget.maxUnavailable: 1", patch);
-    Some(Finding::new(
-        object,
-        format!(
-            "this PodDisruptionBudget allows {evictable} of {servers} servers to be evicted at the \
-                 same time"
-        ),
-        fix,
-    ))
+    Some(Finding::new(object, mistake.problem, fix))
 }
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
 //! Finds objects of the user's that have the name of the cluster marker or the restart lock.
 
 use super::check::Finding;
-use super::setup::LaunchMode;
 use crate::cluster::{Server, View};
 use convene_kubernetes::ownership::{MarkerOwnership, lock_collision};
 use convene_kubernetes::stateful_set::{lock_name, marker_name};
+use convene_pod::Form;
 
 /// The names are harmless for servers without convene. A ConfigMap that already holds a marker is
 /// reported regardless, because Kubernetes would delete the user's keys with the PVCs.
 pub fn name_collision(view: &View) -> Option<Finding> {
-    let uses_convene = LaunchMode::of(&view.objects) != LaunchMode::Plain
-        || view.all_servers().any(Server::uses_convene);
+    let uses_convene =
+        view.objects.agent().form != Form::Plain || view.all_servers().any(Server::uses_convene);
     let (marker, lock) = (marker_name(&view.name), lock_name(&view.name));
     let marker_collision = view
         .objects

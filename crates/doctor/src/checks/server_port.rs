@@ -1,9 +1,9 @@
 //! Checks whether a NetworkPolicy or a firewall blocks the server RPC port.
 
 use super::check::Finding;
-use super::manifests::selects;
 use crate::cluster::{Server, View};
 use convene_consul::log::LogPattern;
+use convene_pod::discovery::selects;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
@@ -49,7 +49,7 @@ pub fn server_port_closed(view: &View) -> Option<Finding> {
                 .spec
                 .as_ref()
                 .and_then(|spec| spec.pod_selector.as_ref());
-            selector.is_none_or(|selector| selects(&selector.match_labels, &labels))
+            selector.is_none_or(|selector| selects(selector, &labels))
         })
         .map(|policy| allow_servers_command(view, policy))
         .collect();

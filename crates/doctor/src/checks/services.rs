@@ -2,143 +2,47 @@
 
 use super::check::Finding;
 use super::exposure::target_port;
-use super::manifests::{has_multiple_servers, needs_leader, selects};
-use super::setup::{self, LaunchMode, has_stable_addresses, per_pod_service};
+use super::manifests::has_multiple_servers;
+use super::setup::{self, has_stable_addresses, per_pod_service};
 use crate::cluster::View;
-use crate::cluster::objects::joined_command;
 use crate::collect::pod::cluster_ips;
-use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, is_terminating};
-use k8s_openapi::api::core::v1::Service;
+use convene_pod::discovery::{DiscoveryService, is_headless, publishes_not_ready, service_selects};
+use convene_pod::{Form, checks, joined_command};
 use kube::ResourceExt;
 use serde_json::json;
 use std::net::IpAddr;
 
-fn publishes_not_ready(service: &Service) -> bool {
-    service
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.publish_not_ready_addresses)
-        == Some(true)
-}
-
-fn is_headless(service: &Service) -> bool {
-    let spec = service.spec.as_ref();
-    spec.and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
-}
-
-/// How the servers depend on a Service to find each other.
-enum DiscoveryService {
-    /// The manifest names this Service.
-    Named(String),
-    /// The discovery source comes from a default, an environment variable or a config file, and is
-    /// probably the Service in the StatefulSet's `serviceName`.
-    ProbablyGoverning,
-    /// The servers use the Kubernetes API, a cloud provider, or names that belong to no Service.
-    NoService,
-}
-
-fn discovery_service(view: &View) -> DiscoveryService {
-    let sources = setup::sources(&view.objects);
-    let governing_service = view.objects.stateful_set.service_name.as_deref();
-
-    // Skip cloud auto-join strings (`provider=…`) and Pod selectors, which contain no hostnames.
-    let hostnames = sources
-        .iter()
-        .filter(|source| !source.contains('=') && !matches!(source.parse(), Ok(Source::Pods(_))))
-        .flat_map(|source| {
-            let hosts = ["dns:", "srv:", "static:"]
-                .iter()
-                .find_map(|kind| source.strip_prefix(kind));
-            hosts.unwrap_or(source).split(',')
-        });
-    // Extract the Service name from `[POD.]SERVICE[.NAMESPACE…]`. Skip the Pod name, and the
-    // `_port._protocol` labels at the start of an SRV name.
-    let mut service_names = hostnames.filter_map(|name| {
-        name.split(['.', ':'])
-            .find(|label| !label.starts_with('_') && view.server(label).is_none())
-    });
-    if let Some(name) =
-        service_names.find(|name| governing_service == Some(*name) || selects_servers(view, name))
-    {
-        return DiscoveryService::Named(name.to_owned());
-    }
-
-    // A source with `$` refers to an environment variable, whose value is unknown here.
-    if sources.is_empty()
-        || sources
-            .iter()
-            .any(|source| source == "statefulset" || source.contains('$'))
-    {
-        DiscoveryService::ProbablyGoverning
-    } else {
-        DiscoveryService::NoService
-    }
-}
-
-/// Whether the named Service selects the servers. A Service that selects other Pods may belong to
-/// another StatefulSet of the same cluster.
-fn selects_servers(view: &View, name: &str) -> bool {
-    let labels = view.objects.pod_labels();
-    view.objects
-        .services
-        .items_or_empty()
-        .iter()
-        .filter(|service| service.name_any() == name)
-        .flat_map(|service| &service.spec)
-        .any(|spec| spec.selector.is_some() && selects(&spec.selector, &labels))
-}
-
 /// Finds a discovery Service that is missing, or that hides the servers until they are ready.
 pub fn headless_service(view: &View) -> Option<Finding> {
     let objects = &view.objects;
-    let governing_service = objects.stateful_set.service_name.as_deref();
-    let discovery = discovery_service(view);
-    let name = match &discovery {
-        _ if !has_multiple_servers(view) => return None,
-        DiscoveryService::Named(name) => name,
-        DiscoveryService::ProbablyGoverning => governing_service?,
-        DiscoveryService::NoService => return None,
-    };
-    let service = if governing_service == Some(name) {
+    let (agent, services) = (objects.agent(), objects.services.items_or_empty());
+    let discovery = DiscoveryService::find(&agent, &view.name, &objects.stateful_set, services)
+        .filter(|_| has_multiple_servers(view))?;
+    let name = &discovery.name;
+    let service = if objects.stateful_set.service_name.as_ref() == Some(name) {
         objects.headless.get()?.as_ref()
     } else {
-        let mut services = objects.services.items_or_empty().iter();
-        services.find(|service| service.name_any() == name)
+        services.iter().find(|service| service.name_any() == *name)
     };
-    let required_spec = format!(
-        "with clusterIP: None, publishNotReadyAddresses: true, and the selector {}",
-        objects.selector()
+    let object = format!("service/{name}");
+    let Some(service) = service else {
+        let fix = format!(
+            "create this Service, with clusterIP: None, publishNotReadyAddresses: true, and the \
+             selector {}",
+            objects.selector()
+        );
+        return Some(Finding::new(object, "this Service does not exist", fix));
+    };
+    let mistake = checks::headless_service(&agent, &discovery, service)?;
+    if !is_headless(service) {
+        return Some(Finding::new(object, mistake.problem, mistake.fix));
+    }
+    let fix = format!(
+        "# if applications use this Service, first create a separate one for them\n{}",
+        view.publish_not_ready_command(name)
     );
-    let (details, fix) = match service {
-        None => (
-            "this Service does not exist",
-            format!("create this Service, {required_spec}"),
-        ),
-        Some(service)
-            if publishes_not_ready(service)
-                || !needs_leader(&objects.container.readiness_probe) =>
-        {
-            return None;
-        }
-        Some(service) if is_headless(service) => (
-            "",
-            format!(
-                "# if applications use this Service, first create a separate one for them\n{}",
-                view.publish_not_ready_command(name)
-            ),
-        ),
-        // Applications use this Service, so it must not route to servers that are not ready.
-        Some(_) if matches!(discovery, DiscoveryService::Named(_)) => (
-            "this Service is not headless, and routes only to ready servers",
-            format!(
-                "keep this Service for your applications. Create another one, {required_spec}, and \
-                 use its name as the join address"
-            ),
-        ),
-        Some(_) => return None,
-    };
-    Some(Finding::new(format!("service/{name}"), details, fix))
+    Some(Finding::new(object, "", fix))
 }
 
 /// Finds a per-Pod Service that does not select its server's Pod, or routes to it only when ready.
@@ -147,7 +51,9 @@ pub fn server_service(view: &View) -> Option<Finding> {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
         // it stops.
-        if !selects(&service.spec.as_ref()?.selector, pod.labels()) && !is_terminating(pod) {
+        // A Service without a selector has endpoints that the user manages.
+        let has_selector = service.spec.as_ref()?.selector.is_some();
+        if has_selector && !service_selects(service, pod.labels()) && !is_terminating(pod) {
             let show_command = view.kubectl(&format!(
                 "get service,pod {} --show-labels -o wide",
                 server.name
@@ -186,7 +92,9 @@ pub fn moved_port(view: &View) -> Option<Finding> {
         .find_map(|service| {
             let name = service.name_any();
             // With a headless Service, callers choose the port themselves.
-            if is_headless(service) || !selects_servers(view, &name) && name != server.name {
+            if is_headless(service)
+                || !service_selects(service, &view.objects.pod_labels()) && name != server.name
+            {
                 return None;
             }
             let ports = service.spec.as_ref()?.ports.iter().flatten();
@@ -219,8 +127,8 @@ pub fn server_address(view: &View) -> Option<Finding> {
     if servers.is_empty() || !has_multiple_servers(view) {
         return None;
     }
-    let fix = match LaunchMode::of(&view.objects) {
-        LaunchMode::Plain => add_convene_advice(view),
+    let fix = match view.objects.agent().form {
+        Form::Plain => add_convene_advice(view),
         _ if view.is_hashicorps_chart() => {
             "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
         }
@@ -231,7 +139,7 @@ pub fn server_address(view: &View) -> Option<Finding> {
         }
         // No problem: convene makes a server without a per-Pod Service leave the cluster on
         // shutdown, and rejoin at its new address.
-        _ if setup::convene_handles_shutdown(&view.objects) => return None,
+        _ if setup::convene_handles_shutdown(&view.objects.agent()) => return None,
         _ => "add convene leave as the preStop hook, as in \
               deploy/examples/init-container-selector.yaml"
             .to_owned(),
@@ -243,7 +151,7 @@ pub fn server_address(view: &View) -> Option<Finding> {
 /// Finds servers that advertise their Pod IP despite having a per-Pod Service. Uses the Raft peer
 /// list, which needs no token.
 pub fn service_not_advertised(view: &View) -> Option<Finding> {
-    if LaunchMode::of(&view.objects) == LaunchMode::Plain {
+    if view.objects.agent().form == Form::Plain {
         return None;
     }
     view.per_server_finding("pod", |server| {
@@ -287,10 +195,10 @@ fn add_convene_advice(view: &View) -> String {
 
 /// Finds a preStop hook that runs `consul leave`, although the servers have stable addresses.
 pub fn pre_stop_leave(view: &View) -> Option<Finding> {
-    let hook = setup::pre_stop(&view.objects)?;
+    let hook = Vec::from_iter(view.objects.agent().pre_stop().words()).join(" ");
     let leaves_needlessly =
         hook.contains("consul leave") && has_stable_addresses(view) && has_multiple_servers(view);
-    let fix = if LaunchMode::of(&view.objects).exits_before_agent() {
+    let fix = if view.objects.agent().form.exits_before_agent() {
         "replace consul leave with convene leave, as in \
          deploy/examples/init-container-selector.yaml"
             .to_owned()

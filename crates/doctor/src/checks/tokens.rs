@@ -5,7 +5,7 @@ use super::check::Finding;
 use super::wiring::diagnosed_by_servers;
 use super::{logs, setup};
 use crate::cluster::View;
-use crate::cluster::objects::joined_command;
+use convene_pod::joined_command;
 use convene_report::Reason;
 
 /// Prefers the finding from the manifest, whose fix adds the token. That finding also covers

@@ -8,8 +8,8 @@ use super::log_search::not_ready_since;
 use super::manifests;
 use super::server_port::server_port_closed;
 use crate::cluster::{Diagnosis, PodState, Server, Storage, View};
-use convene_consul::config::command::check_pod;
 use convene_kubernetes::pod::addresses;
+use convene_pod::checks::{self, Mistake};
 use convene_report::Reason;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -39,12 +39,12 @@ pub fn not_a_server(view: &View) -> Option<Finding> {
 
 pub fn config_not_loaded(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::ConfigNotLoaded)
-        .or_else(|| found_in_manifest(view, Reason::ConfigNotLoaded))
+        .or_else(|| found_in_manifest(view, checks::config_not_loaded(&view.objects.agent())?))
 }
 
 pub fn init_mismatch(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::InitMismatch)
-        .or_else(|| found_in_manifest(view, Reason::InitMismatch))
+        .or_else(|| found_in_manifest(view, checks::init_mismatch(&view.objects.agent())?))
 }
 
 /// Reports an unavailable Kubernetes API while some server has no leader, and so may be waiting for
@@ -212,12 +212,11 @@ fn reported_with_all_pods_up(view: &View, reason: Reason) -> Option<Finding> {
     reported_by_servers(view, reason).filter(|_| view.servers.iter().all(is_up))
 }
 
-/// Finds a mistake in the Pod template. This works even if the agent crashes, or has no probe.
-fn found_in_manifest(view: &View, reason: Reason) -> Option<Finding> {
-    let failure = check_pod(&view.objects.pod_spec).filter(|failure| failure.reason == reason)?;
+/// Reports a mistake in the Pod template. This works even if the agent crashes, or has no probe.
+fn found_in_manifest(view: &View, mistake: Mistake) -> Option<Finding> {
     let servers = Vec::from_iter(&view.servers);
     (!any_reports_leader(view) && !servers.is_empty())
-        .then(|| view.finding(failure.message, fix(view, &servers)))
+        .then(|| view.finding(mistake.to_string(), fix(view, &servers)))
 }
 
 /// Returns the fix for a wiring mistake that affects `servers`.

@@ -6,8 +6,7 @@
 
 use super::files::Shell;
 use super::pod::blocking_init_container;
-use crate::cluster::command_line::is_convenes_init;
-use crate::cluster::objects::{Objects, joined_command};
+use crate::cluster::objects::Objects;
 use crate::cluster::{AgentState, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
 use convene_consul::credentials::{Secret, Tls};
@@ -15,6 +14,7 @@ use convene_consul::http::Route;
 use convene_consul::log::redact_secrets;
 use convene_consul::{self as consul, AgentClient, rpc};
 use convene_kubernetes::{self as kubernetes, Kube, LogLine};
+use convene_pod::joined_command;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
 use std::net::{IpAddr, SocketAddr};
@@ -94,7 +94,7 @@ impl Inspector {
         if let Some(name) = blocking_init_container(server) {
             let log = self.log(&pod, &name).await.unwrap_or_default();
             server.init = Some(InitContainer {
-                runs_convene: is_convenes_init(objects, &name),
+                runs_convene: objects.convene_init().is_some_and(|init| init.name == name),
                 name,
                 log,
             });

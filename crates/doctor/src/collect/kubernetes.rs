@@ -4,11 +4,12 @@
 //! by name, because a list can be truncated.
 
 use super::pod;
-use crate::cluster::objects::{Objects, dedicated_claim, is_temporary};
+use crate::cluster::objects::{Objects, dedicated_claim};
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, start_and_replicas};
 use convene_kubernetes::{Error, Kube};
+use convene_pod::volumes::is_temporary;
 use futures_util::future::{OptionFuture, join_all, try_join_all};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::coordination::v1::Lease;

@@ -1,190 +1,155 @@
-//! Infers the agent's configuration from the manifest, by matching text in its command, environment
-//! and ConfigMaps.
+//! Draws conclusions from the agent's configuration. Where the manifest does not show all of it,
+//! they also rest on what its scripts and templates mention.
 
 use super::ServerSet;
-use crate::placement::{PROBE_PORT_VAR, Placement};
-use crate::values::{items, name, strings};
-use crate::version;
+use crate::values::{name, refers_to_config_map};
 use convene_consul::config::{AgentConfig, Format};
-use serde_json::Value;
+use convene_pod::{Agent, Image, Role};
+use k8s_openapi::api::core::v1::{ConfigMap, Container};
+use serde_json::json;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Whether a container runs a server, from the clearest yes to no.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AgentRole {
     Server,
-    /// The configuration is not in the manifest, but Consul is the Pod's main container and has a
-    /// PVC.
+    /// The role is unknown, but Consul is the Pod's main container, and something suggests a server.
     AssumedServer,
-    Client,
     /// The user must state whether this is a server.
     Unclear,
+    Client,
 }
 
 impl ServerSet<'_> {
     pub fn agent_role(&self) -> AgentRole {
-        if self.flags().any(|flag| flag == "server=false") {
-            return AgentRole::Client;
-        }
-        if self.flags().any(implies_server)
-            || matches!(self.placement, Placement::Bitnami | Placement::NoArguments)
-        {
-            return AgentRole::Server;
-        }
-        let config = self.normalized_config();
-        let config_has = |setting: &str| config.contains(setting);
-        if config_has("bootstrap_expect") || config_has("server=true") {
-            return AgentRole::Server;
-        }
-        // If the manifest has no ConfigMap for the agent, `PROBE_PORT_VAR` suggests that a script
-        // file starts and configures the agent: `inject` tells users of such a script to set that
-        // variable.
-        let is_config_hidden = self.has_hidden_config()
-            || self.config_maps().next().is_none()
-                && self.container().to_string().contains(PROBE_PORT_VAR);
-        // A PVC suggests a server, unless the agent is a sidecar of another application.
-        if !is_config_hidden || self.claim_templates().is_empty() {
-            AgentRole::Client
-        } else if self.is_main_container() {
-            AgentRole::AssumedServer
-        } else if config_has("retry-join") || config_has("retry_join") {
-            AgentRole::Client
-        } else {
-            AgentRole::Unclear
+        // `convene init` renders `server`, but only for the Pod's main container, not for a sidecar
+        // with Consul's image.
+        let init = self.agent.init().filter(|_| self.is_main_container());
+        match (self.agent.role(), init.map(|init| init.role())) {
+            _ if self.agent.overrides.boolean("server") == Some(false) => AgentRole::Client,
+            (Role::Server, _) | (_, Some(Role::Server)) => AgentRole::Server,
+            (Role::Client, None) | (_, Some(Role::Client)) => AgentRole::Client,
+            (Role::Unknown, None) | (_, Some(Role::Unknown)) => self.guess_role(),
         }
     }
 
-    /// Whether the agent appears to load configuration that is not in the manifest.
-    pub(super) fn has_hidden_config(&self) -> bool {
-        // After `convene init`, the agent's own command always loads a generated config file, so
-        // examine the init container instead.
-        let container = self.init_container().unwrap_or(self.container());
-        let text = container.to_string();
-        self.config_maps().next().is_none() && (text.contains("config") || text.contains("CONFIG"))
+    /// Guesses a role that the manifest does not show. A sidecar is never assumed to be a server,
+    /// and neither is an agent whose ConfigMap is at hand and does not mention servers.
+    fn guess_role(&self) -> AgentRole {
+        let agent = &self.agent;
+        let mentions_server = agent.may_contain("server=true")
+            || agent.may_contain("bootstrap_expect")
+            || (agent.possible_sources.iter())
+                .flat_map(|text| text.split([' ', '\t', '\n', '"', '\'', ';']))
+                .any(|word| word == "-server");
+        let has_claim_only =
+            self.config_maps().next().is_none() && !self.claim_templates().is_empty();
+        if self.is_main_container() {
+            if mentions_server || has_claim_only || agent.uses_default_command() {
+                return AgentRole::AssumedServer;
+            }
+        } else if mentions_server || has_claim_only && agent.sources().is_empty() {
+            return AgentRole::Unclear;
+        }
+        AgentRole::Client
     }
 
-    /// Whether Consul or convene finds the peers by listing Pods.
+    /// Returns the ConfigMaps in the manifest that the Pod refers to.
+    pub(super) fn config_maps(&self) -> impl Iterator<Item = &ConfigMap> {
+        self.objects.config_maps.iter().filter(|map| {
+            refers_to_config_map(self.pod(), map.metadata.name.as_deref().unwrap_or_default())
+        })
+    }
+
+    /// Returns every text that may tell Consul or convene where to find other agents.
+    pub(super) fn discovery_texts(&self) -> Vec<String> {
+        let mut texts = self.agent.option("discover");
+        for agent in self.agent.init().iter().chain([&self.agent]) {
+            texts.extend(agent.config.joins().into_iter().map(str::to_owned));
+            texts.extend(agent.config.get("retry_join_wan").map(ToString::to_string));
+            texts.extend(agent.possible_sources.iter().map(ToString::to_string));
+        }
+        texts
+    }
+
+    /// Whether Consul or convene may find the peers by listing Pods.
     pub fn discovers_by_selector(&self) -> bool {
-        let config = self.normalized_config();
-        config.contains("provider=k8s") || config.contains("discover") && config.contains("k8s=")
+        (self.discovery_texts().iter())
+            .any(|text| text.contains("provider=k8s") || text.contains("k8s:"))
     }
 
     /// Whether the way in which the servers find each other is configured outside the manifest.
     pub fn has_unknown_discovery(&self) -> bool {
-        let config = self.normalized_config().replace('-', "_");
-        // `__discover` is the flag `--discover`, after the replacement above.
-        let is_visible = ["retry_join", "__discover", "convene_discover"]
-            .iter()
-            .any(|setting| config.contains(setting));
-        !is_visible && self.has_hidden_config()
+        let init = self.agent.init();
+        let agent = init.as_ref().unwrap_or(&self.agent);
+        !agent.has_all_config && self.agent.sources().is_empty() && !agent.may_contain("retry_join")
     }
 
-    /// Whether ACLs deny by default while the manifest gives convene no ACL token.
-    pub fn lacks_token(&self) -> bool {
-        let config = self.normalized_config();
-        // `convene init` and the preStop hook run in different containers, and both need the token.
-        // A container with `envFrom` may get the token from there, so it is not reported.
-        let has_token = |container: &Value| container.to_string().contains("CONSUL_HTTP_TOKEN");
-        let only_one_has_token = self.init_container().is_some_and(|init| {
-            [(init, self.container()), (self.container(), init)]
-                .iter()
-                .any(|(one, other)| {
-                    has_token(one) && !has_token(other) && other["envFrom"].is_null()
-                })
-        });
-        config.contains("default_policy=deny")
-            && (only_one_has_token || !config.contains("consul_http_token"))
+    /// Whether ACLs deny requests without a token, or may do so.
+    pub fn may_need_token(&self) -> bool {
+        let config = &self.agent.config;
+        let policy = config
+            .text("acl.default_policy")
+            .or(config.text("acl_default_policy"));
+        (policy == Some("deny") || self.agent.may_contain("default_policy=deny"))
+            && config.boolean("acl.enabled") != Some(false)
+            && config.text("acl.tokens.default").is_none()
     }
 
-    /// Whether the servers join the WAN pool and advertise their LAN address there.
-    pub fn advertises_lan_address_to_wan(&self) -> bool {
-        let config = self.normalized_config().replace('-', "_");
-        config.replace("join_wan=[]", "").contains("join_wan")
-            && !config.contains("advertise_wan")
-            && !config.contains("advertise_addr_wan")
+    /// Whether the servers may join the WAN pool and advertise their LAN address there.
+    pub fn may_advertise_lan_address_to_wan(&self) -> bool {
+        let agent = &self.agent;
+        let is_set = |key: &str| agent.config.get(key).is_some_and(|it| *it != json!([]));
+        let joins_wan = is_set("retry_join_wan")
+            || is_set("start_join_wan")
+            || agent.may_contain("join_wan") && !agent.may_contain("join_wan=[]");
+        joins_wan
+            && !is_set("advertise_addr_wan")
+            && !agent.may_contain("advertise_wan")
+            && !agent.may_contain("advertise_addr_wan")
     }
 
-    /// Whether `retry_join` uses cloud auto-join, which suggests agents on VMs.
+    /// Whether `retry_join` may use cloud auto-join, which suggests agents on VMs.
     pub fn uses_cloud_auto_join(&self) -> bool {
-        let config = self.normalized_config();
+        let texts = self.discovery_texts().concat();
         ["aws", "azure", "gce"]
             .iter()
-            .any(|cloud| config.contains(&format!("provider={cloud}")))
+            .any(|cloud| texts.contains(&format!("provider={cloud}")))
     }
 
     /// Whether the agent is the Pod's main container and not a sidecar. The main container is the
     /// one that the StatefulSet is named after, or else the first one.
-    pub(super) fn is_main_container(&self) -> bool {
-        let containers = self.set["spec"]["template"]["spec"]["containers"].as_array();
-        let main_index = containers.and_then(|containers| {
-            containers
-                .iter()
-                .position(|container| is_named_after(self.set, container))
-        });
+    fn is_main_container(&self) -> bool {
+        let mut containers = self.agent.pod.containers.iter();
+        let main_index = containers.position(|it| is_named_after(name(self.set), it));
         main_index.unwrap_or(0) == self.container_index
-    }
-
-    /// Returns the parts of the agent's config that `inject` can parse: each ConfigMap entry,
-    /// each environment variable such as `CONSUL_LOCAL_CONFIG`, and each `-NAME-port` flag.
-    pub(super) fn visible_settings(&self) -> Vec<AgentConfig> {
-        let files = self.config_maps().filter_map(|map| map["data"].as_object());
-        let variables = items(&self.container()["env"]).map(|variable| &variable["value"]);
-        let texts = files.flat_map(|data| data.values()).chain(variables);
-        let parsed_configs = texts.filter_map(Value::as_str).filter_map(|text| {
-            let mut config = AgentConfig::default();
-            config.merge(text.as_bytes(), Format::Hcl).ok()?;
-            Some(config)
-        });
-        let words: Vec<&str> = ["command", "args"]
-            .iter()
-            .flat_map(|field| strings(&self.container()[field]))
-            .flat_map(|text| text.split([' ', '\t', '\n', '=', ';', '"', '\'']))
-            .filter(|word| !word.is_empty())
-            .collect();
-        let flag_configs = words.windows(2).filter_map(|pair| {
-            let name = pair[0].strip_prefix('-')?.strip_suffix("-port")?;
-            let setting = format!("ports.{}", name.trim_start_matches('-').replace('-', "_"));
-            let mut config = AgentConfig::default();
-            config.put(&setting, pair[1].into());
-            Some(config)
-        });
-        parsed_configs.chain(flag_configs).collect()
-    }
-
-    /// Returns all agent configuration in the manifests as one string, normalized so that a setting
-    /// reads like `server=true` in both JSON and HCL.
-    fn normalized_config(&self) -> String {
-        let text: String = self.config_sources().map(Value::to_string).collect();
-        let text = text.replace([' ', '\\', '"'], "").replace(':', "=");
-        text.to_lowercase()
-    }
-
-    /// Returns the parts of the manifest that configure the agent or convene.
-    pub(super) fn config_sources(&self) -> impl Iterator<Item = &Value> {
-        self.config_maps()
-            .map(|map| &map["data"])
-            .chain([self.container()])
-            .chain(self.init_container())
-    }
-
-    /// Returns the ConfigMaps in the manifest that the containers or the Pod's volumes reference.
-    pub(super) fn config_maps(&self) -> impl Iterator<Item = &Value> {
-        let volumes = &self.set["spec"]["template"]["spec"]["volumes"];
-        let init = self.init_container().unwrap_or(&Value::Null);
-        let references = format!("{}{init}{volumes}", self.container());
-        self.input.iter().filter(move |object| {
-            let name_field = format!("\"name\":{}", object["metadata"]["name"]);
-            object["kind"] == "ConfigMap" && references.contains(&name_field)
-        })
     }
 }
 
-/// Whether a Consul flag, without its leading hyphens, implies server mode.
-fn implies_server(flag: &str) -> bool {
-    ["dev", "server", "server=true"].contains(&flag) || flag.starts_with("bootstrap")
+/// Returns the agent's configuration, and whatever else in the manifest may set its ports.
+pub(super) fn port_settings(agent: &Agent) -> Vec<AgentConfig> {
+    let mut configs = vec![agent.config.clone()];
+    for text in &agent.possible_sources {
+        let mut config = AgentConfig::default();
+        // A text that is not a config file sets nothing here.
+        let _ = config.merge(text.as_bytes(), Format::Hcl);
+        let words: Vec<&str> = text
+            .split([' ', '\t', '\n', '=', ';', '"', '\''])
+            .filter(|word| !word.is_empty())
+            .collect();
+        for pair in words.windows(2) {
+            if let Some(name) = pair[0].strip_suffix("-port") {
+                let setting = format!("ports.{}", name.trim_start_matches('-').replace('-', "_"));
+                config.put(&setting, pair[1].into());
+            }
+        }
+        configs.push(config);
+    }
+    configs
 }
 
 /// Whether the StatefulSet's name contains the name of the container or of its image.
-fn is_named_after(set: &Value, container: &Value) -> bool {
-    let text = |field: &str| container[field].as_str().unwrap_or_default();
-    let mut names = [text("name"), version::image_name(text("image"))].into_iter();
-    names.any(|candidate| !candidate.is_empty() && name(set).contains(candidate))
+fn is_named_after(set_name: &str, container: &Container) -> bool {
+    [&container.name, Image::of(container).name]
+        .into_iter()
+        .any(|candidate| !candidate.is_empty() && set_name.contains(candidate))
 }

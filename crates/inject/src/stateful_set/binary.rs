@@ -1,11 +1,11 @@
 //! Makes the convene binary available in the agent's container.
 
 use super::ServerSet;
-use crate::form::{convene_path, env_value, flag, init_container, pre_stop, runs_init};
 use crate::placement::Placement;
 use crate::programs::CONVENE;
-use crate::values::{add_if_missing, items, items_mut, push};
-use crate::version;
+use crate::values::{add_if_missing, command_line, items, items_mut, push};
+use convene_pod::Image;
+use convene_pod::volumes::{locate, mounts};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -23,13 +23,16 @@ impl ServerSet<'_> {
         let container = self.container();
         [
             (container, "run"),
-            (pre_stop(container), "leave"),
+            (&container["lifecycle"]["preStop"]["exec"], "leave"),
             (&container["readinessProbe"]["exec"], "check"),
         ]
         .into_iter()
-        .filter_map(|(command, subcommand)| convene_path(command, subcommand))
+        .filter_map(|(action, subcommand)| {
+            command_line(action)
+                .convene_path(subcommand)
+                .map(str::to_owned)
+        })
         .find(|path| !path.contains('$'))
-        .map(str::to_owned)
         .or_else(|| self.path_installed_by_init())
         .unwrap_or_else(|| CONVENE.to_owned())
     }
@@ -45,17 +48,21 @@ impl ServerSet<'_> {
     /// Returns the path, in the agent's container, of the binary that `convene init --install`
     /// copies.
     fn path_installed_by_init(&self) -> Option<String> {
-        let init = init_container(self.pod())?;
-        let directory = flag(init, "--install").or(env_value(init, "CONVENE_INSTALL"))?;
-        items(&init["volumeMounts"]).find_map(|init_mount| {
-            let relative = Path::new(directory)
-                .strip_prefix(init_mount["mountPath"].as_str()?)
-                .ok()?;
-            let agent_mount = items(&self.container()["volumeMounts"])
-                .find(|mount| mount["name"] == init_mount["name"])?;
-            let path = Path::new(agent_mount["mountPath"].as_str()?).join(relative);
-            Some(path.join("convene").display().to_string())
-        })
+        let directory = self.agent.option("install").pop()?;
+        let (volume, path) = locate(self.agent.init()?.container, Path::new(&directory))?;
+        let mount = mounts(self.agent.container)
+            .iter()
+            .find(|mount| mount.name == volume)?;
+        let path = path
+            .strip_prefix(mount.sub_path.as_deref().unwrap_or_default())
+            .ok()?;
+        Some(
+            Path::new(&mount.mount_path)
+                .join(path)
+                .join("convene")
+                .display()
+                .to_string(),
+        )
     }
 
     /// Adds the volume and the init container unless the user supplies the binary in another way.
@@ -65,7 +72,7 @@ impl ServerSet<'_> {
             .find(|mount| mount["mountPath"].as_str().map(Path::new) == Some(MOUNT_PATH.as_ref()));
         if self.binary_path() == CONVENE && mount.is_none_or(|mount| mount["name"] == BINARY_VOLUME)
         {
-            if !items(&pod["initContainers"]).any(fills_volume) {
+            if !items(&pod["initContainers"]).any(|it| self.fills_volume(it)) {
                 push(pod, "initContainers", self.install_container(image));
             }
             add_if_missing(
@@ -86,6 +93,15 @@ impl ServerSet<'_> {
                 container["image"] = json!(image);
             }
         }
+    }
+
+    /// Whether an init container copies convene into the volume.
+    fn fills_volume(&self, container: &Value) -> bool {
+        // `convene init` copies the binary only with `--install`. Any other container that mounts
+        // the volume is assumed to copy the binary.
+        let installs =
+            !command_line(container).runs_init() || !self.agent.option("install").is_empty();
+        installs && items(&container["volumeMounts"]).any(|mount| mount["name"] == BINARY_VOLUME)
     }
 
     /// Returns the init container that copies convene into the volume. It inherits the user and the
@@ -118,16 +134,6 @@ impl ServerSet<'_> {
     }
 }
 
-/// Whether an init container copies convene into the volume.
-fn fills_volume(container: &Value) -> bool {
-    // `convene init` copies the binary only with `--install` or `CONVENE_INSTALL`. Any other
-    // container that mounts the volume is assumed to copy the binary.
-    let installs = !runs_init(container)
-        || flag(container, "--install").is_some()
-        || env_value(container, "CONVENE_INSTALL").is_some();
-    installs && items(&container["volumeMounts"]).any(|mount| mount["name"] == BINARY_VOLUME)
-}
-
 /// Whether an init container runs convene's own image, as opposed to another image that contains
 /// the binary or a shell.
 fn runs_convene_image(container: &Value) -> bool {
@@ -135,7 +141,7 @@ fn runs_convene_image(container: &Value) -> bool {
     let uses_entrypoint = command.is_null() || command[0] == "/convene";
     let image = container["image"].as_str().unwrap_or_default();
     uses_entrypoint
-        && (runs_init(container)
+        && (command_line(container).runs_init()
             || container["name"] == BINARY_VOLUME
-            || version::image_name(image) == "convene")
+            || Image::parse(image).name == "convene")
 }

@@ -1,10 +1,11 @@
 //! Decides which objects accompany the StatefulSet, and how many replicas they cover.
 
 use super::ServerSet;
+use super::agent_config::port_settings;
 use super::permissions::resource_names;
 use crate::objects::{ObjectBuilder, shared_name};
 use crate::ports::service_ports;
-use crate::values::{is_same_object, may_share_namespace, name, selects};
+use crate::values::{is_same_object, may_share_namespace, name};
 use convene_kubernetes::pod::REACHABLE;
 use convene_report::{Failure, Reason};
 use serde_json::Value;
@@ -24,7 +25,7 @@ impl ServerSet<'_> {
             pods,
             account: &account,
             lists_pods: self.grants_pod_list(),
-            ports: service_ports(&self.visible_settings()),
+            ports: service_ports(&port_settings(&self.agent)),
         };
         let mut objects = Vec::new();
         if account == shared_name(stateful_set) {
@@ -69,12 +70,16 @@ impl ServerSet<'_> {
     fn needs_disruption_budget(&self) -> bool {
         // With one server, a budget protects nothing, and blocks the drain if that server crashes.
         // Never add a second budget, since a Pod that matches two cannot be evicted.
-        self.set["spec"]["replicas"] != 1
-            && !self.input.iter().any(|object| {
-                object["kind"] == "PodDisruptionBudget"
-                    && may_share_namespace(object, self.set)
-                    && selects(&object["spec"]["selector"], self.pod_labels())
-            })
+        self.set["spec"]["replicas"] != 1 && self.own_budget().is_none()
+    }
+
+    /// Returns the PodDisruptionBudget that the input has for the servers.
+    pub(super) fn own_budget(&self) -> Option<&Value> {
+        self.input.iter().find(|object| {
+            object["kind"] == "PodDisruptionBudget"
+                && may_share_namespace(object, self.set)
+                && self.is_selected_by(&object["spec"]["selector"])
+        })
     }
 
     /// Returns the endless sequence of the StatefulSet's Pod names, regardless of `replicas`.

@@ -1,11 +1,10 @@
 //! Warns about parts of the manifest that would defeat one of convene's safeguards.
 
 use super::ServerSet;
-use crate::form::{Form, words};
-use crate::values::{items, name};
-use convene_consul::config::AgentConfig;
+use crate::values::{name, refers_to_config_map};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, lock_collision};
 use convene_kubernetes::stateful_set::{lock_name, marker_name};
+use convene_pod::joined_command;
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::Value;
 
@@ -44,28 +43,22 @@ impl ServerSet<'_> {
 
     fn is_stopped_with_sigint(&self) -> bool {
         // As the entrypoint, convene receives the stop signal itself.
-        let has_stop_signal = self.form != Form::Entrypoint
+        let has_stop_signal = self.agent.form.exits_before_agent()
             && self.container()["lifecycle"]["stopSignal"] == "SIGINT";
         let mut scripts = self
             .config_maps()
-            .filter_map(|map| map["data"].as_object())
-            .flat_map(|data| data.values().filter_map(Value::as_str));
+            .flat_map(|map| map.data.iter().flatten())
+            .map(|(_, text)| text.as_str());
         has_stop_signal
-            || sends_sigint(&words(self.container()).join(" "))
+            || sends_sigint(&joined_command(self.agent.container))
             || scripts.any(sends_sigint)
     }
 
-    /// Whether the servers may lack a per-Pod Service, or may need SIGINT in order to leave. A
-    /// Secret or an `-hcl` flag can hold config that `inject` does not parse.
+    /// Whether the servers may lack a per-Pod Service, or may need SIGINT in order to leave.
     fn may_leave_on_sigint(&self) -> bool {
         !self.needs_services()
-            || self.has_hidden_config()
-            || items(&self.pod()["volumes"]).any(|volume| !volume["secret"].is_null())
-            || self.flags().any(|flag| flag.starts_with("hcl"))
-            || self
-                .visible_settings()
-                .iter()
-                .any(AgentConfig::may_reject_leave_request)
+            || !self.agent.has_all_config
+            || self.agent.config.may_reject_leave_request()
     }
 
     /// Returns the object with this kind and name in the StatefulSet's namespace. An object without
@@ -78,17 +71,6 @@ impl ServerSet<'_> {
                 && name(object) == object_name
                 && (other == namespace || other.is_null() || namespace.is_null())
         })
-    }
-}
-
-/// Whether a part of a Pod spec mounts this ConfigMap, or reads environment variables from it.
-fn refers_to_config_map(value: &Value, config_map: &str) -> bool {
-    match value {
-        Value::Object(fields) => fields.iter().any(|(field, value)| {
-            field.starts_with("configMap") && value["name"] == config_map
-                || refers_to_config_map(value, config_map)
-        }),
-        _ => items(value).any(|item| refers_to_config_map(item, config_map)),
     }
 }
 

@@ -2,9 +2,9 @@
 //! runs convene (its [`Form`]).
 
 use super::{ServerSet, liveness};
-use crate::form::{Form, calls_convene, env_value, flag, pre_stop, words};
 use crate::placement::PROBE_PORT_VAR;
-use crate::values::{add_if_missing, items_mut, object_at, remove};
+use crate::values::{add_if_missing, command_line, items_mut, object_at, remove};
+use convene_pod::Form;
 use serde_json::{Map, Value, json};
 
 /// The default port of convene's probes, as in `deploy/server`.
@@ -16,24 +16,21 @@ impl ServerSet<'_> {
     /// Returns the port of convene's HTTP probes. `None` if the kubelet and the peers cannot reach
     /// that port, because convene either exits before the agent starts or listens on loopback only.
     pub(super) fn probe_port(&self) -> Option<u16> {
-        let container = self.container();
-        let setting = flag(container, "--probe-port")
-            .or(env_value(container, PROBE_PORT_VAR))
-            .unwrap_or_default();
-        let (address, port) = setting.rsplit_once(':').unwrap_or(("", setting));
+        let setting = self.agent.option("probe-port").pop().unwrap_or_default();
+        let (address, port) = setting.rsplit_once(':').unwrap_or(("", &setting));
         let is_loopback = address.starts_with("127.") || address == "[::1]";
-        (self.form == Form::Entrypoint && !is_loopback)
+        (!self.agent.form.exits_before_agent() && !is_loopback)
             .then(|| port.parse().unwrap_or(DEFAULT_PORT))
     }
 
     /// Returns the script file that the preStop hook runs, unless the hook calls `convene leave`
     /// directly. A hook that runs a script is kept, since the script may call `convene leave`.
-    pub(super) fn pre_stop_script(&self) -> Option<&str> {
-        let hook = pre_stop(self.container());
-        if self.form == Form::Entrypoint || calls_convene(hook, "leave") {
+    pub(super) fn pre_stop_script(&self) -> Option<String> {
+        let hook = self.agent.pre_stop();
+        if !self.agent.form.exits_before_agent() || hook.calls_convene("leave") {
             return None;
         }
-        words(hook).into_iter().find(|word| word.ends_with(".sh"))
+        hook.script_file().map(str::to_owned)
     }
 
     pub(super) fn configure_lifecycle(&self, container: &mut Value) {
@@ -48,19 +45,20 @@ impl ServerSet<'_> {
             None => self.use_exec_probes(container, &binary),
         }
         // Remove any startup probe, which would kill `convene run` while it waits for its peers.
-        if self.form != Form::Init {
+        if self.agent.form != Form::Init {
             remove(container, "startupProbe");
         }
         // Only convene may decide whether a server leaves the cluster, so any preStop hook other
         // than convene's is removed or replaced. As the entrypoint, convene needs no hook.
-        if self.form == Form::Entrypoint {
+        if !self.agent.form.exits_before_agent() {
             if let Some(lifecycle) = container.get_mut("lifecycle") {
                 remove(lifecycle, "preStop");
             }
             if container["lifecycle"].as_object().is_none_or(Map::is_empty) {
                 remove(container, "lifecycle");
             }
-        } else if !calls_convene(pre_stop(container), "leave") && self.pre_stop_script().is_none() {
+        } else if !self.agent.pre_stop().calls_convene("leave") && self.pre_stop_script().is_none()
+        {
             object_at(container, &["lifecycle"])["preStop"] =
                 json!({"exec": {"command": [binary, "leave"]}});
         }
@@ -68,8 +66,8 @@ impl ServerSet<'_> {
 
     fn use_exec_probes(&self, container: &mut Value, binary: &str) {
         // Replace any other readiness probe, because `check ready` also releases the restart lock.
-        let readiness = &container["readinessProbe"]["exec"];
-        if !calls_convene(readiness, "check") || !words(readiness).contains(&"ready") {
+        let readiness = command_line(&container["readinessProbe"]["exec"]);
+        if !readiness.calls_convene("check") || !readiness.has_word("ready") {
             container["readinessProbe"] = json!({
                 "exec": {"command": [binary, "check", "ready"]},
                 "periodSeconds": 2,
@@ -79,7 +77,7 @@ impl ServerSet<'_> {
         }
         // In the init form, keep the liveness probe: it starts only after `convene init` has
         // finished waiting for the peers.
-        if self.form != Form::Init
+        if self.agent.form != Form::Init
             && let Some(probe) = container.get_mut("livenessProbe")
         {
             liveness::use_exec(probe, binary);

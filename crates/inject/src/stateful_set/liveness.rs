@@ -5,7 +5,7 @@
 //! container without a liveness probe gets none, and a redirected probe never fails sooner than it
 //! did before.
 
-use crate::form::calls_convene;
+use crate::values::command_line;
 use serde_json::{Value, json};
 
 /// The timing of the probe that replaces the user's.
@@ -34,7 +34,7 @@ pub(super) fn use_http(probe: &mut Value, port: u16) {
 
 /// Makes the probe run `convene check live`, unless it already runs `convene check`.
 pub(super) fn use_exec(probe: &mut Value, binary: &str) {
-    if !probe.is_null() && !calls_convene(&probe["exec"], "check") {
+    if !probe.is_null() && !command_line(&probe["exec"]).calls_convene("check") {
         replace(
             probe,
             json!({"exec": {"command": [binary, "check", "live"]}}),

@@ -1,11 +1,14 @@
 //! Checks whether the NetworkPolicies in the manifest block traffic that convene needs.
 //!
 //! Policies are additive: once any of them isolates the Pods in one direction, traffic needs a rule
-//! in at least one of them. A rule that depends on unknown addresses or namespace labels is assumed
-//! to allow the traffic.
+//! in at least one of them. A rule that depends on unknown addresses is assumed to allow the
+//! traffic.
 
 use super::ServerSet;
-use crate::values::{items, may_share_namespace, name, selects, strings};
+use crate::typed::typed;
+use crate::values::{items, may_share_namespace, name, strings};
+use convene_pod::discovery::selects;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 /// The ports on which the API server usually listens. Policies apply to the target port, so
@@ -48,21 +51,39 @@ impl ServerSet<'_> {
         .filter_map(|(direction, peers_field, label)| {
             let policies = self.blocking_policies(direction, |rule| {
                 allows_port(rule, port, Some(port_name))
-                    && is_empty_or_any(&rule[peers_field], |peer| {
-                        peer["podSelector"].is_null()
-                            || selects(&peer["podSelector"], self.pod_labels())
-                    })
+                    && is_empty_or_any(&rule[peers_field], |peer| self.is_peer(peer))
             })?;
             Some(format!("{policies} ({label})"))
         })
         .collect();
         (!blockers.is_empty()).then(|| {
             format!(
-                "NetworkPolicy {} blocks the probe port {port}, on which the servers query each \
-                 other's disk status: allow TCP port {port} between the servers",
+                "NetworkPolicy {} may block the probe port {port}, on which the servers query \
+                 each other's disk status: allow TCP port {port} between the servers",
                 blockers.join(" and ")
             )
         })
+    }
+
+    /// Whether a rule's peer includes the servers. Of their namespace's labels, only its name and
+    /// the labels of a Namespace in the manifest are known.
+    fn is_peer(&self, peer: &Value) -> bool {
+        let namespace = self.set["metadata"]["namespace"]
+            .as_str()
+            .unwrap_or_default();
+        let object = self
+            .input
+            .iter()
+            .find(|it| it["kind"] == "Namespace" && name(it) == namespace);
+        let mut labels = object
+            .and_then(|it| typed::<ObjectMeta>(&it["metadata"]).labels)
+            .unwrap_or_default();
+        labels.insert(
+            "kubernetes.io/metadata.name".to_owned(),
+            namespace.to_owned(),
+        );
+        (peer["podSelector"].is_null() || self.is_selected_by(&peer["podSelector"]))
+            && selects(&typed(&peer["namespaceSelector"]), &labels)
     }
 
     /// Returns the comma-separated names of the policies that isolate the Pods. `None` if there are
@@ -81,7 +102,11 @@ impl ServerSet<'_> {
             .iter()
             .filter(|object| object["kind"] == "NetworkPolicy")
             .filter(|policy| may_share_namespace(policy, self.set))
-            .filter(|policy| isolates(&policy["spec"], direction, self.pod_labels()))
+            .filter(|policy| applies_to(&policy["spec"], direction))
+            .filter(|policy| {
+                let selector = &policy["spec"]["podSelector"];
+                selector.is_null() || self.is_selected_by(selector)
+            })
             .collect();
         let is_allowed = policies
             .iter()
@@ -92,15 +117,14 @@ impl ServerSet<'_> {
     }
 }
 
-/// Whether a policy restricts the traffic of Pods with these labels in one direction.
-fn isolates(spec: &Value, direction: Direction, labels: &Value) -> bool {
+/// Whether a policy restricts traffic in this direction.
+fn applies_to(spec: &Value, direction: Direction) -> bool {
     let types: Vec<&str> = strings(&spec["policyTypes"]).collect();
-    let applies = match direction {
+    match direction {
         Direction::Ingress => types.is_empty() || types.contains(&"Ingress"),
         Direction::Egress if types.is_empty() => items(&spec["egress"]).next().is_some(),
         Direction::Egress => types.contains(&"Egress"),
-    };
-    applies && (spec["podSelector"].is_null() || selects(&spec["podSelector"], labels))
+    }
 }
 
 /// Whether a rule's list of peers or ports has a matching entry. An empty list matches everything.

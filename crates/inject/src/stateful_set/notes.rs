@@ -1,10 +1,11 @@
 //! The notes, warnings and next steps that `inject` prints. A warning appears only if something in
 //! the input calls for it.
 
+use super::agent_config::port_settings;
 use super::{AgentRole, GRACE_PERIOD_S, ServerSet};
 use crate::changes::Changes;
-use crate::form::{Form, flag, pre_stop, words};
-use crate::placement::AGENT_CONFIG;
+use crate::ports::has_new_udp_port;
+use crate::typed::TypedObjects;
 use crate::values::{is_superset, name};
 use serde_json::Value;
 
@@ -13,8 +14,14 @@ const GOSSIP_PORT: u16 = 8301;
 
 impl ServerSet<'_> {
     /// Returns the notes, warnings and next steps, one per line.
-    pub fn notes(&self, changes: &Changes) -> Vec<String> {
+    pub fn notes(&self, changes: &Changes, output: &TypedObjects) -> Vec<String> {
         let warnings = [
+            self.missing_separator_warning(),
+            self.deadlock_warning(output),
+            self.frozen_image_warning(),
+            self.init_user_warning(),
+            self.selector_warning(),
+            self.advertise_flag_warning(),
             self.assumed_server_warning(),
             self.marker_collision_warning(),
             self.lock_collision_warning(),
@@ -24,19 +31,18 @@ impl ServerSet<'_> {
             self.lost_permissions_warning(),
             self.blocked_api_warning(),
             self.blocked_probe_port_warning(),
-            self.missing_config_flag_warning(),
             self.unverified_pre_stop_warning(),
             self.stale_grace_period_flag_warning(),
             self.uncovered_replicas_warning(),
             self.other_datacenters_warning(),
             self.external_agents_warning(),
             self.slow_sidecars_warning(),
-            self.missing_volume_warning(),
             self.explicit_node_id_warning(),
         ];
         let notes = [self.list_permission_note(), Some(self.coverage_note())];
         labeled("note", notes.into_iter().flatten())
             .chain(labeled("warning", warnings.into_iter().flatten()))
+            .chain(labeled("warning", self.doctor_warnings(output)))
             .chain(labeled("next", self.next_steps(changes)))
             .collect()
     }
@@ -77,20 +83,6 @@ impl ServerSet<'_> {
         ))
     }
 
-    fn missing_config_flag_warning(&self) -> Option<String> {
-        // Warn only if the whole command is visible. A script file or `$@` may supply the flag.
-        let command = words(self.container());
-        let is_missing = command.contains(&"agent")
-            && !self.container().to_string().contains(AGENT_CONFIG)
-            && !command.contains(&"$@");
-        (self.form == Form::Init && is_missing).then(|| {
-            format!(
-                "the agent does not load the config that `convene init` writes: add \
-                 -config-file=DATA_DIR/{AGENT_CONFIG} as the last flag of its command"
-            )
-        })
-    }
-
     /// Warns about a preStop hook that runs a script file, whose contents `inject` cannot check.
     fn unverified_pre_stop_warning(&self) -> Option<String> {
         let script = self.pre_stop_script()?;
@@ -104,11 +96,12 @@ impl ServerSet<'_> {
     /// Warns about a `--grace-period` that differs from `terminationGracePeriodSeconds`. The flag
     /// overrides `CONVENE_GRACE_PERIOD`, which `inject` sets to the correct value.
     fn stale_grace_period_flag_warning(&self) -> Option<String> {
-        let command = match self.form {
-            Form::Entrypoint => self.container(),
-            Form::Exec | Form::Init => pre_stop(self.container()),
+        let command = if self.agent.form.exits_before_agent() {
+            &self.agent.pre_stop()
+        } else {
+            &self.agent.command
         };
-        let value = flag(command, "--grace-period")?;
+        let value = command.option("grace-period").pop()?;
         let seconds = humantime::parse_duration(value)
             .map(|duration| duration.as_secs())
             .or_else(|_| value.parse())
@@ -124,38 +117,16 @@ impl ServerSet<'_> {
 
     fn assumed_server_warning(&self) -> Option<String> {
         (self.agent_role() == AgentRole::AssumedServer).then(|| {
-            "assuming that these are servers, since their configuration is not in this manifest: \
-             if they are clients, add the flag -server=false to Consul's command"
+            "assuming that these are servers, since this manifest does not show all of their \
+             configuration: if they are clients, add the flag -server=false to Consul's command"
                 .to_owned()
-        })
-    }
-
-    fn missing_token_warning(&self) -> Option<String> {
-        let which_containers = match self.form {
-            Form::Init => " in both the init container and the agent's container,",
-            Form::Entrypoint | Form::Exec => "",
-        };
-        self.lacks_token().then(|| {
-            format!(
-                "ACLs are enabled, but this manifest has no ACL token for convene. Without one, \
-                 writes pause when the leader restarts: set \
-                 CONSUL_HTTP_TOKEN_FILE{which_containers} as in docs/security.md#tokens"
-            )
         })
     }
 
     fn explicit_node_id_warning(&self) -> Option<String> {
-        self.flags().any(|flag| flag.starts_with("node-id")).then(|| {
+        self.agent.flag("node-id").map(|_| {
             "-node-id must be unique per server and stable across restarts. If it is not, remove \
              the flag after this rollout: convene persists the node ID on the volume"
-                .to_owned()
-        })
-    }
-
-    fn missing_volume_warning(&self) -> Option<String> {
-        (!self.has_persistent_data()).then(|| {
-            "the data directory is not on a persistent volume, so each server loses its data with \
-             its Pod: add volumeClaimTemplates, as in deploy/server/statefulset.yaml"
                 .to_owned()
         })
     }
@@ -186,14 +157,15 @@ impl ServerSet<'_> {
 
     /// Warns about WAN federation, because other datacenters cannot reach a ClusterIP.
     fn other_datacenters_warning(&self) -> Option<String> {
-        if !self.advertises_lan_address_to_wan() || self.uses_host_network() {
+        if !self.may_advertise_lan_address_to_wan() || self.uses_host_network() {
             return None;
         }
         let Some(service) = self.existing_per_pod_service() else {
             return Some(
-                "retry_join_wan is set and other datacenters cannot reach a ClusterIP, so no \
-                 per-Pod Services were added, and each server leaves the cluster when it \
-                 restarts: set advertise_addr_wan to get the Services"
+                "the servers may join other datacenters (retry_join_wan), which cannot reach a \
+                 ClusterIP. So no per-Pod Services were added, and each server leaves the cluster \
+                 when it restarts: to get the Services, set advertise_addr_wan, or remove every \
+                 mention of retry_join_wan"
                     .to_owned(),
             );
         };
@@ -257,20 +229,31 @@ impl ServerSet<'_> {
     }
 
     fn next_steps(&self, changes: &Changes) -> Vec<String> {
-        let mut steps = Vec::new();
-        if !self.already_uses_convene() || changes.includes_field("podManagementPolicy") {
-            let namespace = self.set["metadata"]["namespace"]
-                .as_str()
-                .map(|name| format!(" -n {name}"))
-                .unwrap_or_default();
-            // The StatefulSet must be recreated, because `podManagementPolicy` is immutable, and
-            // because `kubectl apply` does not remove fields from an object that another tool, such
-            // as Helm, created.
-            steps.push(format!(
-                "if the StatefulSet exists, first delete it without its Pods: kubectl delete \
-                 statefulset {} --cascade=orphan{namespace}",
-                name(self.set)
-            ));
+        let namespace = self.set["metadata"]["namespace"]
+            .as_str()
+            .map(|name| format!(" -n {name}"))
+            .unwrap_or_default();
+        // `podManagementPolicy` is immutable, and the live StatefulSet may predate a manifest that
+        // was wired by hand. Also, `kubectl apply` does not remove fields from an object that
+        // another tool, such as Helm, created.
+        let condition =
+            if self.already_uses_convene() && !changes.includes_field("podManagementPolicy") {
+                " without convene or podManagementPolicy: Parallel"
+            } else {
+                ""
+            };
+        let mut steps = vec![format!(
+            "if the StatefulSet exists{condition}, first delete it without its Pods: kubectl \
+             delete statefulset {} --cascade=orphan{namespace}",
+            name(self.set)
+        )];
+        // A client-side apply merges a Service's ports by number, regardless of their protocol.
+        if self.needs_services() && has_new_udp_port(&port_settings(&self.agent)) {
+            steps.push(
+                "if the per-Pod Services exist with other gossip ports, apply with --server-side \
+                 --force-conflicts, or they get only the UDP half of the new port"
+                    .to_owned(),
+            );
         }
         if self.set["spec"]["updateStrategy"]["type"] == "OnDelete" {
             steps.push(

@@ -2,7 +2,7 @@
 
 use super::ServerSet;
 use crate::objects::shared_name;
-use crate::values::{items, may_share_namespace, name, nested_strings, strings};
+use crate::values::{items, may_share_namespace, name, strings};
 use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 
@@ -98,10 +98,10 @@ impl<'a> ServerSet<'a> {
     }
 
     /// Returns a namespace that `provider=k8s` names and that is not known to be the servers' own.
-    fn foreign_discovery_namespace(&self) -> Option<&str> {
-        self.config_sources()
-            .flat_map(nested_strings)
-            .flat_map(str::lines)
+    fn foreign_discovery_namespace(&self) -> Option<String> {
+        self.discovery_texts()
+            .iter()
+            .flat_map(|text| text.lines())
             .filter(|line| line.contains("provider=k8s"))
             .filter_map(|line| {
                 // A variable such as `$NAMESPACE` yields an empty name, which is skipped below,
@@ -113,6 +113,7 @@ impl<'a> ServerSet<'a> {
                     .next()
             })
             .find(|name| !name.is_empty() && self.set["metadata"]["namespace"] != *name)
+            .map(str::to_owned)
     }
 }
 

@@ -17,7 +17,7 @@ impl ServerSet<'_> {
             return false;
         }
         // Other datacenters cannot reach a ClusterIP, but existing per-Pod Services are kept.
-        !self.advertises_lan_address_to_wan() || self.existing_per_pod_service().is_some()
+        !self.may_advertise_lan_address_to_wan() || self.existing_per_pod_service().is_some()
     }
 
     /// Returns the first server's per-Pod Service if the manifest already has it.

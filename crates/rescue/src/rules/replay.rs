@@ -14,7 +14,6 @@ use convene_consul::log::LogPattern;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_consul::recovery::{self, recovery_drops_entries};
 use convene_doctor::cluster::Server;
-use convene_doctor::cluster::command_line::is_convenes_init;
 
 /// What happens to the intentions, proxies and configuration entries in the forced leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,10 +100,9 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
 /// version drops no entries, or if the server uses `convene run`, which preserves them itself.
 fn needs_log_copy(situation: &Situation, server: &Server) -> bool {
     let objects = &situation.view.objects;
-    let mut containers = objects.pod_spec.init_containers.iter().flatten();
     // A Pod with a `convene init` container starts its agent without `convene run`.
     recovery_drops_entries(server.version())
-        && (!server.uses_convene() || containers.any(|it| is_convenes_init(objects, &it.name)))
+        && (!server.uses_convene() || objects.convene_init().is_some())
 }
 
 /// Fails if Consul could not recover the copy of the log, because recovering the original would

@@ -257,6 +257,19 @@ fn consul_image_without_arguments_persists_no_data() {
 }
 
 #[test]
+fn only_the_official_image_is_known_to_default_to_dev() {
+    for (image, expected) in [
+        ("hashicorp/consul", &[Warning][..]),
+        ("example.org/consul", &[]),
+    ] {
+        let mut view = example_cluster(3);
+        let change = json!({"image": image, "command": null, "args": null});
+        merge(&mut view.objects.container, &change);
+        assert_eq!(severities(&view, "DataNotPersistent"), expected, "{image}");
+    }
+}
+
+#[test]
 fn data_outside_the_persistent_volume_is_an_error() {
     let cases: [(&[&str], &[Severity]); 5] = [
         (&[r#"-hcl={"data_dir":"/tmp/consul"}"#], &[Error]),

@@ -83,6 +83,9 @@ pub const CASES: &[CheckCase] = &[
 fn use_init_with_flag(view: &mut View, flag: &str) {
     let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
     view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
+    let probe = json!({"exec": {"command": ["convene", "check", "ready"]}});
+    view.objects.container.readiness_probe = Some(typed(probe));
+    view.objects.container.liveness_probe = None;
     set_args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 

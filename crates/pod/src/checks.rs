@@ -1,0 +1,217 @@
+//! The checks that need only a manifest. `convene doctor` runs them on the live StatefulSet and
+//! adds commands that fix them, and `convene inject` runs them on its output.
+//!
+//! A check must not fire if its outcome depends on something that the manifest does not show.
+
+mod init;
+mod probes;
+
+pub use init::{bootstrap_forced, config_not_loaded, hides_config_from_init, init_mismatch};
+pub use probes::{checks_voter, convene_probe_port, liveness_probe, needs_leader, probe_port};
+
+use crate::agent::Agent;
+use crate::discovery::{DiscoveryService, is_headless, publishes_not_ready};
+use crate::volumes::{is_templated, is_temporary, mount_at, mounts, volume_of};
+use convene_consul::quorum::is_majority;
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
+use k8s_openapi::api::core::v1::{Container, PodSpec, Service, VolumeMount};
+use std::fmt;
+use std::path::Path;
+
+/// The lowest acceptable CPU limit, in cores. Below it, a throttled leader can miss heartbeats.
+const MIN_CPU_LIMIT: f64 = 1.0;
+
+/// A mistake in a manifest.
+#[derive(Debug)]
+pub struct Mistake {
+    /// The name of the check in `convene doctor`.
+    pub check: &'static str,
+    pub problem: String,
+    /// How to correct the manifest.
+    pub fix: String,
+}
+
+impl Mistake {
+    fn new(check: &'static str, problem: &str, fix: &str) -> Self {
+        Self {
+            check,
+            problem: problem.to_owned(),
+            fix: fix.to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "{}: {}", self.problem, self.fix)
+    }
+}
+
+/// Finds servers that have a PVC but write their data elsewhere, so that the data only appears to
+/// be persistent.
+pub fn data_outside_volume(agent: &Agent, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
+    let raft_dir = Path::new(agent.data_dir.as_ref()?).join("raft");
+    let claim = mounts(agent.container).iter().find(|mount| {
+        is_templated(stateful_set, mount)
+            || volume_of(agent.pod, mount).is_some_and(|it| it.persistent_volume_claim.is_some())
+    })?;
+    let (volume, path) = (&claim.name, &claim.mount_path);
+    (!agent.is_dev() && !has_persistent_data(agent, stateful_set)).then(|| {
+        Mistake::new(
+            "DataNotPersistent",
+            &format!(
+                "the data is in {}, but the volume {volume} is mounted at {path}",
+                raft_dir.display()
+            ),
+            &format!(
+                "set data_dir or -data-dir to {path}, and do not mount another volume below it"
+            ),
+        )
+    })
+}
+
+/// Finds servers without a persistent volume for their data.
+pub fn data_not_persistent(agent: &Agent, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
+    if has_persistent_data(agent, stateful_set)
+        || data_outside_volume(agent, stateful_set).is_some()
+    {
+        return None;
+    }
+    let data_dir = (agent.data_dir.as_deref()).unwrap_or("the data directory of Consul");
+    Some(Mistake::new(
+        "DataNotPersistent",
+        &format!("no persistent volume is mounted at {data_dir}"),
+        &format!(
+            "mount a persistent volume at {data_dir}. If you have none, recreate the StatefulSet \
+             with volumeClaimTemplates, as in deploy/server/statefulset.yaml"
+        ),
+    ))
+}
+
+/// Whether the Raft data outlives the Pod. If its path is unknown, any persistent volume counts.
+fn has_persistent_data(agent: &Agent, stateful_set: &StatefulSetSpec) -> bool {
+    let is_persistent = |mount: &VolumeMount| {
+        is_templated(stateful_set, mount)
+            || volume_of(agent.pod, mount).is_some_and(|volume| !is_temporary(volume))
+    };
+    match &agent.data_dir {
+        Some(path) => {
+            mount_at(agent.container, &Path::new(path).join("raft")).is_some_and(is_persistent)
+        }
+        None => mounts(agent.container).iter().any(is_persistent),
+    }
+}
+
+pub fn claims_deleted(stateful_set: &StatefulSetSpec) -> Option<Mistake> {
+    let policy = (stateful_set.persistent_volume_claim_retention_policy).as_ref()?;
+    let mut actions = policy.when_scaled.iter().chain(&policy.when_deleted);
+    actions.any(|action| action == "Delete").then(|| {
+        Mistake::new(
+            "ClaimsDeleted",
+            "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted",
+            "remove persistentVolumeClaimRetentionPolicy",
+        )
+    })
+}
+
+/// Finds environment variables that have no effect. `hidden_variables` are the names that `envFrom`
+/// is known to set.
+pub fn variable_ignored(agent: &Agent, hidden_variables: &[String]) -> Option<Mistake> {
+    let ignored = agent.ignored_variables(hidden_variables);
+    (!ignored.is_empty()).then(|| {
+        Mistake::new(
+            "VariableIgnored",
+            &format!(
+                "the command bypasses the image's entrypoint, so the agent ignores {}",
+                ignored.join(", ")
+            ),
+            "remove these environment variables, or move their settings to flags or a config \
+             file. These settings are not in effect yet: changing the datacenter or data directory \
+             would break the cluster, and enabling ACLs, TLS or gossip encryption takes several \
+             steps",
+        )
+    })
+}
+
+pub fn host_network_dns(pod: &PodSpec) -> Option<Mistake> {
+    let has_default_policy = (pod.dns_policy.as_ref()).is_none_or(|it| it == "ClusterFirst");
+    (pod.host_network == Some(true) && has_default_policy).then(|| {
+        Mistake::new(
+            "HostNetworkDns",
+            "servers with hostNetwork cannot resolve Service names",
+            "set dnsPolicy: ClusterFirstWithHostNet",
+        )
+    })
+}
+
+pub fn even_servers(replicas: usize) -> Option<Mistake> {
+    (replicas > 0 && replicas.is_multiple_of(2)).then(|| {
+        Mistake::new(
+            "EvenServers",
+            "an even number of servers adds no fault tolerance",
+            "use an odd number of replicas",
+        )
+    })
+}
+
+pub fn cpu_limit(container: &Container) -> Option<Mistake> {
+    let limit = &container.resources.as_ref()?.limits.as_ref()?.get("cpu")?.0;
+    let cores = match limit.strip_suffix('m') {
+        Some(millicores) => millicores.parse::<f64>().ok()? / 1000.0,
+        None => limit.parse().ok()?,
+    };
+    (cores < MIN_CPU_LIMIT).then(|| {
+        Mistake::new(
+            "CpuLimit",
+            "a CPU limit below one core can throttle the leader until it loses leadership",
+            "raise or remove the limit",
+        )
+    })
+}
+
+/// Finds a PodDisruptionBudget that allows no eviction, or so many that no majority remains.
+pub fn disruption_budget(servers: usize, required_healthy: usize) -> Option<Mistake> {
+    let evictable = servers.saturating_sub(required_healthy);
+    let is_safe = evictable == 1 || evictable > 1 && is_majority(required_healthy, servers);
+    (servers > 1 && !is_safe).then(|| {
+        Mistake::new(
+            "DisruptionBudget",
+            &format!(
+                "the PodDisruptionBudget allows {evictable} of {servers} servers to be evicted at \
+                 the same time"
+            ),
+            "set maxUnavailable: 1",
+        )
+    })
+}
+
+/// Finds a discovery Service that hides the servers until they are ready, although they need each
+/// other to become ready.
+pub fn headless_service(
+    agent: &Agent,
+    discovery: &DiscoveryService,
+    service: &Service,
+) -> Option<Mistake> {
+    if publishes_not_ready(service) || !needs_leader(&agent.container.readiness_probe) {
+        return None;
+    }
+    let name = &discovery.name;
+    if is_headless(service) {
+        return Some(Mistake::new(
+            "HeadlessService",
+            &format!("the Service {name} hides the servers from each other until they are ready"),
+            "set publishNotReadyAddresses: true. If applications use this Service, first create a \
+             separate one for them",
+        ));
+    }
+    // Applications use this Service, so it must not route to servers that are not ready.
+    discovery.is_named.then(|| {
+        Mistake::new(
+            "HeadlessService",
+            &format!("the Service {name} is not headless, and routes only to ready servers"),
+            "keep this Service for your applications. Create another one with the same selector, \
+             clusterIP: None and publishNotReadyAddresses: true, and use its name as the join \
+             address",
+        )
+    })
+}

@@ -1,0 +1,98 @@
+//! Relates the servers' discovery to the Services and selectors around them.
+
+use crate::agent::Agent;
+use convene_consul::config::source::Source;
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::ResourceExt;
+use kube::core::{Selector, SelectorExt};
+use std::collections::BTreeMap;
+
+pub type Labels = BTreeMap<String, String>;
+
+pub fn pod_labels(stateful_set: &StatefulSetSpec) -> Labels {
+    let metadata = stateful_set.template.metadata.as_ref();
+    metadata
+        .and_then(|metadata| metadata.labels.clone())
+        .unwrap_or_default()
+}
+
+/// Whether a label selector matches these labels. An invalid selector matches nothing.
+pub fn selects(selector: &LabelSelector, labels: &Labels) -> bool {
+    Selector::try_from(selector.clone()).is_ok_and(|selector| selector.matches(labels))
+}
+
+/// Whether a Service selects the Pods with these labels. Without a selector, it selects none.
+pub fn service_selects(service: &Service, labels: &Labels) -> bool {
+    let selector = service.spec.as_ref().and_then(|it| it.selector.as_ref());
+    selector.is_some_and(|it| it.iter().all(|(key, value)| labels.get(key) == Some(value)))
+}
+
+pub fn publishes_not_ready(service: &Service) -> bool {
+    let spec = service.spec.as_ref();
+    spec.and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
+}
+
+pub fn is_headless(service: &Service) -> bool {
+    let spec = service.spec.as_ref();
+    spec.and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
+}
+
+/// A Service through which the servers find each other.
+pub struct DiscoveryService {
+    pub name: String,
+    /// Whether the manifest names this Service. Otherwise the discovery source comes from a
+    /// default, a variable or a hidden file, and this is the StatefulSet's `serviceName`.
+    pub is_named: bool,
+}
+
+impl DiscoveryService {
+    /// Returns `None` if the servers use the Kubernetes API, a cloud provider, or names that belong
+    /// to none of their `services`. `set_name` is the name of the StatefulSet.
+    pub fn find(
+        agent: &Agent,
+        set_name: &str,
+        stateful_set: &StatefulSetSpec,
+        services: &[Service],
+    ) -> Option<Self> {
+        let sources = agent.sources();
+        let governing_service = stateful_set.service_name.as_deref();
+        let labels = pod_labels(stateful_set);
+        let is_pod = |label: &str| {
+            label
+                .rsplit_once('-')
+                .is_some_and(|(set, ordinal)| set == set_name && ordinal.parse::<u32>().is_ok())
+        };
+        let named = sources
+            .iter()
+            // Cloud auto-join strings and Pod selectors contain no hostnames.
+            .filter(|it| !it.contains('=') && !matches!(it.parse(), Ok(Source::Pods(_))))
+            .flat_map(|source| {
+                let hosts = ["dns:", "srv:", "static:"]
+                    .iter()
+                    .find_map(|kind| source.strip_prefix(kind));
+                hosts.unwrap_or(source).split(',')
+            })
+            // A name is `[POD.]SERVICE[.NAMESPACE…]`, after the `_port._protocol` of an SRV name.
+            .filter_map(|name| {
+                name.split(['.', ':'])
+                    .find(|label| !label.starts_with('_') && !is_pod(label))
+            })
+            // A Service that selects other Pods may belong to another StatefulSet of the cluster.
+            .find(|name| {
+                governing_service == Some(*name)
+                    || (services.iter())
+                        .any(|it| it.name_any() == *name && service_selects(it, &labels))
+            });
+        let may_use_governing = sources.is_empty()
+            || (sources.iter()).any(|source| {
+                source == "statefulset" || source.contains('$') && !source.contains('=')
+            });
+        let name = named.or(governing_service.filter(|_| may_use_governing))?;
+        Some(Self {
+            name: name.to_owned(),
+            is_named: named.is_some(),
+        })
+    }
+}

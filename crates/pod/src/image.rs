@@ -1,0 +1,47 @@
+//! Tells Consul's images apart.
+
+use k8s_openapi::api::core::v1::Container;
+
+/// A container's image reference.
+#[derive(Debug, Clone, Copy)]
+pub struct Image<'a> {
+    /// The reference without tag and digest, and without Docker Hub's optional prefixes.
+    pub repository: &'a str,
+    /// The last segment of the repository.
+    pub name: &'a str,
+    pub tag: Option<&'a str>,
+}
+
+impl<'a> Image<'a> {
+    pub fn parse(reference: &'a str) -> Self {
+        let reference = reference.split('@').next().unwrap_or_default();
+        let (repository, tag) = match reference.rsplit_once(':') {
+            Some((repository, tag)) if !tag.contains('/') => (repository, Some(tag)),
+            _ => (reference, None),
+        };
+        let repository = repository
+            .trim_start_matches("index.")
+            .trim_start_matches("docker.io/")
+            .trim_start_matches("library/");
+        Self {
+            repository,
+            name: repository.rsplit('/').next().unwrap_or_default(),
+            tag,
+        }
+    }
+
+    pub fn of(container: &'a Container) -> Self {
+        Self::parse(container.image.as_deref().unwrap_or_default())
+    }
+
+    /// Whether the image is named like Consul's. It may be a mirror, Bitnami's, or the user's own.
+    pub fn is_named_consul(self) -> bool {
+        ["consul", "consul-enterprise", "consul-convene"].contains(&self.name)
+    }
+
+    /// Whether the image is certainly HashiCorp's.
+    pub fn is_official(self) -> bool {
+        self.repository == "consul"
+            || self.is_named_consul() && self.repository.split('/').any(|part| part == "hashicorp")
+    }
+}

@@ -1,0 +1,23 @@
+//! Reads from a Pod spec which container runs Consul, how its agent is configured, and how it uses
+//! convene. `convene inject`, `convene doctor` and `convene init` all rely on this one reading.
+//!
+//! Whatever a manifest does not show is unknown: a Secret, a script's variables and branches, or
+//! the entrypoint of a custom image. [`checks`] reports only what is certain, because `doctor`
+//! fails on any finding.
+
+mod agent;
+pub mod checks;
+mod command;
+pub mod discovery;
+mod environment;
+mod files;
+mod image;
+mod shell;
+pub mod volumes;
+
+pub use agent::{Agent, Form, Role, agent_container, init_container, runs_consul};
+pub use command::{CommandLine, arguments, is_convene, joined_command};
+pub use image::Image;
+
+#[cfg(test)]
+mod tests;

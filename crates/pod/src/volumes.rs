@@ -1,0 +1,48 @@
+//! Finds the volume behind a path in a container.
+
+use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
+use k8s_openapi::api::core::v1::{Container, PodSpec, Volume, VolumeMount};
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+pub fn mounts(container: &Container) -> &[VolumeMount] {
+    container.volume_mounts.as_deref().unwrap_or_default()
+}
+
+/// Returns the innermost mount that contains `path`.
+pub fn mount_at<'a>(container: &'a Container, path: &Path) -> Option<&'a VolumeMount> {
+    mounts(container)
+        .iter()
+        .filter(|mount| path.starts_with(&mount.mount_path))
+        .max_by_key(|mount| mount.mount_path.len())
+}
+
+/// Translates a path in a container into the volume's name and the path on that volume. `None` if
+/// the path is on no volume, or depends on a `subPathExpr`.
+pub fn locate<'a>(container: &'a Container, path: &Path) -> Option<(&'a str, PathBuf)> {
+    let mount = mount_at(container, path).filter(|mount| mount.sub_path_expr.is_none())?;
+    let root = Path::new(mount.sub_path.as_deref().unwrap_or_default());
+    let relative_path = path.strip_prefix(&mount.mount_path).ok()?;
+    Some((&mount.name, root.join(relative_path)))
+}
+
+/// Returns the volume of a mount. A template's `volumes` omit the `volumeClaimTemplates`.
+pub fn volume_of<'a>(pod: &'a PodSpec, mount: &VolumeMount) -> Option<&'a Volume> {
+    let mut volumes = pod.volumes.iter().flatten();
+    volumes.find(|volume| volume.name == mount.name)
+}
+
+/// Whether a mount's volume comes from one of the `volumeClaimTemplates`.
+pub fn is_templated(stateful_set: &StatefulSetSpec, mount: &VolumeMount) -> bool {
+    let mut templates = stateful_set.volume_claim_templates.iter().flatten();
+    templates.any(|template| template.metadata.name.as_ref() == Some(&mount.name))
+}
+
+/// Whether a volume is deleted with its Pod.
+pub fn is_temporary(volume: &Volume) -> bool {
+    let volume = json!(volume);
+    EPHEMERAL_VOLUME_TYPES
+        .iter()
+        .any(|kind| volume.get(kind).is_some())
+}

@@ -1,0 +1,242 @@
+//! Tests that `convene inject` neither breaks a working manifest nor accepts a mistake silently.
+
+use super::wired::{ENTRYPOINT, INIT};
+use super::*;
+
+/// Returns the check or reason that each warning starts with.
+fn checks(manifest: &str) -> Vec<String> {
+    let warnings = warnings(manifest);
+    let names = warnings.iter().map(|it| it.split(':').next().unwrap());
+    names.map(str::to_owned).collect()
+}
+
+fn service(spec: Value) -> Value {
+    json!({"kind": "Service", "metadata": {"name": "consul"}, "spec": spec})
+}
+
+#[test]
+fn each_mistake_in_an_example_gets_its_check() {
+    const LOAD: &str = "-config-file=/consul/data";
+    const USER: &str = "runAsUser: 100, ";
+    const REPLICAS: &str = "replicas: 3";
+    const POD: &str = "      containers:";
+    let retention = "replicas: 3\n  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}";
+    let liveness = "livenessProbe: {httpGet: {path: /live, port: 8510}}\n          resources:";
+    for (example, old, new, expected) in [
+        (
+            INIT,
+            "k8s:app.kubernetes.io/name=consul",
+            "k8s:app=consul",
+            "NoServerFound",
+        ),
+        (
+            INIT,
+            LOAD,
+            "-config-file=/var/lib/consul",
+            "ConfigNotLoaded",
+        ),
+        (
+            INIT,
+            LOAD,
+            &format!("-advertise=$(POD_IP), {LOAD}"),
+            "ServiceNotAdvertised",
+        ),
+        (
+            INIT,
+            LOAD,
+            &format!("-bootstrap, {LOAD}"),
+            "BootstrapForced",
+        ),
+        (
+            INIT,
+            "--, consul, agent, -server,",
+            "--, consul, agent,",
+            "InitMismatch",
+        ),
+        (INIT, USER, "", "DataDirUnusable"),
+        (
+            INIT,
+            "resources: {requests: {cpu",
+            &format!("{liveness} {{requests: {{cpu"),
+            "ProbePort",
+        ),
+        (ENTRYPOINT, "            - --\n", "", "InvalidConfiguration"),
+        (
+            ENTRYPOINT,
+            "Addresses: true",
+            "Addresses: false",
+            "HeadlessService",
+        ),
+        (
+            ENTRYPOINT,
+            "clusterIP: None",
+            "type: ClusterIP\n  publishNotReadyAddresses: false\nold:",
+            "HeadlessService",
+        ),
+        (
+            ENTRYPOINT,
+            "-data-dir=/consul/data",
+            "-data-dir=/tmp/consul",
+            "DataNotPersistent",
+        ),
+        (
+            ENTRYPOINT,
+            "maxUnavailable: 1",
+            "minAvailable: 3",
+            "DisruptionBudget",
+        ),
+        (
+            ENTRYPOINT,
+            "maxUnavailable: 1",
+            "maxUnavailable: 50%",
+            "DisruptionBudget",
+        ),
+        (
+            ENTRYPOINT,
+            "{requests: {cpu: 100m",
+            "{limits: {cpu: 0.5",
+            "CpuLimit",
+        ),
+        (ENTRYPOINT, REPLICAS, "replicas: 4", "EvenServers"),
+        (ENTRYPOINT, REPLICAS, retention, "ClaimsDeleted"),
+        (
+            ENTRYPOINT,
+            POD,
+            &format!("      hostNetwork: true\n{POD}"),
+            "HostNetworkDns",
+        ),
+        (
+            ENTRYPOINT,
+            "hashicorp/consul:1.22.6",
+            "consul:1.15",
+            "ConsulTooOld",
+        ),
+        (
+            ENTRYPOINT,
+            "hashicorp/consul:1.22.6",
+            "docker.io/library/consul",
+            "ConsulTooOld",
+        ),
+    ] {
+        assert!(example.contains(old), "{old}");
+        assert_eq!(checks(&example.replace(old, new)), [expected], "{new}");
+    }
+}
+
+#[test]
+fn service_publishes_unready_pods_only_if_a_script_may_wait_for_it() {
+    let headless = service(json!({"clusterIP": "None"}));
+    for (start, may_wait) in [
+        ("until ping -c1 consul-0.consul; do sleep 1; done", true),
+        ("IP=$(getent hosts \\\n $PEER)", true),
+        ("/scripts/wait.sh", true),
+        ("until [ -f $CERTIFICATE ]; do sleep 1; done", false),
+        ("# ping consul\nhost=$(hostname)", false),
+        ("until nc -z vault 8200; do sleep 1; done", false),
+    ] {
+        let agent = format!("{start}\nexec consul agent -server -disable-host-node-id");
+        let init = json!({"name": "wait", "command": ["sh", "-c", start]});
+        for set in [
+            stateful_set(&json!({"command": ["sh", "-c", agent]})),
+            with_pod_spec(plain(), json!({"initContainers": [init]})),
+        ] {
+            let manifest = format!("{headless}\n---\n{set}");
+            let spec = find(&objects(&manifest), "Service", "consul")["spec"].clone();
+            assert_eq!(spec["publishNotReadyAddresses"] == true, may_wait, "{set}");
+            assert_eq!(checks(&manifest) == ["HeadlessService"], !may_wait, "{set}");
+            // `inject` cannot change a Service that is elsewhere, or one that routes requests.
+            for manifest in [
+                set.to_string(),
+                format!("{}\n---\n{set}", service(json!({}))),
+            ] {
+                assert_eq!(checks(&manifest) == ["HeadlessService"], may_wait, "{set}");
+            }
+        }
+    }
+}
+
+#[test]
+fn client_is_not_mistaken_for_a_server_that_shares_its_config_map() {
+    let data = json!({"server.hcl": "server = true", "client.hcl": "retry_join = [\"a\"]"});
+    let map = json!({"kind": "ConfigMap", "metadata": {"name": "consul"}, "data": data});
+    for (file, is_changed) in [("client.hcl", false), ("server.hcl", true)] {
+        let args = [
+            "agent".to_owned(),
+            format!("-config-file=/etc/consul/{file}"),
+        ];
+        let set = with_config_map(
+            stateful_set(&json!({"args": args})),
+            "consul",
+            "/etc/consul",
+        );
+        let manifest = format!("{map}\n---\n{set}");
+        assert_eq!(inject(&manifest).manifest != manifest, is_changed, "{file}");
+    }
+}
+
+/// An init container copies the config from a ConfigMap, so the agent's files are not visible.
+#[test]
+fn settings_in_a_template_are_taken_into_account() {
+    let template = r#"{"server": true, "bootstrap_expect": $N, "retry_join": ["provider=k8s"]}"#;
+    let map = json!({"kind": "ConfigMap", "metadata": {"name": "consul"}, "data": {"a": template}});
+    let mounts = |name: &str| json!([{"name": name, "mountPath": "/consul/config"}]);
+    let set = with_pod_spec(
+        stateful_set(&json!({"args": ["agent"], "volumeMounts": mounts("config")})),
+        json!({
+            "initContainers": [{"name": "render", "volumeMounts": mounts("template")}],
+            "volumes": [{"name": "config", "emptyDir": {}}, {"name": "template", "configMap": {"name": "consul"}}],
+        }),
+    );
+    let objects = objects(&format!("{map}\n---\n{set}"));
+    assert!(
+        find(&objects, "Role", "consul-convene")
+            .to_string()
+            .contains("\"list\"")
+    );
+}
+
+#[test]
+fn custom_image_without_arguments_is_unclear() {
+    let set = stateful_set(&json!({"image": "registry.example/team/consul:1.22.6"}));
+    assert_eq!(refused(&set.to_string()), Reason::CommandUnclear);
+}
+
+#[test]
+fn scalars_that_kubectl_reads_as_strings_are_accepted() {
+    let manifest = MANIFEST
+        .replace("{a: \"yes\"}", "{ä: 12e4567, b: 34e5678}")
+        .replace("command: [\"true\"]", "command: [cat, -]");
+    let output = inject(&manifest).manifest;
+    assert_eq!(inject(&output).manifest, output);
+    let objects = serde_saphyr::from_multiple(&output).unwrap();
+    let spec = &find(&objects, "StatefulSet", "consul")["spec"];
+    assert_eq!(
+        spec["volumeClaimTemplates"][0]["metadata"]["annotations"],
+        json!({"ä": "12e4567", "b": "34e5678"})
+    );
+    let hook = &spec["template"]["spec"]["containers"][1]["lifecycle"]["postStart"];
+    assert_eq!(hook["exec"]["command"], json!(["cat", "-"]));
+}
+
+#[test]
+fn placeholder_does_not_hide_the_rest_of_the_stateful_set() {
+    let mut set = stateful_set(
+        &json!({"args": ["agent", "-server"], "ports": [{"containerPort": "${PORT}"}]}),
+    );
+    set["spec"]["replicas"] = json!("${REPLICAS}");
+    assert_eq!(container(&set)["command"][1], "run");
+}
+
+#[test]
+fn next_steps_come_last() {
+    let last_line = |manifest: &str| {
+        let report = inject(manifest).report.join("\n");
+        report.lines().last().unwrap().to_owned()
+    };
+    // The live StatefulSet may be older than a manifest that was wired by hand.
+    for manifest in [MANIFEST, INIT] {
+        assert!(last_line(manifest).contains("--cascade=orphan"));
+    }
+    let moved = stateful_set(&json!({"args": ["agent", "-server", "-serf-lan-port=9301"]}));
+    assert!(last_line(&moved.to_string()).contains("--server-side"));
+}
