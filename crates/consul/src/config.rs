@@ -424,11 +424,11 @@ mod tests {
     fn settings_that_convene_does_not_need_are_skipped() {
         for (text, format) in [
             (
-                &b"limits { rpc_max_burst = 0x10 }\nservice { port = 1 }\nserver = true"[..],
+                &b"telemetry { interval = 0x10 }\nservice { port = 1 }\nserver = true"[..],
                 Format::Hcl,
             ),
             (
-                br#"{"limits": {"a": 1e999}, "services": [{"port": 1}], "server": true}"#,
+                br#"{"telemetry": {"a": 1e999}, "services": [{"port": 1}], "server": true}"#,
                 Format::Json,
             ),
         ] {
