@@ -22,15 +22,15 @@ test: ## run every test that this machine can run without Kubernetes, and list t
 	@tests/run
 
 E2E = cargo test --locked --test e2e --
-# These tests measure write pauses, so only three run at a time. The fourth thread goes to `away`,
-# which starts first and mostly sleeps.
-MEASURED = away:: existing:: external:: formation:: restarts::
+# These tests measure write pauses, so only three run at a time. The fourth thread goes to
+# `absent_pods`, which starts first and mostly sleeps.
+MEASURED = absent_pods:: external:: formation:: migration:: restarts::
 
-# The lifecycle tests (`life::`) take longest and mostly wait, so they run alongside the rest.
+# The lifecycle tests (`lifecycle::`) take longest and mostly wait, so they run alongside the rest.
 e2e: ## run the end-to-end tests in a kind cluster, or in the cluster that CLUSTER manages
 	$(ON_CLUSTER) $(E2E) --test-threads=4 $(MEASURED); \
-	$(E2E) --test-threads=3 life:: & lives=$$!; \
-	code=0; $(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED) life::) || code=$$?; \
+	$(E2E) --test-threads=3 lifecycle:: & lives=$$!; \
+	code=0; $(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED) lifecycle::) || code=$$?; \
 	wait $$lives; exit $$code
 
 # Pods always run the release build. PROFILE applies to the benches themselves, which mostly wait,
@@ -56,13 +56,13 @@ bench-sync: ## measure service discovery errors while applications and client ag
 	$(ON_CLUSTER) $(BENCH) sync
 
 bench-secure: ## run only the e2e tests for TLS and ACLs: denied access, lost disks, certificate rotation
-	$(ON_CLUSTER) $(E2E) life::security life::upkeep secrets::
+	$(ON_CLUSTER) $(E2E) lifecycle::security lifecycle::upkeep secrets::
 
 bench-backup: ## run only the e2e tests for backup and restore, with 100,000 keys
-	$(ON_CLUSTER) BACKUP_KEYS=100000 $(E2E) life::upkeep backups::
+	$(ON_CLUSTER) BACKUP_KEYS=100000 $(E2E) lifecycle::upkeep backups::
 
 bench-helm: ## run only the e2e tests that install, upgrade and uninstall the Helm chart
-	$(ON_CLUSTER) $(E2E) life:: helm::
+	$(ON_CLUSTER) $(E2E) lifecycle:: helm::
 
 bench-long-log: ## restart servers that must replay a 1 GB Raft log, under read and write load
 	$(ON_CLUSTER) $(BENCH) long_log

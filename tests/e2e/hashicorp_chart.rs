@@ -36,7 +36,7 @@ fn apply_release(servers: &TestNamespace, image: &str, update: &str, partition: 
         ("UPDATE", update),
         ("PARTITION", &partition),
     ];
-    let manifest = include_str!("chart.yaml").to_owned();
+    let manifest = include_str!("hashicorp_chart.yaml").to_owned();
     let manifest = placeholders
         .iter()
         .fold(manifest, |text, (word, value)| text.replace(word, value));

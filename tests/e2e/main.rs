@@ -11,18 +11,18 @@
     clippy::indexing_slicing
 )]
 
-mod away;
+mod absent_pods;
 mod backups;
-mod chart;
 mod clients;
 mod documentation;
 mod examples;
-mod existing;
 mod external;
 mod formation;
+mod hashicorp_chart;
 mod helm;
 mod installed;
-mod life;
+mod lifecycle;
+mod migration;
 mod operations;
 mod recovery;
 mod rescue;

@@ -1,7 +1,7 @@
 //! Tests that every field rendered by `convene inject`, the chart and the kustomizations passes
 //! strict validation. Server-side apply, Flux and Helm 4 reject unknown fields, even null ones.
 
-use crate::existing::MANIFEST;
+use crate::migration::MANIFEST;
 use convene_inject::inject;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
