@@ -14,6 +14,5 @@
 
 mod chart;
 mod cli;
-mod common;
 mod consul;
 mod repo;

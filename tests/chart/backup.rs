@@ -1,10 +1,10 @@
 //! Tests the manifests of `deploy/components/backup`.
 
-use crate::common::files::find;
-use crate::common::manifests::without_lists;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
+use support::files::find;
+use support::manifests::without_lists;
 
 /// Returns all objects in the YAML files of `deploy/`, excluding the Helm templates.
 fn objects() -> Vec<Value> {

@@ -5,10 +5,10 @@
 //! if it no longer matches.
 
 use super::{DEPLOY, template};
-use crate::common::files::assert_up_to_date;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use support::files::assert_up_to_date;
 
 const HEADER: &str =
     "# Generated from deploy/templates by `make reference`, which overwrites any edits.\n";

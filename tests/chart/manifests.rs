@@ -1,12 +1,12 @@
 //! Tests that kustomize can build every directory of `deploy/`, with each pair of its components
 //! and with all of them.
 
-use crate::common::manifests::check_grace_period;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
 use support::command::run;
 use support::kustomize::relative;
+use support::manifests::check_grace_period;
 use support::markdown::Markdown;
 
 /// The directories of earlier versions, which users reference in their own kustomizations.

@@ -1,17 +1,17 @@
 //! Tests `convene check` against mock agents, which are HTTP servers with fixed responses.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{MARKER, set_probe_timeout, single_server};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, close, serve};
 use support::kubernetes::Kubernetes;
+use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{MARKER, set_probe_timeout, single_server};
+use support::subcommands::init;
 
 /// Consul's errors for an unknown token, and for a token without the required permission.
 const UNKNOWN_TOKEN: &str = "ACL not found";

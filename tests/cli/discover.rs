@@ -1,18 +1,18 @@
 //! Tests `convene discover` against mock agents, a mock Kubernetes API and a mock nameserver.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
-use crate::common::mock_agent::healthy;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 use support::dns::{NXDOMAIN, SERVER_FAILURE, serve_names, serve_names_with};
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, blackhole};
 use support::kubernetes::Kubernetes;
+use support::mock_agent::healthy;
 use support::rpc::{serve_peer, serve_peer_recording};
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 use support::wait::{in_parallel, until};
 
 /// Runs `convene discover`, and returns the exit code and the output.

@@ -1,8 +1,8 @@
 //! Tests convene as the entrypoint of the Consul image, where the binary is named
 //! `docker-entrypoint.sh`.
 
-use crate::common::fake_agent::{agent, fake};
 use std::process::Command;
+use support::fake_agent::{agent, fake};
 use support::server::{BIN, LocalServer};
 
 /// Runs the image's entrypoint with these arguments, and returns the exit code. `/usr/local` is

@@ -1,12 +1,12 @@
 //! Tests the warnings about environment variables that only the Consul image's entrypoint reads.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::kubernetes::Kubernetes;
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 
 const LOCAL_CONFIG: &str = "CONSUL_LOCAL_CONFIG";
 

@@ -1,17 +1,17 @@
 //! Tests `convene init`, which prepares the start of an agent that convene does not run itself.
 
-use crate::common::commands::{init, spawn_init};
-use crate::common::fake_agent::{SINGLE_SERVER, agent, agent_with, fake};
-use crate::common::mock_agent::healthy;
-use crate::common::setup::single_server;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use support::fake_agent::{SINGLE_SERVER, agent, agent_with, fake};
 use support::kubernetes::Kubernetes;
+use support::mock_agent::healthy;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::single_server;
+use support::subcommands::{init, spawn_init};
 
 /// Returns the files that convene wrote, with their content.
 fn written_files(server: &LocalServer) -> BTreeMap<PathBuf, String> {

@@ -6,7 +6,6 @@ mod mistakes;
 mod ports;
 mod wired;
 
-use crate::common::manifests::{check_grace_period, without_lists};
 use convene_inject::{Injected, inject as inject_with};
 use convene_report::Reason;
 use json_patch::merge;
@@ -15,6 +14,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use support::kubernetes::Kubernetes;
+use support::manifests::{check_grace_period, without_lists};
 use support::server::{LocalServer, new_ip};
 
 const IMAGE: &str = "registry.example/convene:0.1.0";

@@ -1,11 +1,11 @@
 //! Tests which IP family an agent uses.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{agent, fake};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use support::fake_agent::{agent, fake};
 use support::kubernetes::Kubernetes;
 use support::server::new_ip;
+use support::subcommands::init;
 
 #[test]
 fn ipv6_only_client_advertises_its_pod_ip() {

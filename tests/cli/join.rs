@@ -1,16 +1,16 @@
 //! Tests the `retry_join` list that convene renders for the agent.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{agent, fake};
-use crate::common::mock_agent::healthy;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use support::dns::serve_names;
+use support::fake_agent::{agent, fake};
 use support::http::accept;
 use support::kubernetes::Kubernetes;
+use support::mock_agent::healthy;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 
 pub const SELECTOR: &str = "--discover=k8s:app=consul";
 

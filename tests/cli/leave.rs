@@ -1,17 +1,17 @@
 //! Tests `convene leave`, which shuts a server down in a preStop hook.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake, write_file};
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{api, single_server};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
+use support::fake_agent::{SINGLE_SERVER, agent, fake, write_file};
 use support::http::serve;
+use support::mock_agent::{healthy, serve_agent};
 use support::rpc::{serve_peer, serve_peer_until, serve_peer_while};
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{api, single_server};
+use support::subcommands::init;
 
 /// Starts a mock agent, and returns a live list of the paths of its non-GET requests.
 fn serve_recording(address: SocketAddr, responses: Value) -> Arc<Mutex<Vec<String>>> {

@@ -1,6 +1,5 @@
 //! Tests how a container command logs to a pipe, including one whose reader has stalled.
 
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::Value;
 use std::io::Write;
 use std::net::SocketAddr;
@@ -8,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use support::command::write_script;
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::request;
 use support::server::{LocalServer, new_port};
 

@@ -1,13 +1,13 @@
 //! Tests that a server writes only to its own cluster marker and its own Pod.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, agent, run_fake, write_file};
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{MARKER, single_server};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use support::fake_agent::{RUN_UNTIL_SIGTERM, agent, run_fake, write_file};
 use support::kubernetes::Kubernetes;
+use support::mock_agent::{healthy, serve_agent};
 use support::server::new_ip;
+use support::stateful_set::{MARKER, single_server};
+use support::subcommands::init;
 
 const POD: &str = "pods/consul-server-0";
 const REACHABLE: &str = "convene.dev/reachable";

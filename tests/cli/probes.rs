@@ -1,10 +1,10 @@
 //! Tests the HTTP probes of `convene run --probe-port` against mock agents.
 
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
-use crate::common::mock_agent::{healthy, serve_agent};
 use serde_json::{Value, json};
 use std::net::{SocketAddr, TcpStream};
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, exchange, request};
+use support::mock_agent::{healthy, serve_agent};
 use support::server::{LocalServer, new_ip, new_port};
 
 const AGENT_SCRIPT: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";

@@ -1,8 +1,5 @@
 //! Tests `convene recover` against mock agents and a mock Kubernetes API.
 
-use crate::common::commands::{recover, refused};
-use crate::common::fake_agent::agent;
-use crate::common::mock_agent::serve_agent;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
@@ -12,10 +9,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::{sleep, spawn};
 use std::time::Duration;
+use support::fake_agent::agent;
 use support::http::serve;
 use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::mock_agent::serve_agent;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::subcommands::{recover, refused};
 
 const MARKER: &str = "configmaps/consul-server-cluster";
 

@@ -1,17 +1,17 @@
 //! Tests that the cluster marker records another server's removal only once it is committed.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, write_file};
-use crate::common::mock_agent::healthy;
-use crate::common::setup::{MARKER, single_server};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use support::fake_agent::{SINGLE_SERVER, agent, write_file};
 use support::http::serve;
 use support::kubernetes::Kubernetes;
+use support::mock_agent::healthy;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{MARKER, single_server};
+use support::subcommands::init;
 
 const REMOVED: &str = "consul-server-2=removed";
 const OWN_ID: &str = "3c1f5a52-7d0e-4b69-9a34-5e8d2f6b1c07";

@@ -8,11 +8,6 @@ mod manifests;
 mod stand_in;
 mod stateful_sets;
 
-use crate::common::fake_agent::{
-    RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, agent_with, fake, run_fake, run_unshared, trapping,
-    until_printed, until_up, write_file,
-};
-use crate::common::mock_agent::healthy;
 use nix::sys::signal::{Signal, kill, killpg};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
@@ -21,7 +16,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
+use support::fake_agent::{
+    RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, agent_with, fake, run_fake, run_unshared, trapping,
+    until_printed, until_up, write_file,
+};
 use support::http::{blackhole, serve};
+use support::mock_agent::healthy;
 use support::server::{LocalServer, descendants, has_exited, new_ip};
 
 #[test]

@@ -1,16 +1,16 @@
 //! Tests how convene uses the agent's settings, and how it reports an agent that it cannot query or
 //! protect.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, request};
 use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 
 /// Returns how many times convene logged that the agent requires a client certificate.
 pub fn client_cert_warnings(server: &LocalServer) -> usize {

@@ -3,17 +3,17 @@
 
 mod ownership;
 
-use crate::common::fake_agent::write_file;
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{LOCK, api, scale};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{SystemTime, UNIX_EPOCH};
+use support::fake_agent::write_file;
 use support::kubernetes::Kubernetes;
+use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{LOCK, api, scale};
 
 const NAME: &str = "consul-server-2";
 const SIBLINGS: [&str; 2] = ["consul-server-0", "consul-server-1"];

@@ -1,10 +1,10 @@
 //! Tests that commands leave the user's files and the targets of symlinks alone.
 
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use std::fs;
 use std::os::unix::fs::symlink;
 use support::command::run;
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
+use support::subcommands::init;
 
 #[test]
 fn first_start_keeps_a_symlinked_raft_directory() {

@@ -1,12 +1,12 @@
 //! Tests how `convene sync` handles errors from a mock agent and a mock Kubernetes API.
 
-use crate::common::sync::{NODE, Node};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use support::http::{MockRequest, serve};
 use support::server::{LocalServer, new_ip};
+use support::sync::{NODE, Node};
 
 /// Creates a node with a mock agent. `handler` returns a status code and a body, or `None` for the
 /// response of a healthy agent without services.

@@ -1,9 +1,9 @@
 //! Tests convene's flags and environment variables.
 
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use convene::cli;
 use std::fs::{self, File};
 use std::net::SocketAddr;
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::server::LocalServer;
 
 /// A secret that no output may contain.

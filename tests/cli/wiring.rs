@@ -1,19 +1,19 @@
 //! Tests that the log, the probe and `convene discover` report the cause when convene is set up
 //! incorrectly in a manifest.
 
-use crate::common::commands::{init, spawn_init};
-use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{MARKER, single_server};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use support::dns::serve_names;
+use support::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
 use support::kubernetes::Kubernetes;
+use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{MARKER, single_server};
+use support::subcommands::{init, spawn_init};
 
 fn client(server: &LocalServer) -> Vec<String> {
     let mut command = agent(server);

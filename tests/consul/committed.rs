@@ -1,11 +1,11 @@
 //! Tests that a real agent's statistics show whether its Raft configuration is committed.
 
-use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, retry_joins, start_plain, until_voters};
 use crate::consul::run::pods::node_id;
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
 use std::net::SocketAddr;
 use support::command::consul_binary;
 use support::http::request;
+use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, retry_joins, start_plain, until_voters};
 use support::server::LocalServer;
 
 fn sample(server: &LocalServer) -> RaftSample {

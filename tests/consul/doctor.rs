@@ -1,16 +1,16 @@
 //! Tests what `convene doctor` relies on: the recovery that it recommends, and convene's diagnoses.
 
-use crate::common::cluster::until_voters;
-use crate::common::commands::recover;
-use crate::common::fake_agent::SINGLE_SERVER;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use support::command::consul_binary;
+use support::fake_agent::SINGLE_SERVER;
 use support::kubernetes::Kubernetes;
+use support::local_cluster::until_voters;
 use support::server::{LocalServer, new_ip};
+use support::subcommands::recover;
 
 /// Starts Consul without convene, under a parent process that stands in for the image's dumb-init.
 fn start(server: &mut LocalServer, consul: &Path, join: &[String]) {

@@ -1,11 +1,11 @@
 //! Tests `convene init` with a real agent.
 
-use crate::common::cluster::{create_certificates, until_ready};
-use crate::common::commands::{init, start_agent};
-use crate::common::fake_agent::SINGLE_SERVER;
 use std::fs;
 use support::command::consul_binary;
+use support::fake_agent::SINGLE_SERVER;
+use support::local_cluster::{create_certificates, until_ready};
 use support::server::LocalServer;
+use support::subcommands::{init, start_agent};
 
 #[test]
 #[ignore = "needs consul"]

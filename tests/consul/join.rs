@@ -1,14 +1,14 @@
 //! Tests the readiness probe that joins servers started by `convene init`.
 
 use crate::cli::join::{PROVIDER, SELECTOR};
-use crate::common::cluster::until_voters;
-use crate::common::commands::init;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::process::Command;
 use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
+use support::local_cluster::until_voters;
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 
 /// Neither server discovers the other at startup, so only the probe can join them. The probe also
 /// records that the server is in the cluster, even without permission to read its Pod.

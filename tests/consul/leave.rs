@@ -2,18 +2,18 @@
 //! lock.
 
 use super::run::pods::{Pods, TOKEN, make_leader, status};
-use crate::common::cluster::{
-    SLOW_ELECTIONS, start, three_servers, until_all_ready, until_ready, until_voters,
-};
-use crate::common::commands::{init, start_agent};
-use crate::common::fake_agent::until_printed;
-use crate::common::setup::stop_all;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Output, Stdio};
 use support::command::{consul_binary, run};
+use support::fake_agent::until_printed;
+use support::local_cluster::{
+    SLOW_ELECTIONS, start, three_servers, until_all_ready, until_ready, until_voters,
+};
 use support::server::{LocalServer, descendants};
+use support::stateful_set::stop_all;
+use support::subcommands::{init, start_agent};
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 

@@ -1,14 +1,14 @@
 //! Tests servers with per-Pod Services in a cluster with ACLs, where convene has no token.
 
-use crate::common::cluster::{start_with, until_ready};
-use crate::common::commands::{init, start_agent};
-use crate::common::fake_agent::write_file;
-use crate::common::setup::{delete, installed, scale};
 use serde_json::{Value, json};
 use std::fs;
 use support::command::consul_binary;
+use support::fake_agent::write_file;
 use support::kubernetes::Kubernetes;
+use support::local_cluster::{start_with, until_ready};
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{delete, installed, scale};
+use support::subcommands::{init, start_agent};
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 const STATE: &str = "convene/state.json";

@@ -1,14 +1,14 @@
 //! Tests the HTTP probes of `convene run --probe-port` with real agents.
 
 use crate::cli::probes::{get_probe, start};
-use crate::common::cluster::{SLOW_ELECTIONS, start_with, three_servers, until_all_ready};
-use crate::common::fake_agent::SINGLE_SERVER;
-use crate::common::mock_agent::healthy;
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use support::command::consul_binary;
+use support::fake_agent::SINGLE_SERVER;
 use support::http::serve;
+use support::local_cluster::{SLOW_ELECTIONS, start_with, three_servers, until_all_ready};
+use support::mock_agent::healthy;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
 use support::wait::in_parallel;

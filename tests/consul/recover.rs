@@ -4,18 +4,18 @@
 mod entries;
 mod large_value;
 
-use crate::common::cluster::{
-    NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, put_on_all, start_with, three_servers, until_all_ready,
-    until_voters,
-};
-use crate::common::commands::{recover, refused};
 use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 use support::command::{consul_binary, run};
 use support::kubernetes::Kubernetes;
+use support::local_cluster::{
+    NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, put_on_all, start_with, three_servers, until_all_ready,
+    until_voters,
+};
 use support::server::{LocalServer, new_ip};
+use support::subcommands::{recover, refused};
 
 /// Writes a `peers.json` that lists only this server, as in HashiCorp's outage recovery guide.
 fn write_peers_json(server: &LocalServer) {

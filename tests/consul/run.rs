@@ -17,9 +17,9 @@ mod stateful_sets;
 mod stuck;
 mod unchanged;
 
-use crate::common::fake_agent::SINGLE_SERVER;
 use std::os::unix::net::UnixDatagram;
 use support::command::consul_binary;
+use support::fake_agent::SINGLE_SERVER;
 use support::server::LocalServer;
 use support::wait::DEADLINE;
 

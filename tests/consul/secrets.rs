@@ -3,13 +3,13 @@
 mod ca;
 mod takeover;
 
-use crate::common::secrets::{
-    CA_BUNDLE, CA_SECRET, MANAGEMENT_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
-};
 use serde_json::json;
 use std::fs;
 use std::process::Command;
 use support::command::{consul_binary, run};
+use support::secrets::{
+    CA_BUNDLE, CA_SECRET, MANAGEMENT_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
+};
 use support::wait::until;
 
 #[test]

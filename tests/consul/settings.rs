@@ -2,9 +2,6 @@
 //! is a leader.
 
 use crate::cli::settings::{client_cert_warnings, until_client_cert_warning};
-use crate::common::cluster::{SLOW_ELECTIONS, start, three_servers, until_voters};
-use crate::common::commands::init;
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
 use serde_json::json;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -12,8 +9,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use support::command::consul_binary;
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::kubernetes::Kubernetes;
+use support::local_cluster::{SLOW_ELECTIONS, start, three_servers, until_voters};
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 
 /// With `auto_encrypt`, only Consul has the client's certificate.
 #[test]

@@ -1,9 +1,9 @@
 //! Tests `convene sync` with a real agent and a mock Kubernetes API.
 
-use crate::common::sync::{Node, start};
 use serde_json::{Value, json};
 use std::process::Command;
 use support::command::consul_binary;
+use support::sync::{Node, start};
 
 #[test]
 #[ignore = "needs consul"]

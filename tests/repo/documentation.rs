@@ -1,7 +1,6 @@
 //! Checks that the documentation mentions only files, headings, commands, flags and reasons that
 //! exist.
 
-use crate::common::files::find;
 use clap::error::ErrorKind;
 use convene::cli;
 use serde_json::Value;
@@ -9,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use support::files::find;
 use support::markdown::{CodeBlock, Markdown};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");

@@ -1,13 +1,13 @@
 //! Checks that a plain `cargo test` never downloads or starts Consul.
 
-use crate::common::files::find;
 use std::fs;
 use support::command::repository;
+use support::files::find;
 
 #[test]
 fn tests_that_use_consul_are_in_tests_consul_and_ignored() {
     let (tests, mut files) = (repository().join("tests"), Vec::new());
-    for directory in ["chart", "cli", "common", "consul"] {
+    for directory in ["chart", "cli", "consul"] {
         find(&tests.join(directory), &[".rs"], &mut files);
     }
     for file in files {

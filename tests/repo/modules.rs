@@ -1,9 +1,9 @@
 //! Checks the layering of `src/`: each kind of I/O has one owner, and majorities are left to the rules.
 
-use crate::common::files::find;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use support::files::find;
 
 #[test]
 fn reference_includes_the_monitor_rule_table() {

@@ -1,7 +1,6 @@
 //! Checks that `docs/reference/` matches the flags, the doc comments, the Roles and the Helm
 //! values. `UPDATE=1` regenerates the pages.
 
-use crate::common::files::assert_up_to_date;
 use clap::{Arg, Command, CommandFactory};
 use convene::cli::{Cli, example};
 use convene_consul::config::command::RENDERED_CONFIG;
@@ -14,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
+use support::files::assert_up_to_date;
 
 /// A rule of a Role.
 #[derive(Deserialize)]

@@ -1,8 +1,8 @@
 //! Helpers that run `convene run` with a shell script in place of the Consul agent.
 
+use crate::server::LocalServer;
 use std::fs;
 use std::process::Command;
-use support::server::LocalServer;
 
 /// Flags for a single-server cluster, whose agent starts without waiting for peers.
 pub const SINGLE_SERVER: [&str; 2] = ["--expect=1", "--discover=static:127.0.0.1"];

@@ -1,8 +1,8 @@
 //! Finds files in the repository, and checks the generated ones.
 
+use crate::command::repository;
 use std::fs;
 use std::path::{Path, PathBuf};
-use support::command::repository;
 
 /// Recursively collects the files in `directory` whose names end with one of `suffixes`.
 pub fn find(directory: &Path, suffixes: &[&str], found: &mut Vec<PathBuf>) {

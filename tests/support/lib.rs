@@ -6,6 +6,7 @@
 //! lost.
 //!
 //! [`kubernetes`], [`dns`], [`http`] and [`rpc`] are mocks of the services that convene calls.
+//! [`mock_agent`] and [`fake_agent`] stand in for Consul's API and its process.
 
 #![allow(
     clippy::unwrap_used,
@@ -21,13 +22,22 @@ pub mod bench;
 pub mod command;
 pub mod disk;
 pub mod dns;
+pub mod fake_agent;
+pub mod files;
 pub mod http;
 pub mod kubernetes;
 pub mod kustomize;
+pub mod local_cluster;
+pub mod manifests;
 pub mod markdown;
+pub mod mock_agent;
 pub mod namespace;
 pub mod rpc;
+pub mod secrets;
 pub mod server;
+pub mod stateful_set;
+pub mod subcommands;
+pub mod sync;
 pub mod wait;
 pub mod whole_state;
 pub mod writer;

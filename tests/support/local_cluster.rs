@@ -1,10 +1,10 @@
 //! Helpers that start Consul servers and wait for them to form a cluster.
 
+use crate::agent::ids;
+use crate::server::LocalServer;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
-use support::agent::ids;
-use support::server::LocalServer;
 
 /// Long election timeouts. Any test that depends on who the leader is needs them, because with the
 /// usual ones a busy machine can cause an election at any time.

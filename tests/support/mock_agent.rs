@@ -1,9 +1,9 @@
 //! A mock of the Consul HTTP API that returns fixed responses.
 
+use crate::http::serve;
+use crate::server::LocalServer;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
-use support::http::serve;
-use support::server::LocalServer;
 
 /// Returns the responses of a healthy server agent, as a JSON object keyed by HTTP API path.
 pub fn healthy(server: &LocalServer) -> Value {

@@ -1,16 +1,16 @@
 //! Harness for `convene secrets`.
 
+use crate::http::request;
+use crate::kubernetes::Kubernetes;
+use crate::server::{LocalServer, new_ip};
+use crate::wait::until;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use support::http::request;
-use support::kubernetes::Kubernetes;
-use support::server::{LocalServer, new_ip};
-use support::wait::until;
 
-const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy");
 
 pub const MANAGEMENT_SECRET: &str = "secrets/consul-management-acl";
 

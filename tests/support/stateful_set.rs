@@ -1,13 +1,13 @@
 //! Sets up a StatefulSet of servers in the mock Kubernetes API.
 
-use super::cluster::{start_with, until_all_ready};
-use super::fake_agent::fake;
+use crate::fake_agent::fake;
+use crate::kubernetes::Kubernetes;
+use crate::local_cluster::{start_with, until_all_ready};
+use crate::server::{LocalServer, new_ip};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
-use support::kubernetes::Kubernetes;
-use support::server::{LocalServer, new_ip};
 
 pub const STATEFUL_SET: &str = "statefulsets/consul-server";
 

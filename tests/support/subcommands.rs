@@ -1,7 +1,7 @@
 //! Helpers that run `convene init` and `convene recover`.
 
+use crate::server::LocalServer;
 use std::process::Command;
-use support::server::LocalServer;
 
 /// Starts `convene init OPTIONS -- AGENT`.
 pub fn spawn_init(server: &mut LocalServer, options: &[&str], agent: &[String]) {

@@ -1,11 +1,11 @@
 //! Harness for `convene sync`.
 
+use crate::http::request;
+use crate::kubernetes::Kubernetes;
+use crate::server::{LocalServer, new_ip};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
-use support::http::request;
-use support::kubernetes::Kubernetes;
-use support::server::{LocalServer, new_ip};
 
 pub const NODE: &str = "node1";
 

@@ -1,11 +1,11 @@
 //! Tests that a server which cannot start reports the setting or the API error that blocks it.
 
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
-use crate::common::setup::single_server;
 use serde_json::json;
 use std::net::SocketAddr;
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::close;
 use support::server::new_ip;
+use support::stateful_set::single_server;
 
 #[test]
 fn new_cluster_reports_an_exhausted_quota_and_starts_once_it_is_lifted() {

@@ -1,9 +1,9 @@
 //! Tests that convene keeps the user's config, and starts the agent unchanged if it cannot read it.
 
-use crate::common::fake_agent::{
+use std::fs;
+use support::fake_agent::{
     SINGLE_SERVER, agent, agent_with, fake, trapping, until_printed, until_up,
 };
-use std::fs;
 use support::server::LocalServer;
 
 /// Runs an agent with this config file and these flags, and returns the exit code. In the file,

@@ -1,14 +1,14 @@
 //! Tests that the leader's `convene run` marks the Pod of an unresponsive server NotReady. The
 //! decision itself has a table test in its own module.
 
-use crate::common::fake_agent::{fake, run_fake};
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::api;
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
+use support::fake_agent::{fake, run_fake};
 use support::http::blackhole;
 use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::mock_agent::{healthy, serve_agent};
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::api;
 
 const SERVER_PORT: u16 = 8300;
 

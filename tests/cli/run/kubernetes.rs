@@ -1,19 +1,17 @@
 //! Tests `convene run` in a Pod: the cluster marker, the restart lock, Events, and how a server
 //! determines its shutdown mode.
 
-use crate::common::fake_agent::{
-    RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake, run_fake, write_file,
-};
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{LOCK, MARKER, STATEFUL_SET, delete_all, installed, single_server};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
+use support::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake, run_fake, write_file};
 use support::http::request;
 use support::kubernetes::Kubernetes;
+use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
 use support::server::new_ip;
+use support::stateful_set::{LOCK, MARKER, STATEFUL_SET, delete_all, installed, single_server};
 use support::wait::{in_parallel, until};
 
 /// Waits for an Event with this reason, and returns its type.

@@ -1,16 +1,16 @@
 //! Tests `convene run` with command lines and environment variables from users' manifests.
 
-use crate::common::fake_agent::{SINGLE_SERVER, agent, agent_with, fake, run_unshared, write_file};
-use crate::common::mock_agent::healthy;
-use crate::common::setup::api;
 use nix::unistd::{Gid, Uid, chown};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use support::fake_agent::{SINGLE_SERVER, agent, agent_with, fake, run_unshared, write_file};
 use support::http::{accept, serve};
+use support::mock_agent::healthy;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::api;
 
 #[test]
 #[ignore = "needs root"]

@@ -1,7 +1,7 @@
 //! Tests when convene points the agent's `CONSUL_HTTP_ADDR` at its stand-in API, a temporary
 //! substitute for the agent's HTTP API during startup.
 
-use crate::common::fake_agent::{SINGLE_SERVER, agent, fake};
+use support::fake_agent::{SINGLE_SERVER, agent, fake};
 
 #[test]
 fn user_programs_do_not_inherit_the_stand_in_address() {

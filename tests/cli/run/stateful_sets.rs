@@ -1,13 +1,13 @@
 //! Tests the cases in which a server restarts without waiting for the restart lock.
 
-use crate::common::fake_agent::{RUN_UNTIL_SIGTERM, fake, run_fake, write_file};
-use crate::common::mock_agent::{healthy, serve_agent};
-use crate::common::setup::{LOCK, api, delete};
 use serde_json::json;
 use std::net::SocketAddr;
+use support::fake_agent::{RUN_UNTIL_SIGTERM, fake, run_fake, write_file};
 use support::kubernetes::Kubernetes;
+use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{LOCK, api, delete};
 
 /// Returns a server with a fake agent that is one of three voters, while another server holds the
 /// restart lock. Its peers respond at their Pod IPs, but not at their per-Pod Service addresses.

@@ -1,13 +1,13 @@
 //! Tests how `convene secrets` adopts existing state: Secrets created by the earlier `secure.sh`
 //! script or by the user, and Consul's configuration.
 
-use crate::common::secrets::{
-    CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
-};
 use convene_controllers::secrets::ca::is_valid_for;
 use serde_json::{Map, Value};
 use std::fs;
 use std::time::{Duration, SystemTime};
+use support::secrets::{
+    CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
+};
 use support::wait::until;
 
 /// The Secrets of a cluster that was set up by `secure.sh`.

@@ -1,13 +1,13 @@
 //! Tests that a shutdown changes only what belongs to this server, and only what it has recorded.
 
 use super::{EXTERNAL, NAME, SIBLINGS, TerminatingLeader};
-use crate::common::setup::{LOCK, MARKER, scale};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc;
 use support::http::{request, serve};
 use support::server::new_ip;
+use support::stateful_set::{LOCK, MARKER, scale};
 
 const RAFT_CONFIGURATION: &str = "/v1/operator/raft/configuration";
 

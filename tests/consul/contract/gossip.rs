@@ -1,7 +1,6 @@
 //! What agents report about their gossip pools, and about agents that cannot join.
 
 use super::{begin_put, client, error, eventually, node_id, ok, rpc, rpc_address, started};
-use crate::common::cluster::create_certificates;
 use convene_consul::gossip::{Encryption, MemberState, exchange};
 use convene_consul::log::LogPattern;
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
@@ -10,6 +9,7 @@ use convene_doctor::cluster::AgentState;
 use nix::sys::signal::Signal::{SIGINT, SIGTERM};
 use std::fs;
 use support::command::consul_binary;
+use support::local_cluster::create_certificates;
 use support::server::LocalServer;
 use tokio::net::TcpStream;
 

@@ -1,9 +1,6 @@
 //! Tests that a recovery keeps every kind of data, however the server is started.
 
 use super::write_peers_json;
-use crate::common::cluster::{three_servers, until_ready, until_voters};
-use crate::common::commands::{init, recover, start_agent};
-use crate::common::fake_agent::SINGLE_SERVER;
 use convene_consul::raft_files::Replay;
 use reqwest::Method;
 use serde_json::json;
@@ -11,7 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::command::consul_binary;
+use support::fake_agent::SINGLE_SERVER;
+use support::local_cluster::{three_servers, until_ready, until_voters};
 use support::server::{LocalServer, descendants};
+use support::subcommands::{init, recover, start_agent};
 use support::whole_state::WholeState;
 
 /// How convene starts an agent.

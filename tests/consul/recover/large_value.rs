@@ -1,15 +1,15 @@
 //! Tests the alternatives for a log that contains a chunked entry, which crashes Consul's recovery.
 
 use super::write_peers_json;
-use crate::common::cluster::until_voters;
-use crate::common::commands::recover;
-use crate::common::setup::{MARKER, form, formed, installed, start};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use support::command::{consul_binary, run};
+use support::local_cluster::until_voters;
 use support::markdown::Markdown;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{MARKER, form, formed, installed, start};
+use support::subcommands::recover;
 
 const RECOVER: [&str; 2] = ["--yes", "--lost=consul-server-1,consul-server-2"];
 

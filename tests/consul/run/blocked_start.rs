@@ -1,11 +1,11 @@
 //! Tests that a server which cannot start reports a changed or duplicate node ID or node name.
 
-use crate::common::cluster::{start_with, until_voters};
-use crate::common::fake_agent::{SINGLE_SERVER, agent_with, fake};
-use crate::common::setup::{MARKER, form, installed, start};
 use serde_json::json;
 use support::command::consul_binary;
+use support::fake_agent::{SINGLE_SERVER, agent_with, fake};
+use support::local_cluster::{start_with, until_voters};
 use support::server::LocalServer;
+use support::stateful_set::{MARKER, form, installed, start};
 
 const ID: &str = "-node-id=68af913c-e0bd-dbaf-b45e-1706f3382a69";
 

@@ -1,10 +1,10 @@
 //! Tests that real clients leave and rejoin the cluster.
 
-use crate::common::cluster::start;
-use crate::common::fake_agent::{SINGLE_SERVER, until_printed};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 use support::command::consul_binary;
+use support::fake_agent::{SINGLE_SERVER, until_printed};
+use support::local_cluster::start;
 use support::server::LocalServer;
 
 /// Serf's status of a member that is alive.

@@ -2,19 +2,19 @@
 //! and ACLs.
 
 use crate::cli::settings::until_client_cert_warning;
-use crate::common::cluster::{
-    NO_DEAD_SERVER_CLEANUP, create_certificates, form_three_servers, start, start_with,
-    three_servers, until_all_ready, until_probe, until_ready, until_ready_again, until_voters,
-};
-use crate::common::fake_agent::SINGLE_SERVER;
-use crate::common::setup::{api, stop_all};
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use support::command::consul_binary;
+use support::fake_agent::SINGLE_SERVER;
 use support::http::request;
+use support::local_cluster::{
+    NO_DEAD_SERVER_CLEANUP, create_certificates, form_three_servers, start, start_with,
+    three_servers, until_all_ready, until_probe, until_ready, until_ready_again, until_voters,
+};
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{api, stop_all};
 
 /// The reasons that an empty server can log while it waits, if there is no cluster marker.
 const WAIT_REASONS: [&str; 5] = [

@@ -1,9 +1,9 @@
 //! Tests that convene keeps the user's config, and starts the agent unchanged if it cannot read it.
 
-use crate::common::cluster::until_voters;
-use crate::common::fake_agent::{SINGLE_SERVER, run_unshared};
 use std::fs;
 use support::command::consul_binary;
+use support::fake_agent::{SINGLE_SERVER, run_unshared};
+use support::local_cluster::until_voters;
 use support::server::LocalServer;
 
 #[test]

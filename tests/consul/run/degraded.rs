@@ -2,11 +2,6 @@
 
 use super::pods::{Pods, make_leader};
 use crate::cli::run::kubernetes::event_type;
-use crate::common::cluster::{
-    NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, create_certificates, until_probe,
-};
-use crate::common::fake_agent::SINGLE_SERVER;
-use crate::common::setup::{LOCK, delete, form, installed, stop_all};
 use nix::sys::signal::{Signal, kill};
 use serde_json::json;
 use std::fs;
@@ -16,8 +11,13 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 use support::command::consul_binary;
+use support::fake_agent::SINGLE_SERVER;
 use support::http::request;
+use support::local_cluster::{
+    NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, create_certificates, until_probe,
+};
 use support::server::{LocalServer, descendants};
+use support::stateful_set::{LOCK, delete, form, installed, stop_all};
 use support::wait::{in_parallel, repeat_during, runtime};
 
 pub const PROBE_PORT: u16 = 8510;

@@ -3,7 +3,6 @@
 use super::degraded::{PROBE_PORT, probe, with_probes};
 use super::new_address::STAYS_ALIVE;
 use super::pods::{Pods, TOKEN, make_leader};
-use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -12,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use support::command::consul_binary;
 use support::disk::LoopDisk;
 use support::http::request;
+use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS};
 use support::server::{LocalServer, has_exited};
 use support::wait::within;
 

@@ -1,11 +1,11 @@
 //! Tests that a server keeps the Raft log entries that it applies before its HTTP API is up.
 
-use crate::common::cluster::{form_three_servers, start_with};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use std::fs;
 use std::net::TcpStream;
 use support::command::consul_binary;
+use support::local_cluster::{form_three_servers, start_with};
 
 #[test]
 #[ignore = "needs consul"]

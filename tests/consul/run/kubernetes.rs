@@ -2,17 +2,17 @@
 //! determines its shutdown mode.
 
 use crate::cli::run::kubernetes::event_type;
-use crate::common::cluster::{until_ready_again, until_voters};
-use crate::common::setup::{
-    LOCK, MARKER, delete, form, formed, installed, scale, single_server, start,
-};
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
+use support::local_cluster::{until_ready_again, until_voters};
 use support::server::{descendants, new_ip};
+use support::stateful_set::{
+    LOCK, MARKER, delete, form, formed, installed, scale, single_server, start,
+};
 
 /// Whether the cluster marker records a formed cluster.
 fn has_formed(kubernetes: &Kubernetes) -> bool {

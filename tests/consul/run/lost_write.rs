@@ -9,10 +9,10 @@
 //! returns. With convene, B does not start until A is back, so no server without X can become the
 //! leader.
 
-use crate::common::cluster::{
+use support::command::consul_binary;
+use support::local_cluster::{
     retry_joins, sort_leader_first, start, start_plain, three_servers, until_voters,
 };
-use support::command::consul_binary;
 use support::server::LocalServer;
 
 /// A function that starts a server, with convene or without it.

@@ -1,10 +1,10 @@
 //! Tests that convene makes no assumptions about whether a server has left or how many servers a
 //! cluster has.
 
-use crate::common::cluster::{retry_joins, start, start_plain, three_servers, until_voters};
-use crate::common::setup::{delete, delete_all, form, formed, installed, marker_owners, scale};
 use support::command::consul_binary;
+use support::local_cluster::{retry_joins, start, start_plain, three_servers, until_voters};
 use support::server::LocalServer;
+use support::stateful_set::{delete, delete_all, form, formed, installed, marker_owners, scale};
 
 /// Server 0 is lost with its disk. The operator then scales to 1, which stops both servers that
 /// have data. Their PVCs must remain owners of the marker. Otherwise it is garbage-collected with

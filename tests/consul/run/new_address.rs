@@ -3,8 +3,6 @@
 
 use super::pods::status;
 use super::stale_data;
-use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, three_servers, until_all_ready};
-use crate::common::commands::init;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
@@ -14,7 +12,9 @@ use std::process::Command;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::http::request;
+use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, three_servers, until_all_ready};
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 
 const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 

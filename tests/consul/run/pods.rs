@@ -2,8 +2,6 @@
 //! that change.
 
 use super::new_address::STAYS_SUSPECT;
-use crate::common::cluster::{NO_DEAD_SERVER_CLEANUP, until_all_ready, until_ready, until_voters};
-use crate::common::commands::init;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
@@ -11,7 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use support::command::consul_binary;
 use support::http::request;
+use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, until_all_ready, until_ready, until_voters};
 use support::server::{LocalServer, new_ip};
+use support::subcommands::init;
 
 /// The management token for tests that enable ACLs. It is not passed to convene.
 pub const TOKEN: &str = "5d1f4c0a-93b7-4e26-8c11-0a6b7f2e9d34";

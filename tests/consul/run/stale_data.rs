@@ -1,16 +1,6 @@
 //! Tests real servers that start empty or with stale data while other servers are down.
 
 use super::pods::TOKEN;
-use crate::common::cluster::{
-    create_certificates, put_on_all, sort_leader_first, start_plain, start_with, three_servers,
-    until_all_ready, until_ready_again, until_voters,
-};
-use crate::common::commands::recover;
-use crate::common::fake_agent::SINGLE_SERVER;
-use crate::common::setup::{
-    LOCK, MARKER, STATEFUL_SET, delete, delete_all, form, formed, installed, marker_owners, scale,
-    set_probe_timeout, start,
-};
 use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -19,9 +9,19 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use support::command::{consul_binary, run};
+use support::fake_agent::SINGLE_SERVER;
 use support::http::request;
 use support::kubernetes::Kubernetes;
+use support::local_cluster::{
+    create_certificates, put_on_all, sort_leader_first, start_plain, start_with, three_servers,
+    until_all_ready, until_ready_again, until_voters,
+};
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{
+    LOCK, MARKER, STATEFUL_SET, delete, delete_all, form, formed, installed, marker_owners, scale,
+    set_probe_timeout, start,
+};
+use support::subcommands::recover;
 
 const GRACE_PERIOD: &str = "60s";
 
@@ -389,7 +389,7 @@ fn servers_that_never_joined_form_a_cluster_under_convene() {
     }
     servers
         .iter_mut()
-        .for_each(|server| crate::common::cluster::start(server, &consul, &options));
+        .for_each(|server| support::local_cluster::start(server, &consul, &options));
     servers.iter().for_each(|server| until_voters(server, 3));
 }
 
@@ -399,7 +399,7 @@ fn stale_or_corrupt_server_metadata_does_not_block_the_start() {
     let consul = consul_binary();
     let mut server = LocalServer::new("consul-server-0");
     for metadata in ["", r#"{"last_seen_unix": 1}"#, ""] {
-        crate::common::cluster::start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
+        support::local_cluster::start(&mut server, &consul, &SINGLE_SERVER.map(str::to_owned));
         server.until_logged("Ready");
         server.kill();
         fs::write(server.data.join("server_metadata.json"), metadata).unwrap();

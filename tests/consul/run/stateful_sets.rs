@@ -1,10 +1,10 @@
 //! Tests clusters that do not consist of exactly one StatefulSet with all of its Pods.
 
-use crate::common::cluster::{retry_joins, start_with, until_voters};
-use crate::common::setup::{api, delete, delete_all, form, installed, scale, stateful_set};
 use serde_json::json;
 use support::command::consul_binary;
+use support::local_cluster::{retry_joins, start_with, until_voters};
 use support::server::LocalServer;
+use support::stateful_set::{api, delete, delete_all, form, installed, scale, stateful_set};
 
 const GRACE_PERIOD: &str = "80s";
 

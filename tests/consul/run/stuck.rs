@@ -2,8 +2,6 @@
 
 use super::new_address::STAYS_ALIVE;
 use super::pods::{Pods, make_leader, node_id};
-use crate::common::cluster::NO_DEAD_SERVER_CLEANUP;
-use crate::common::fake_agent::{SINGLE_SERVER, run_unshared};
 use convene_consul::gossip::{Encryption, GossipMember, MemberState, exchange};
 use convene_consul::log::LogPattern;
 use std::fs::{self, File};
@@ -13,7 +11,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use support::command::{consul_binary, run};
+use support::fake_agent::{SINGLE_SERVER, run_unshared};
 use support::http::request;
+use support::local_cluster::NO_DEAD_SERVER_CLEANUP;
 use support::server::LocalServer;
 use tokio::net::TcpStream;
 

@@ -2,7 +2,6 @@
 //! for the settings listed in `docs/reference/agent.md`. The test compares both agents' responses
 //! to `/v1/agent/self`.
 
-use crate::common::cluster::create_certificates;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,6 +9,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::scope;
 use support::command::consul_binary;
+use support::local_cluster::create_certificates;
 use support::server::LocalServer;
 
 /// An agent command with its files and environment variables. `IP` is a placeholder for the

@@ -2,11 +2,11 @@
 //! script or by the user, and Consul's configuration.
 
 use crate::cli::secrets::takeover::{NAMES, SCRIPT_SECRETS, is_valid};
-use crate::common::secrets::{
-    CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
-};
 use serde_json::{Map, Value};
 use support::command::consul_binary;
+use support::secrets::{
+    CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
+};
 use support::wait::until;
 
 #[test]
