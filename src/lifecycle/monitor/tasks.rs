@@ -29,6 +29,10 @@ use kube::ResourceExt;
 use std::net::IpAddr;
 use tracing::{debug, info, warn};
 
+/// How often to try a leadership transfer that times out. A struggling leader responds slowly, and
+/// the rules schedule the next transfer only after minutes.
+const MAX_TRANSFER_ATTEMPTS: usize = 3;
+
 impl Monitor {
     /// Runs a task. Tasks that touch the volume get their own thread, because the disk may hang.
     /// The others run inline, on the main thread.
@@ -290,8 +294,14 @@ impl Monitor {
         let mut local = self.observer.local_agent();
         // Reload the token: HashiCorp's chart creates it only after the first start.
         local.agent = self.context.agent_client().await;
-        if let Err(error) = transfer(None, &local, NextLeader::FirstOrdinal, avoid).await {
+        for _ in 0..MAX_TRANSFER_ATTEMPTS {
+            let Err(error) = transfer(None, &local, NextLeader::FirstOrdinal, avoid).await else {
+                return;
+            };
             warn!(%error, "leadership transfer failed or is still in progress");
+            if !matches!(error, convene_consul::Error::Timeout { .. }) {
+                return;
+            }
         }
     }
 }
