@@ -23,6 +23,7 @@ pub use http::AgentClient;
 pub use http::services::{Health, RegisteredService, Service};
 pub use responses::{
     AgentSelf, CaRoots, DataIndexes, LogPosition, Member, RaftPeer, RaftServer, RaftStats,
+    known_position,
 };
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};

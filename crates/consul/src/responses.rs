@@ -143,7 +143,7 @@ impl RaftStats {
     }
 }
 
-fn known_position(position: LogPosition) -> Option<LogPosition> {
+pub fn known_position(position: LogPosition) -> Option<LogPosition> {
     (position.1 > 0).then_some(position)
 }
 

@@ -3,6 +3,7 @@
 
 use super::world::{GRACE_PERIOD, PodPhase, PodRules, PodShutdown, PodWorld, ShutdownStage};
 use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
+use convene_consul::known_position;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
 use convene_rules::cluster::ledger::{Ledger, VolumeRecord};
@@ -157,7 +158,7 @@ impl PodWorld {
             leader: agent.leader.map(|at| socket(self.pods[at].address)),
             raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
             servers: reports_servers.then(|| raft.peers().iter().map(listed).collect()),
-            last_log: Some(raft.last_log_position()),
+            last_log: known_position(raft.last_log_position()),
         }
     }
 }
@@ -335,7 +336,7 @@ impl PodWorld {
             leader: self
                 .leader_of(at)
                 .map(|leader| socket(self.pods[leader].address)),
-            last_log: Some(self.raft(at).last_log_position())
+            last_log: known_position(self.raft(at).last_log_position())
                 .filter(|_| self.rules != PodRules::ChartWithoutLogs),
             ..ServerStatus::default()
         })
