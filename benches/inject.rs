@@ -1,5 +1,5 @@
 //! `make bench-inject MANIFESTS="FILE..."`: migrates the Consul servers in these manifests with
-//! `convene inject` under write load, following docs/migrate.md.
+//! `convene inject` under write load, following docs/statefulset.md.
 //!
 //! Each manifest is first deployed unchanged, apart from using the test cluster's images, volumes
 //! and nodes. Prints a Markdown table, and exits with 1 if a cluster failed to form or lost a

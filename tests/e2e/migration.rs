@@ -1,5 +1,5 @@
-//! Tests the steps in `docs/migrate.md` that add convene to running servers. These tests are slow,
-//! so the module name sorts early to make them start first.
+//! Tests the documented steps that add convene to running servers and remove it. These tests are
+//! slow, so the module name sorts early to make them start first.
 
 use support::command::variable;
 use support::namespace::{SERVERS, TestNamespace, address};
@@ -47,9 +47,13 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
 
     let state = servers.store_whole_state(Acls::Off);
     let (writes, after) = servers.disturb(3, || {
-        servers
-            .run_commands("migrate.md", "Your own StatefulSet")
-            .unwrap();
+        for step in [
+            "3. Run inject",
+            "4. Prepare the running servers",
+            "5. Roll out",
+        ] {
+            servers.run_commands("statefulset.md", step).unwrap();
+        }
     });
     writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);

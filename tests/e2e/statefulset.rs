@@ -40,7 +40,7 @@ fn forms_a_cluster_and_uses_the_token(form: &str) {
     );
     servers.apply_manifest(&[service, config_map, stateful_set].join("---\n"));
     servers.wait_for_cluster(3);
-    servers.run_commands(PAGE, "Check the result").unwrap();
+    servers.run_commands(PAGE, "Discovery").unwrap();
 
     let address = std::net::SocketAddr::new(servers.addresses()[0], 8500).to_string();
     let management = [
@@ -48,7 +48,7 @@ fn forms_a_cluster_and_uses_the_token(form: &str) {
         ("CONSUL_HTTP_TOKEN", TOKEN),
     ];
     servers
-        .run_commands_with(PAGE, "The ACL token", &management)
+        .run_commands_with(PAGE, "2. Create an ACL token", &management)
         .unwrap();
     servers.delete(&[2]);
     servers.wait_for_cluster(3);
