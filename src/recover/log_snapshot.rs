@@ -9,6 +9,10 @@
 //! steps run on an archive, on a workstation that may not be Linux. This implementation needs no
 //! shell. It also needs less memory, because convene itself serves the HTTP endpoint that Consul
 //! queries during replay, where the other two start a third agent.
+//!
+//! The temporary agent does not load the user's config files. The most recently registered proxies
+//! therefore get virtual IPs from the default range until they register again, and always IPv4 ones
+//! on servers without convene. Consul Enterprise needs its license in an environment variable.
 
 use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
 use crate::lifecycle::context::Context;

@@ -2,6 +2,17 @@
 //!
 //! A rule returns no steps if it does not apply. It returns a blocker if it cannot proceed and
 //! later rules must not run either.
+//!
+//! # Limits
+//!
+//! - Only the disks of running containers are inspected, so a rescue can start a server that has
+//!   another cluster's data, or overlook such data.
+//! - If the Pod that saves a scaled-down server's data does not start within ten minutes, the
+//!   server is started without saving it. A step that only joins servers or scales the StatefulSet
+//!   also continues without saving an unreadable disk.
+//! - The data on PVCs left over from a scale-down counts as stale, unless the survivor still lists
+//!   their servers as Raft peers or has an older disk than they do.
+//! - While a Pod is slow to start, no rollout is reverted, and only the disks in `--lost` are lost.
 
 mod finish;
 mod force;

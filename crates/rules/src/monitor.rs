@@ -21,7 +21,7 @@
 //! | Restart a client | Its gossip has shut down, or rejoining has not helped for 60 s. | yes |
 //!
 //! Restarts back off exponentially from a minute up to an hour, except for a hung disk or a new
-//! address. `docs/reference/servers.md` lists the exact conditions of each action.
+//! address.
 
 pub mod auto_repair;
 pub mod check_error;

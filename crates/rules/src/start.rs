@@ -26,6 +26,16 @@
 //!
 //! A peer's response or the cluster marker can prove that a cluster exists. A failed query never
 //! proves that none does.
+//!
+//! With ACLs and without a marker, a server waits in these cases although plain Consul would
+//! recover:
+//!
+//! - convene has no token, and a voter loses its disk while another server has data but is not a
+//!   voter yet. `convene rescue` with a token repairs this.
+//! - The servers have no TLS, one returns empty at its old address, and `autopilot.min_quorum` is
+//!   set. Neither autopilot nor convene can remove its predecessor, so the operator must.
+//! - The servers have no TLS, and most return empty at new addresses with a fixed `-node-id`.
+//!   `convene rescue` repairs this.
 
 mod join;
 mod vote;

@@ -63,6 +63,17 @@
 //! the leader stays, because only the leader can remove a server. But Consul lets a leaving leader
 //! pick any successor, even one that is leaving too. So the leader first transfers leadership to a
 //! lower ordinal, which a scale-down keeps. If that fails, the leader leaves last.
+//!
+//! # Limits without a Role
+//!
+//! - Servers that shut down more than 3 s apart look like a scale-down, so the earlier ones leave.
+//! - If the first ordinal shuts down together with another of three servers, writes pause until one
+//!   is back.
+//! - Finding the first ordinal needs node names that contain the Pod's name, with the same text
+//!   around it on every server. Every server leaves if a Raft peer is not a Pod of this
+//!   StatefulSet.
+//! - With ACLs and no token, a first ordinal that shuts down 3 to 4 s after another server may not
+//!   notice that server's leave. The cluster then has no quorum until the first ordinal returns.
 
 pub mod cause;
 pub mod observation;

@@ -3,6 +3,9 @@
 //! This agent always uses the [stand-in API](super::stand_in), even if it has watches or script
 //! checks, because it exits before running them. The real agent starts afterwards, with the user's
 //! environment.
+//!
+//! A wrapper script's own `CONSUL_HTTP_ADDR` is overridden, unless the script has the name of the
+//! Consul binary or the image's entrypoint script, or does not execute its arguments.
 
 use super::process::Process;
 use super::stand_in::StandIn;

@@ -15,6 +15,9 @@
 //!   server at its address. So convene does not announce a dead member if another member has that
 //!   address.
 //!
+//! The announcement requires that the peers suspect the old agent and that its address accepts no
+//! connections, so a server on a copy of a volume cannot evict the running original.
+//!
 //! All of this is best effort. The agent starts in any case.
 
 use crate::lifecycle::context::Context;

@@ -13,6 +13,11 @@
 //! | archive stale data and start empty | marker | The volume still has the stale data, which is detected as stale again. |
 //! | become ready | marker | Readiness is recorded again after the next start. But if the server kept running through a peer's `convene recover`, its volume lacks the new cluster ID and is considered stale. |
 //! | `convene recover` abandons the other servers | volume | Their data is still valid, and the recovery continues on the next start. |
+//!
+//! The marker does not record a removal by autopilot. Suppose that autopilot removes server A while
+//! it is down, and server B then leaves and loses its disk. A's own log does not contain its
+//! removal. If A and the empty B return and cannot reach the leader, B votes for A, and all writes
+//! since A's removal are lost.
 
 use super::marker::{Marker, MarkerStatus};
 use crate::volume::{PendingRecovery, PersistedState};
