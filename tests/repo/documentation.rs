@@ -69,7 +69,8 @@ fn anchor(heading: &str) -> String {
 }
 
 /// Whether an anchor resolves to a heading. An old anchor is kept as `<a id="ANCHOR"></a>`, followed
-/// by the renamed heading, or by a link if the section has moved to another page.
+/// by the renamed heading, or by a link if the section has moved to another page. Several anchors
+/// can share one link.
 fn anchor_resolves(page: &Path, name: &str) -> bool {
     let forwarded = || {
         let text = fs::read_to_string(page).ok()?;
@@ -77,13 +78,14 @@ fn anchor_resolves(page: &Path, name: &str) -> bool {
         if after.starts_with("\n\n#") {
             return Some(true);
         }
-        let (link, _) = after
+        let (link, _) = (after.lines().next()?.rsplit("</a>").next()?)
             .strip_prefix('[')?
             .split_once("](")?
             .1
             .split_once(')')?;
-        let (path, name) = link.split_once('#')?;
-        Some(has_heading(&page.parent()?.join(path), name))
+        let (path, name) = link.split_once('#').unwrap_or((link, ""));
+        let target = page.parent()?.join(path);
+        Some(name.is_empty() && target.exists() || has_heading(&target, name))
     };
     has_heading(page, name) || forwarded() == Some(true)
 }
