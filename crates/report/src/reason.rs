@@ -183,7 +183,7 @@ reasons! {
     /// server becomes a voter 10 to 25 s after it joins, unless it is a read replica.
     NotAVoter => Negative,
     /// The server has not applied the leader's log yet, so stale reads from it would miss data. To
-    /// do: Wait. Catching up takes seconds with 1 GB of data.
+    /// do: Wait.
     NotCaughtUp => Negative,
     /// The server is not persisting new writes: its Raft log has been stalled for 30 s while a
     /// majority commits writes without it. To do: Check whether its disk
