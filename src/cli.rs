@@ -92,7 +92,7 @@ pub enum Command {
     /// Diagnose a Consul cluster and suggest fixes
     ///
     /// Explains why the cluster does not form, is not ready, or may lose its quorum or data.
-    /// Changes nothing.
+    /// Changes no data.
     #[cfg(feature = "tools")]
     Doctor(tools::DoctorArgs),
     /// Add convene to the manifest of Consul servers
