@@ -55,7 +55,8 @@ pub fn gossip_not_encrypted(view: &View) -> Option<Finding> {
             format!("secret/{GOSSIP_SECRET}"),
             "",
             "store the key in this Secret as gossip.json. On running servers, this takes three \
-             steps: docs/security.md#your-own-secrets",
+             rollouts: with encrypt_verify_outgoing and encrypt_verify_incoming both false, then \
+             with the first true, then with both: docs/security.md#your-own-gossip-key",
         )
     })
 }

@@ -187,8 +187,8 @@ fn add_convene_advice(view: &View) -> String {
             "set server.image to an image that contains convene, as in \
              docs/migrate.md#hashicorps-chart{upgrade}"
         ),
-        "run the servers with convene, and give each a per-Pod Service: \
-         docs/migrate.md#your-own-statefulset"
+        "run the servers with convene, and give each a per-Pod Service. `convene inject FILE` \
+         adds both to your manifest: docs/statefulset.md"
             .to_owned(),
     )
 }

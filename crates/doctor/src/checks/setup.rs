@@ -200,8 +200,8 @@ fn mount_token_commands(view: &View) -> String {
     spec.insert("volumes".into(), json!([volume]));
     let patch = view.patch_template_commands(&json!({ "spec": spec }));
     format!(
-        "# first create a token with the policy in deploy/policies/server.hcl, adapted to your \
-         server names, and save it in a file named token: docs/security.md#tokens\n\
+        "# first create a token with operator:write, and with agent:write and node:read for the \
+         server names. Save it in a file named token: docs/security.md#tokens\n\
          {}\n{}",
         view.kubectl(&format!(
             "create secret generic {TOKEN_SECRET} --from-file=token"
