@@ -1,5 +1,4 @@
-//! Tests the documented steps that add convene to running servers and remove it. These tests are
-//! slow, so the module name sorts early to make them start first.
+//! Tests the documented steps that add convene to running servers and remove it.
 
 use support::command::variable;
 use support::namespace::{SERVERS, TestNamespace, address};

@@ -143,6 +143,7 @@ impl RaftStats {
     }
 }
 
+/// `None` for index 0, which Raft reports for an empty log even if the server has a snapshot.
 pub fn known_position(position: LogPosition) -> Option<LogPosition> {
     (position.1 > 0).then_some(position)
 }
