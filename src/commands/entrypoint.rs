@@ -5,9 +5,7 @@
 //! entrypoint script. Any other command is passed straight to that script.
 //!
 //! `convene run` also re-executes this binary under another name. That child process execs the
-//! agent here, before any flags are parsed (see [`Process::start`]).
-//!
-//! [`Process::start`]: crate::lifecycle::run::process::Process::start
+//! agent here, before any flags are parsed (see `Process::start`).
 
 use crate::lifecycle::run::process::{AGENT_ARGV0, Launch, PREPARED_ENV_VAR, become_agent, exec};
 use convene_consul::config::command::AgentCommand;

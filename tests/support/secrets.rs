@@ -31,6 +31,12 @@ pub struct SecretsHarness {
     pub requires_client_cert: bool,
 }
 
+impl Default for SecretsHarness {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl SecretsHarness {
     pub fn new() -> Self {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));

@@ -1,5 +1,5 @@
 //! Decides when a server may stop, and whether it leaves the cluster first. The functions here are
-//! pure. The [cause](cause) selects a mode, and [`next_step`] applies the first matching
+//! pure. The [`cause`] selects a mode, and [`next_step`] applies the first matching
 //! rule of that mode. The mode `Stop` never waits, so it has no rules.
 //!
 //! In the other two modes, a leader that is [restoring a snapshot](restore) neither

@@ -8,7 +8,7 @@
 //!
 //! - The snapshot is an ordinary one, or a leftover. It covers only entries that a majority has.
 //! - convene cannot read the logs of a majority.
-//! - The restore has made no progress for [`TIMEOUT`], for example because the disk hangs.
+//! - The restore has made no progress for 30 s, for example because the disk hangs.
 
 use super::observation::Observation;
 use super::unchanged::Unchanged;
