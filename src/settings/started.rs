@@ -95,6 +95,7 @@ impl Config {
 
     /// Returns the config for `convene sync`. If the node's agent runs in another Pod,
     /// `CONSUL_HTTP_ADDR` must point to it.
+    #[cfg_attr(not(feature = "controllers"), expect(dead_code))]
     pub fn for_sync(state: Option<&PersistedState>, data_dir: &Path) -> Result<Self, String> {
         let mut config = Self::for_started_agent(None, state, data_dir);
         let endpoint = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
