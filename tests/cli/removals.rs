@@ -1,9 +1,11 @@
 //! Tests that the cluster marker records another server's removal only once it is committed.
 
 use serde_json::{Value, json};
+use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::UNIX_EPOCH;
 use support::fake_agent::{SINGLE_SERVER, agent, write_file};
 use support::http::serve;
 use support::kubernetes::Kubernetes;
@@ -79,18 +81,20 @@ impl RemainingServer {
 fn readiness_probe_confirms_only_a_committed_removal() {
     for is_committed in [true, false] {
         let remaining = RemainingServer::new(is_committed);
-        // On a busy machine, a probe can time out before it has recorded everything.
-        remaining
-            .server
-            .until("a probe that records readiness", || {
-                let probe = remaining
-                    .server
-                    .convene(["check", "ready"])
-                    .output()
-                    .unwrap();
-                let is_recorded = remaining.marker()["formed"] == "true";
-                (probe.status.success() && probe.stderr.is_empty() && is_recorded).then_some(())
-            });
+        // On a busy machine, a probe can time out between its two writes to the marker. Probes do
+        // not repeat them while the state file is recent.
+        let state_file = remaining.server.data.join("convene/state.json");
+        remaining.server.until("a probe that runs to its end", || {
+            let state = File::open(&state_file).unwrap();
+            state.set_modified(UNIX_EPOCH).unwrap();
+            let probe = remaining
+                .server
+                .convene(["check", "ready"])
+                .output()
+                .unwrap();
+            let is_ready = remaining.marker()["formed"] == "true" && probe.stderr.is_empty();
+            (is_ready && (!is_committed || remaining.has_recorded_removal())).then_some(())
+        });
         assert_eq!(remaining.has_recorded_removal(), is_committed);
     }
 }
