@@ -1,5 +1,6 @@
 //! Provides the chart's objects, which `make reference` writes to `objects.yaml`.
 
+use crate::documents::Manifest;
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -10,11 +11,11 @@ pub const TEMPLATE_SET: &str = "consul-server";
 #[expect(clippy::expect_used)]
 pub fn template(kind: &str) -> &'static Value {
     // INVARIANT: the file is compiled in, and the tests build an object of every kind.
-    static TEMPLATES: LazyLock<Vec<Value>> = LazyLock::new(|| {
-        serde_saphyr::from_multiple(include_str!("objects.yaml")).expect("objects.yaml is valid")
+    static TEMPLATES: LazyLock<Manifest> = LazyLock::new(|| {
+        Manifest::read(include_str!("objects.yaml")).expect("objects.yaml is valid")
     });
     TEMPLATES
-        .iter()
+        .objects()
         .find(|object| object["kind"] == kind)
         .expect("objects.yaml has this kind")
 }

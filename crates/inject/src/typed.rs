@@ -1,6 +1,7 @@
 //! Converts the objects around one StatefulSet into Kubernetes' types, for [`convene_pod`] to read.
 
 use crate::values::may_share_namespace;
+use convene_kubernetes::parse;
 use convene_pod::Agent;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
@@ -22,9 +23,13 @@ impl TypedObjects {
                 .filter(move |object| object["kind"] == kind && may_share_namespace(object, set))
         };
         Self {
-            spec: typed(&set["spec"]),
-            config_maps: of_kind("ConfigMap").map(typed).collect(),
-            services: of_kind("Service").map(typed).collect(),
+            spec: convert(&set["spec"], parse::stateful_set_spec),
+            config_maps: of_kind("ConfigMap")
+                .map(|it| convert(it, parse::config_map))
+                .collect(),
+            services: of_kind("Service")
+                .map(|it| convert(it, parse::service))
+                .collect(),
         }
     }
 
@@ -44,7 +49,11 @@ impl TypedObjects {
 /// placeholders, such as `replicas: ${REPLICAS}`.
 pub fn typed<T: DeserializeOwned + Default>(value: &Value) -> T {
     // Parse text as the Kubernetes client does. `from_value` would compile every type once more.
-    let parse = |value: &Value| serde_json::from_str::<T>(&value.to_string()).ok();
+    convert(value, |json| serde_json::from_str(json))
+}
+
+fn convert<T: Default>(value: &Value, parse: fn(&str) -> serde_json::Result<T>) -> T {
+    let parse = |value: &Value| parse(&value.to_string()).ok();
     valid_part(value, &|value| parse(value).is_some())
         .and_then(|value| parse(&value))
         .unwrap_or_default()
