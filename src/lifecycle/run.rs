@@ -24,6 +24,7 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::auto_repair::AutoRepair;
 use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::stop::restore::has_snapshot_timed_out;
 use convene_rules::stop::timing::KILL_AFTER;
 use nix::sys::signal::Signal;
 use probes::{ProbePort, Probes};
@@ -54,6 +55,8 @@ const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
 const MIN_DISK_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_DISK_BACKOFF: Duration = Duration::from_secs(30);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a shutdown checks whether a snapshot explains a disk that seems to hang.
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The agent's process, and the signals that convene receives while it runs.
 struct Supervisor<'a> {
@@ -273,6 +276,26 @@ fn skip_shutdown_steps() -> ShutdownOutcome {
     ShutdownOutcome::default()
 }
 
+/// Waits until the disk hangs during a shutdown. A snapshot that is being written gets more time,
+/// because stopping the agent would abort a restore.
+async fn until_disk_hangs(monitor: &Monitor) {
+    let observer = &monitor.observer;
+    loop {
+        observer.disk.until_hung().await;
+        let (context, agent_start) = (Arc::clone(&monitor.context), observer.started);
+        let executor = SerialExecutor::default();
+        let listing = executor.run(async move || context.data.snapshots_since(agent_start));
+        let may_write_snapshot = match timeout(SNAPSHOT_POLL_INTERVAL, listing).await {
+            Ok(snapshots) => snapshots.iter().flatten().any(|it| it.is_partial),
+            Err(_) => true,
+        };
+        if !may_write_snapshot || has_snapshot_timed_out(&observer.disk.view()) {
+            return;
+        }
+        sleep(SNAPSHOT_POLL_INTERVAL).await;
+    }
+}
+
 /// Waits until the HTTP API of a newly started agent responds.
 async fn until_responding(agent: &AgentClient) {
     while agent.ping().await.is_err() {
@@ -353,13 +376,15 @@ impl Supervisor<'_> {
     /// `None` if the agent exited and the steps did not finish.
     async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<ShutdownOutcome> {
         METRICS.set_phase("stopping");
-        let (executor, disk) = (&self.monitor.executor, &self.monitor.observer.disk);
+        let monitor = self.monitor;
         let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
-        let steps = executor.run(async move || shut_down(&context, &args, started, trigger).await);
+        let steps = monitor
+            .executor
+            .run(async move || shut_down(&context, &args, started, trigger).await);
         let mut steps = pin!(async {
             tokio::select! {
                 outcome = steps => outcome,
-                () = disk.until_hung() => skip_shutdown_steps(),
+                () = until_disk_hangs(monitor) => skip_shutdown_steps(),
             }
         });
         match self.while_stopping(steps.as_mut()).await {

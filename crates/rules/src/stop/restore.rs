@@ -12,6 +12,7 @@
 
 use super::observation::Observation;
 use super::unchanged::Unchanged;
+use crate::view::DiskView;
 use crate::volume::SnapshotFile;
 use convene_consul::LogPosition;
 use std::time::Duration;
@@ -48,6 +49,12 @@ impl RestoreDetector {
     }
 }
 
+/// Whether a disk that is writing a snapshot has shown no progress for too long. Its fsync may
+/// exceed `--disk-timeout`, and a slow device completes its large writes many seconds apart.
+pub fn has_snapshot_timed_out(disk: &DiskView) -> bool {
+    disk.device_idle.unwrap_or(disk.current_fsync_wait) >= TIMEOUT
+}
+
 /// `None` unless this server is the leader, and has a snapshot beyond the majority's log.
 fn restore_progress(observed: &Observation) -> Option<RestoreProgress> {
     let snapshot = *observed.snapshots.iter().max()?;
@@ -58,4 +65,26 @@ fn restore_progress(observed: &Observation) -> Option<RestoreProgress> {
         majority_log,
         sectors_written: observed.sectors_written.filter(|_| snapshot.is_partial),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_times_out_after_30_s_without_a_completed_write() {
+        for (case, fsync_wait, device_idle, expected) in [
+            ("slow device", 60, Some(9), false),
+            ("hung device", 60, Some(30), true),
+            ("no write counter", 29, None, false),
+            ("no write counter, and no end", 30, None, true),
+        ] {
+            let disk = DiskView {
+                current_fsync_wait: Duration::from_secs(fsync_wait),
+                device_idle: device_idle.map(Duration::from_secs),
+                ..DiskView::default()
+            };
+            assert_eq!(has_snapshot_timed_out(&disk), expected, "{case}");
+        }
+    }
 }
