@@ -1,6 +1,5 @@
 //! Provides the chart's objects, which `make reference` writes to `objects.yaml`.
 
-use crate::documents::Manifest;
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -11,11 +10,16 @@ pub const TEMPLATE_SET: &str = "consul-server";
 #[expect(clippy::expect_used)]
 pub fn template(kind: &str) -> &'static Value {
     // INVARIANT: the file is compiled in, and the tests build an object of every kind.
-    static TEMPLATES: LazyLock<Manifest> = LazyLock::new(|| {
-        Manifest::read(include_str!("objects.yaml")).expect("objects.yaml is valid")
+    static TEMPLATES: LazyLock<Vec<Value>> = LazyLock::new(|| {
+        // `from_multiple` would add a second YAML parser to the binary.
+        include_str!("objects.yaml")
+            .split("\n---\n")
+            .map(|document| serde_saphyr::from_str_with_options(document, Default::default()))
+            .collect::<Result<_, _>>()
+            .expect("objects.yaml is valid")
     });
     TEMPLATES
-        .objects()
+        .iter()
         .find(|object| object["kind"] == kind)
         .expect("objects.yaml has this kind")
 }
