@@ -7,22 +7,32 @@ use crate::stateful_set::Ordinal;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::ConfigMap;
 
-/// The key that every format of the cluster marker has.
-pub const FORMED: &str = "formed";
+/// The keys in the cluster marker's `data`, in its current format and in earlier ones.
+pub mod marker_key {
+    /// The only key that every format has.
+    pub const FORMED: &str = "formed";
+    pub const FORMAT: &str = "format";
+    pub const ID: &str = "id";
+    pub const NODE_IDS: &str = "node_ids";
+    pub const CLAIMS: &str = "claims";
+    pub const ADDRESSES: &str = "addresses";
+    pub const LEAVING: &str = "leaving";
+    pub const LEFT_OUT: &str = "left_out";
 
-/// The keys of the cluster marker, in its current format and in earlier ones.
-const MARKER_KEYS: [&str; 10] = [
-    FORMED,
-    "format",
-    "id",
-    "node_ids",
-    "claims",
-    "addresses",
-    "leaving",
-    "left_out",
-    "bootstrap_expect",
-    "generations",
-];
+    pub(super) const ALL: [&str; 10] = [
+        FORMED,
+        FORMAT,
+        ID,
+        NODE_IDS,
+        CLAIMS,
+        ADDRESSES,
+        LEAVING,
+        LEFT_OUT,
+        // Written by earlier versions, and no longer read.
+        "bootstrap_expect",
+        "generations",
+    ];
+}
 
 /// Whose data a ConfigMap with the cluster marker's name holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,9 +64,9 @@ impl MarkerOwnership {
     /// Classifies a ConfigMap by the keys of its `data` and `binaryData`.
     pub fn from_keys<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
         let keys = Vec::from_iter(keys);
-        if !keys.is_empty() && !keys.contains(&FORMED) {
+        if !keys.is_empty() && !keys.contains(&marker_key::FORMED) {
             Self::Foreign
-        } else if keys.iter().all(|key| MARKER_KEYS.contains(key)) {
+        } else if keys.iter().all(|key| marker_key::ALL.contains(key)) {
             Self::Ours
         } else {
             Self::Mixed

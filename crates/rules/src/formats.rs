@@ -11,12 +11,15 @@
 //! Any other field that an earlier version did not write is read as unknown, and the code that uses
 //! the field must handle that case.
 
+use convene_kubernetes::ownership::marker_key;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 const FORMAT: &str = "format";
 const STATE_FORMAT: u32 = 2;
 const MARKER_FORMAT: &str = "3";
+/// The key under which [`read_marker`] returns format 1's `left_out`. It is never stored.
+pub const OUTDATED_IDS: &str = "outdated_ids";
 
 /// The state file fields that must not be `null`, each with its placeholder for "unknown".
 fn placeholders() -> [(&'static str, Value); 3] {
@@ -69,18 +72,18 @@ pub fn read_marker(mut stored: BTreeMap<String, String>) -> BTreeMap<String, Str
     // An older version of convene preserves `claims` and `addresses` without updating them. If such
     // a version wrote the marker last, those entries may be stale, so discard them.
     if stored
-        .get(FORMAT)
+        .get(marker_key::FORMAT)
         .is_none_or(|format| format != MARKER_FORMAT)
     {
-        stored.retain(|key, _| key != "claims" && key != "addresses");
+        stored.retain(|key, _| key != marker_key::CLAIMS && key != marker_key::ADDRESSES);
     }
-    if let Some(left_out) = stored.remove("left_out") {
-        stored.insert("outdated_ids".to_owned(), left_out);
+    if let Some(left_out) = stored.remove(marker_key::LEFT_OUT) {
+        stored.insert(OUTDATED_IDS.to_owned(), left_out);
     }
     stored
 }
 
 /// Stamps a marker's data with the current format version.
 pub fn stamp_marker_format(stored: &mut BTreeMap<String, String>) {
-    stored.insert(FORMAT.to_owned(), MARKER_FORMAT.to_owned());
+    stored.insert(marker_key::FORMAT.to_owned(), MARKER_FORMAT.to_owned());
 }

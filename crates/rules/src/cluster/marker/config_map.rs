@@ -1,20 +1,13 @@
 //! Serializes the cluster marker to and from its ConfigMap.
 
 use super::{ClaimId, LatestData, Marker};
-use crate::formats;
-use convene_kubernetes::ownership::FORMED;
+use crate::formats::{self, OUTDATED_IDS};
+use convene_kubernetes::ownership::marker_key::{ADDRESSES, CLAIMS, FORMED, ID, LEAVING, NODE_IDS};
 use k8s_openapi::api::core::v1::ConfigMap;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
-// The keys in the ConfigMap's `data`. `convene_kubernetes::ownership` must list each stored key.
-const ID: &str = "id";
-const NODE_IDS: &str = "node_ids";
-const CLAIMS: &str = "claims";
-const ADDRESSES: &str = "addresses";
-const OUTDATED_IDS: &str = "outdated_ids";
-const LEAVING: &str = "leaving";
 /// The value stored in place of a PVC for a server whose data is permanently lost.
 const LOST: &str = "lost";
 /// The suffix on the PVC of a server that started without data to vote, until it becomes ready.
