@@ -18,12 +18,13 @@ pub struct RaftSample {
 }
 
 impl RaftSample {
-    /// `None` if a statistic is missing, as on a client.
+    /// `None` if a statistic is missing, as on a client, or if the log is empty.
     pub fn of(agent: &AgentSelf) -> Option<Self> {
+        let (last_log_term, last_log_index) = agent.last_log_position()?;
         Some(Self {
             term: agent.numeric_raft_stat("term")?,
-            last_log_term: agent.numeric_raft_stat("last_log_term")?,
-            last_log_index: agent.numeric_raft_stat("last_log_index")?,
+            last_log_term,
+            last_log_index,
             commit_index: agent.numeric_raft_stat("commit_index")?,
             peers: agent.raft_peers(),
         })
