@@ -280,10 +280,11 @@ fn skip_shutdown_steps() -> ShutdownOutcome {
 /// because stopping the agent would abort a restore.
 async fn until_disk_hangs(monitor: &Monitor) {
     let observer = &monitor.observer;
+    // The monitor's executor is busy with the shutdown steps.
+    let executor = SerialExecutor::default();
     loop {
         observer.disk.until_hung().await;
         let (context, agent_start) = (Arc::clone(&monitor.context), observer.started);
-        let executor = SerialExecutor::default();
         let listing = executor.run(async move || context.data.snapshots_since(agent_start));
         let may_write_snapshot = match timeout(SNAPSHOT_POLL_INTERVAL, listing).await {
             Ok(snapshots) => snapshots.iter().flatten().any(|it| it.is_partial),
