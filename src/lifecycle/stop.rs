@@ -5,8 +5,8 @@
 //! server that **stays** keeps its vote while it is down. Two decisions determine which happens:
 //!
 //! 1. [`choose_mode`] selects a mode from the cause of the shutdown.
-//! 2. The [rules](convene_rules::stop) decide when the server may stop, and cancel a leave that would harm the
-//!    cluster.
+//! 2. The [rules](convene_rules::stop) decide when the server may stop, and cancel a leave that
+//!    would harm the cluster.
 //!
 //! The agent is stopped either way. Before a restart or a leave, the server takes the **restart
 //! lock**, a Lease that lets one server go down at a time. Without RBAC permissions there is no
@@ -310,6 +310,7 @@ impl Shutdown<'_> {
             ShutdownMode::Leave => self.require_own_agent().await?,
         }
         let verdict = timeout_at(self.deadline(), self.run_rules()).await;
+        let is_out_of_time = verdict.is_err();
         if self.progress.is_waiting_futile() {
             self.steps
                 .push("stopped waiting because the cluster cannot commit writes".to_owned());
@@ -325,6 +326,11 @@ impl Shutdown<'_> {
             }
             Verdict::NoCluster => Ok(Reason::Restarting),
             Verdict::Stay(why) => Ok(self.stay(why).await),
+            Verdict::GiveUp
+                if self.progress.observed.cluster.keeps_quorum_after_leave() && is_out_of_time =>
+            {
+                Err(leave_failure("the grace period ran out"))
+            }
             Verdict::GiveUp => Err(leave_failure(&format!(
                 "the remaining voters would have no quorum: {}",
                 self.voter_summary()
