@@ -327,8 +327,8 @@ impl Config {
     }
 
     /// Whether autopilot should keep failed servers, unless the user configured otherwise. A
-    /// StatefulSet server with a per-Pod Service returns at the same address (`has_stable_address`),
-    /// whereas any other failed server may never return.
+    /// StatefulSet server with a per-Pod Service returns at the same address
+    /// (`has_stable_address`), whereas any other failed server may never return.
     pub fn keeps_dead_servers(&self, has_stable_address: bool) -> bool {
         self.role == Role::Server
             && has_stable_address

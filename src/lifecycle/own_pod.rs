@@ -13,8 +13,8 @@ use serde_json::json;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// How often to try setting the label. The kubelet updates a starting Pod several times, and each
-/// update can cause a conflict.
+/// How many times to try setting the label. The kubelet updates a starting Pod several times, and
+/// each update can cause a conflict.
 const MAX_LABEL_ATTEMPTS: usize = 5;
 
 /// A handle to this process's Pod.

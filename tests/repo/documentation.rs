@@ -68,9 +68,9 @@ fn anchor(heading: &str) -> String {
         .replace(' ', "-")
 }
 
-/// Whether an anchor resolves to a heading. An old anchor is kept as `<a id="ANCHOR"></a>`, followed
-/// by the renamed heading, or by a link if the section has moved to another page. Several anchors
-/// can share one link.
+/// Whether an anchor resolves to a heading. An old anchor is kept as `<a id="ANCHOR"></a>`,
+/// followed by the renamed heading, or by a link if the section has moved to another page. Several
+/// anchors can share one link.
 fn anchor_resolves(page: &Path, name: &str) -> bool {
     let forwarded = || {
         let text = fs::read_to_string(page).ok()?;

@@ -1,4 +1,5 @@
-//! Checks the layering of `src/`: each kind of I/O has one owner, and majorities are left to the rules.
+//! Checks the layering of `src/`: each kind of I/O has one owner, and majorities are left to the
+//! rules.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -49,7 +49,8 @@ impl Connection for Box<dyn ConnectedStream> {
     }
 }
 
-/// [`Dns::new`] or [`Dns::for_cli`]. It is called for each lookup, to pick up a changed resolv.conf.
+/// [`Dns::new`] or [`Dns::for_cli`]. It is called for each lookup, to pick up a changed
+/// resolv.conf.
 pub type NewDns = fn(&[SocketAddr]) -> Dns;
 
 /// Builds a transport to the API server in `config`, through its proxy if it has one.

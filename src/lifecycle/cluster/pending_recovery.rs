@@ -1,5 +1,5 @@
-//! Applies the [rules](convene_rules::cluster::pending_recovery) for a prepared recovery, and checks
-//! that the agent can safely apply its `peers.json`.
+//! Applies the [rules](convene_rules::cluster::pending_recovery) for a prepared recovery, and
+//! checks that the agent can safely apply its `peers.json`.
 
 use super::peers_json;
 use super::record::{Error, update_volume};

@@ -29,8 +29,8 @@ use kube::ResourceExt;
 use std::net::IpAddr;
 use tracing::{debug, info, warn};
 
-/// How often to try a leadership transfer that times out. A struggling leader responds slowly, and
-/// the rules schedule the next transfer only after minutes.
+/// How many times to try a leadership transfer that times out. A struggling leader responds slowly,
+/// and the rules schedule the next transfer only after minutes.
 const MAX_TRANSFER_ATTEMPTS: usize = 3;
 
 impl Monitor {
@@ -163,7 +163,8 @@ impl Monitor {
         }
     }
 
-    /// Tests which of the StatefulSet's Pods are reachable, for [fast failover](convene_rules::monitor::failover).
+    /// Tests which of the StatefulSet's Pods are reachable, for [fast
+    /// failover](convene_rules::monitor::failover).
     async fn connect_to_pods(&self) {
         let server_port = self.context.config.server_port;
         let ips = self.state().failover.addresses();

@@ -1,5 +1,5 @@
-//! Builds a view of the cluster, starting at the local agent. That agent is queried through its HTTP
-//! API or, as a fallback, through its server RPC port.
+//! Builds a view of the cluster, starting at the local agent. That agent is queried through its
+//! HTTP API or, as a fallback, through its server RPC port.
 
 use super::port;
 use crate::settings::Config;

@@ -31,8 +31,8 @@ const QUICK_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const POD_IP_TIMEOUT: Duration = Duration::from_secs(5);
 const POD_IP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Reads the volume, queries the peers, and returns the input for [`convene_rules::start`]. `own_ips`
-/// holds this server's addresses, and `start_time` is when discovery started.
+/// Reads the volume, queries the peers, and returns the input for [`convene_rules::start`].
+/// `own_ips` holds this server's addresses, and `start_time` is when discovery started.
 pub(super) async fn observe<'a>(
     context: &'a Context,
     mut marker: MarkerStatus,

@@ -1,4 +1,5 @@
-//! The loop of a restart or a leave: observe, apply the [rules](convene_rules::stop), and run the step.
+//! The loop of a restart or a leave: observe, apply the [rules](convene_rules::stop), and run the
+//! step.
 
 use super::leadership::{NextLeader, transfer};
 use super::{POLL_INTERVAL, Shutdown};

@@ -86,7 +86,8 @@ pub fn no_server_found_while_healthy(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::NoServerFound).filter(|_| all_report_leader(view))
 }
 
-/// Reports failing discovery in a working cluster, unless an unavailable Kubernetes API explains it.
+/// Reports failing discovery in a working cluster, unless an unavailable Kubernetes API explains
+/// it.
 pub fn discovery_failed_while_healthy(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::DiscoveryFailed)
         .filter(|_| all_report_leader(view) && api_unavailable_while_healthy(view).is_none())

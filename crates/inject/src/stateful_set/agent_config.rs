@@ -12,7 +12,8 @@ use serde_json::json;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AgentRole {
     Server,
-    /// The role is unknown, but Consul is the Pod's main container, and something suggests a server.
+    /// The role is unknown, but Consul is the Pod's main container, and something suggests a
+    /// server.
     AssumedServer,
     /// The user must state whether this is a server.
     Unclear,
