@@ -295,14 +295,22 @@ impl Monitor {
         let mut local = self.observer.local_agent();
         // Reload the token: HashiCorp's chart creates it only after the first start.
         local.agent = self.context.agent_client().await;
-        for _ in 0..MAX_TRANSFER_ATTEMPTS {
-            let Err(error) = transfer(None, &local, NextLeader::FirstOrdinal, avoid).await else {
-                return;
-            };
-            warn!(%error, "leadership transfer failed or is still in progress");
-            if !matches!(error, convene_consul::Error::Timeout { .. }) {
-                return;
-            }
+        retry_transfer(|| transfer(None, &local, NextLeader::FirstOrdinal, avoid)).await;
+    }
+}
+
+/// Runs a leadership transfer, and repeats it if it times out.
+async fn retry_transfer<T, Transfer>(start: impl Fn() -> Transfer)
+where
+    Transfer: Future<Output = Result<T, convene_consul::Error>>,
+{
+    for _ in 0..MAX_TRANSFER_ATTEMPTS {
+        let Err(error) = start().await else {
+            return;
+        };
+        warn!(%error, "leadership transfer failed or is still in progress");
+        if !matches!(error, convene_consul::Error::Timeout { .. }) {
+            return;
         }
     }
 }
@@ -324,4 +332,32 @@ async fn new_service_address(context: &Context) -> Option<IpAddr> {
         return None;
     }
     service.addresses.first().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use convene_consul::Error::{Refused, Timeout};
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn transfer_is_repeated_only_after_a_timeout() {
+        // The number of timeouts, whether the next attempt succeeds, and the expected attempts.
+        for (timeouts, succeeds, expected) in
+            [(0, true, 1), (0, false, 1), (1, true, 2), (9, true, 3)]
+        {
+            let attempts = Cell::new(0);
+            retry_transfer(|| async {
+                let (url, waited) = (String::new(), Duration::ZERO);
+                match attempts.replace(attempts.get() + 1) {
+                    earlier if earlier < timeouts => Err(Timeout { url, waited }),
+                    _ if succeeds => Ok(()),
+                    _ => Err(Refused { url }),
+                }
+            })
+            .await;
+            assert_eq!(attempts.get(), expected, "{timeouts} {succeeds}");
+        }
+    }
 }
