@@ -106,12 +106,34 @@ fn copy_of(original: &LocalServer) -> LocalServer {
 }
 
 /// Sends a request to a server's HTTP API, retrying until it succeeds. Returns the response body.
+/// The request must be idempotent.
 fn call(server: &LocalServer, method: &str, path: &str, body: &Value) -> String {
     let api = SocketAddr::new(server.ip, 8500);
     server.until(path, || {
         let (status, response) = request(api, method, path, &body.to_string())?;
         (status == 200).then_some(response)
     })
+}
+
+/// Requests the removal of a Raft peer until it is gone. The response is ignored, because Consul
+/// returns an error if the peer has already been removed.
+fn remove_raft_peer(server: &LocalServer, id: &str) {
+    let api = SocketAddr::new(server.ip, 8500);
+    server.until("the removal of the Raft peer", || {
+        request(
+            api,
+            "DELETE",
+            &format!("/v1/operator/raft/peer?id={id}"),
+            "",
+        );
+        let raft = call(
+            server,
+            "GET",
+            "/v1/operator/raft/configuration",
+            &Value::Null,
+        );
+        (!raft.contains(id)).then_some(())
+    });
 }
 
 /// Calls `make_unresponsive` on a server, and waits until a peer's gossip layer suspects it.
@@ -310,8 +332,7 @@ fn dead_predecessor_does_not_return_as_a_raft_peer() {
             (status(peer, &replaced.name) == FAILED).then_some(())
         });
         if is_removed_by_operator {
-            let path = format!("/v1/operator/raft/peer?id={old_id}");
-            call(peer, "DELETE", &path, &Value::Null);
+            remove_raft_peer(peer, &old_id);
         }
         replaced.wipe();
         replaced.ip = new_ip();
