@@ -3,8 +3,11 @@
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::SocketAddr;
+use std::io::copy;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
 use support::fake_agent::{SINGLE_SERVER, agent, agent_with, fake};
 use support::kubernetes::Kubernetes;
 use support::mock_agent::healthy;
@@ -188,6 +191,33 @@ fn server_that_advertises_its_pod_ip_has_no_stable_address() {
         "advertise_addr"
     );
     assert_eq!(server.json("convene/state.json")["outlives_pod"], false);
+}
+
+/// After `convene inject`, a server that used to advertise its Pod IP has a new per-Pod Service.
+#[test]
+fn server_waits_for_a_new_service_that_is_slow_to_route() {
+    let ((kubernetes, mut server), service) = (single_server(), new_ip());
+    let command = agent(&server);
+    kubernetes.delete("services/consul-server-0");
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+    assert_eq!(server.json("convene/state.json")["outlives_pod"], false);
+
+    let spec = json!({"spec": {"clusterIPs": [service]}});
+    kubernetes.apply("services/consul-server-0", spec);
+    let proxy = TcpListener::bind((service, 8300)).unwrap();
+    let pod = (server.ip, 8300);
+    thread::spawn(move || {
+        drop(proxy.accept());
+        let routed_at = Instant::now() + Duration::from_secs(6);
+        for mut client in proxy.incoming().flatten() {
+            if Instant::now() >= routed_at {
+                let _ = TcpStream::connect(pod).and_then(|mut pod| copy(&mut pod, &mut client));
+            }
+        }
+    });
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+    assert_eq!(server.rendered_config()["advertise_addr"], json!(service));
+    assert_eq!(server.json("convene/state.json")["outlives_pod"], true);
 }
 
 #[test]

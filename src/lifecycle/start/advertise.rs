@@ -24,9 +24,6 @@ const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delay after a failed `accept`. Without it, [`greet`] would spin while the process is out of
 /// file descriptors.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The shorter timeout for a Service that did not work at an earlier start. Such a Service may be
-/// unrelated, and share the Pod's name by coincidence.
-const PREVIOUSLY_FAILED_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout per connection attempt. Packets are dropped while kube-proxy programs a Service, so
 /// reconnecting is faster than waiting for a retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -102,15 +99,9 @@ pub async fn find(
         );
         return Ok(without_service(config, service_ips));
     }
-    let service_worked_before = state.is_none_or(|state| state.has_stable_address);
-    let limit = if service_worked_before {
-        SERVICE_READY_TIMEOUT
-    } else {
-        PREVIOUSLY_FAILED_SERVICE_TIMEOUT
-    };
     // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
     // as soon as the Service routes to the new Pod.
-    if previous_ip == Some(ip) || is_self_reachable(config, ip, limit).await {
+    if previous_ip == Some(ip) || is_self_reachable(config, ip).await {
         return Ok(Advertised {
             ip: Some(ip),
             has_stable_address: true,
@@ -118,7 +109,7 @@ pub async fn find(
         });
     }
     warn!(
-        reason = %Reason::ServiceUnreachable, %ip, waited_s = limit.as_secs(),
+        reason = %Reason::ServiceUnreachable, %ip, waited_s = SERVICE_READY_TIMEOUT.as_secs(),
         "cannot reach this server through its Service {0}: advertising the Pod's address instead. \
          Check that the Service has port {1}, publishNotReadyAddresses: true, and a selector that \
          matches only this Pod",
@@ -151,10 +142,11 @@ pub fn for_client(config: &Config) -> Advertised {
     }
 }
 
-/// Whether a connection to `ip` reaches this process within `limit`. [`greet`] must be running.
-async fn is_self_reachable(config: &Config, ip: IpAddr, limit: Duration) -> bool {
+/// Whether a connection to `ip` reaches this process within [`SERVICE_READY_TIMEOUT`]. [`greet`]
+/// must be running.
+async fn is_self_reachable(config: &Config, ip: IpAddr) -> bool {
     let (address, start_time) = ((ip, config.server_port).into(), Instant::now());
-    while start_time.elapsed() < limit {
+    while start_time.elapsed() < SERVICE_READY_TIMEOUT {
         if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
             && text.starts_with(GREETING)
         {
