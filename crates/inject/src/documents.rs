@@ -1,11 +1,10 @@
-//! Parses a manifest the way kubectl does, and prints it again. Unmodified documents are preserved
-//! byte for byte.
+//! Reads a manifest, and prints it again. Unmodified documents are preserved byte for byte.
 
 use super::values::is_same_object;
+use super::yaml::{comment_lines, has_content, is_separator, parse, split_documents};
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
-use serde_saphyr::granit_parser::{self, Event, Parser};
-use serde_saphyr::{DuplicateKeyPolicy, UserMessageFormatter, options, ser_options};
+use serde_saphyr::ser_options;
 
 /// A manifest: YAML with one or more documents, or one JSON object.
 pub struct Manifest {
@@ -232,110 +231,4 @@ fn append_separator(text: &mut String, next_has_separator: bool) {
     if !text.is_empty() && !next_has_separator {
         text.push_str("---\n");
     }
-}
-
-fn is_separator(line: &str) -> bool {
-    line.strip_prefix("---")
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(char::is_whitespace))
-}
-
-/// Whether a line is anything other than blank, a separator, a directive or a comment.
-fn has_content(line: &str) -> bool {
-    let line = line.trim_start_matches('\u{feff}');
-    let rest = if is_separator(line) {
-        line.trim_start_matches('-')
-    } else {
-        line
-    };
-    !(rest.trim().is_empty() || rest.trim_start().starts_with('#') || line.starts_with('%'))
-}
-
-/// Splits YAML into documents, each including its leading separator.
-fn split_documents(text: &str) -> Vec<&str> {
-    let (mut parts, mut start, mut offset) = (Vec::new(), 0, 0);
-    let mut is_in_document = false;
-    for line in text.split_inclusive('\n') {
-        if is_separator(line) && is_in_document {
-            parts.extend(text.get(start..offset));
-            (start, is_in_document) = (offset, false);
-        }
-        is_in_document |= is_separator(line) || has_content(line);
-        offset += line.len();
-    }
-    parts.extend(text.get(start..));
-    parts
-}
-
-/// Parses a document that starts after `preceding_lines` lines of the input. As in kubectl, `0644`
-/// is octal, `yes` is a boolean, and the last of several duplicate keys wins.
-fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
-    if !text.lines().any(has_content) {
-        return Ok(Value::Null);
-    }
-    let options = options! {
-        budget: None,
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
-        emit_comments: false,
-        legacy_octal_numbers: true,
-    };
-    let mut text = text.to_owned();
-    let result = loop {
-        let result = serde_saphyr::from_str_with_options(&text, options.clone());
-        let location = result
-            .as_ref()
-            .err()
-            .and_then(serde_saphyr::Error::location);
-        match location.and_then(|at| quote_string_at(&text, at.line(), at.column())) {
-            Some(quoted) => text = quoted,
-            None => break result,
-        }
-    };
-    result.map_err(|error| {
-        let line = error
-            .location()
-            .map_or(0, |location| location.line() as usize);
-        // Omit the source snippet, which may contain secrets.
-        let problem = error
-            .without_snippet()
-            .render_with_formatter(&UserMessageFormatter);
-        let problem = problem.split(" at line ").next().unwrap_or_default();
-        let hint = if text.contains("{{") {
-            ". If this is a Helm template, use the output of `helm template` instead"
-        } else {
-            ""
-        };
-        let message = format!(
-            "line {} is not valid YAML: {problem}{hint}",
-            preceding_lines + line
-        );
-        Failure::new(Reason::InvalidConfiguration, message)
-    })
-}
-
-/// Quotes the scalar at this position if kubectl reads it as a string although the parser rejects
-/// it: a lone `-` in a flow sequence, or a commit hash such as `12e4567`, which overflows a float.
-fn quote_string_at(text: &str, line: u64, column: u64) -> Option<String> {
-    let preceding_lines = text
-        .split_inclusive('\n')
-        .take(usize::try_from(line).ok()?.checked_sub(1)?);
-    let line_start: usize = preceding_lines.map(str::len).sum();
-    let (offset, _) = text[line_start..]
-        .char_indices()
-        .nth(usize::try_from(column).ok()?.checked_sub(1)?)?;
-    let (before, rest) = text.split_at(line_start + offset);
-    let length = rest.find(|next: char| next.is_whitespace() || ",]}".contains(next));
-    let (scalar, after) = rest.split_at(length.unwrap_or(rest.len()));
-    let is_string = scalar == "-" && after.starts_with([',', ']', '}'])
-        || scalar.parse().is_ok_and(f64::is_infinite);
-    is_string.then(|| format!("{before}\"{scalar}\"{after}"))
-}
-
-/// Returns the line numbers of all comments.
-fn comment_lines(text: &str) -> Vec<usize> {
-    let options = granit_parser::options! { max_buffered_comment_events: usize::MAX };
-    Parser::new_from_str_with_options(text, options)
-        .map_while(Result::ok)
-        .filter(|(event, _)| matches!(event, Event::Comment(..)))
-        .map(|(_, span)| span.start.line())
-        .collect()
 }

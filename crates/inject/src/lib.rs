@@ -20,6 +20,7 @@ mod template;
 mod typed;
 mod values;
 mod version;
+mod yaml;
 
 use changes::Changes;
 use convene_report::Failure;

@@ -1,5 +1,6 @@
 //! Provides the chart's objects, which `make reference` writes to `objects.yaml`.
 
+use super::yaml::{parse, split_documents};
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -11,10 +12,9 @@ pub const TEMPLATE_SET: &str = "consul-server";
 pub fn template(kind: &str) -> &'static Value {
     // INVARIANT: the file is compiled in, and the tests build an object of every kind.
     static TEMPLATES: LazyLock<Vec<Value>> = LazyLock::new(|| {
-        // `from_multiple` would add a second YAML parser to the binary.
-        include_str!("objects.yaml")
-            .split("\n---\n")
-            .map(|document| serde_saphyr::from_str_with_options(document, Default::default()))
+        split_documents(include_str!("objects.yaml"))
+            .into_iter()
+            .map(|document| parse(document, 0))
             .collect::<Result<_, _>>()
             .expect("objects.yaml is valid")
     });
