@@ -5,11 +5,13 @@ use serde_json::json;
 use support::agent::{ListedVoter, ids};
 use support::command::variable;
 use support::namespace::{TestNamespace, address};
+use support::writer::LIGHT_WRITE_INTERVAL;
 
 /// Takes one cluster through both stages, which saves forming a second one.
 fn check_example(manifest: &str) {
     let mut servers = TestNamespace::new(&[]);
     servers.stateful_set = "consul".to_owned();
+    servers.write_interval = LIGHT_WRITE_INTERVAL;
     let mut manifest = manifest.to_owned();
     for (image, name) in [
         ("convene:0.1.0", "CONVENE_IMAGE"),

@@ -8,6 +8,7 @@ use support::agent::{ListedVoter, ids};
 use support::command::variable;
 use support::namespace::{TOKEN, TestNamespace, addresses, is_ready};
 use support::whole_state::Acls;
+use support::writer::LIGHT_WRITE_INTERVAL;
 
 /// Creates the Secrets and config for gossip encryption, ACLs, TLS and an HTTPS-only API. In a real
 /// release, the chart creates them.
@@ -97,7 +98,8 @@ fn update_without_losing_voters(servers: &TestNamespace) {
 
 #[test]
 fn convene_can_be_added_to_and_removed_from_a_secure_release() {
-    let servers = TestNamespace::new(&["tls"]);
+    let mut servers = TestNamespace::new(&["tls"]);
+    servers.write_interval = LIGHT_WRITE_INTERVAL;
     servers.sh(SECURE);
     apply_release(&servers, "CONSUL_IMAGE", "first", 0);
     // Bootstrap ACLs, as the chart's Job does.

@@ -15,12 +15,11 @@ use std::time::{Duration, Instant};
 use support::kustomize;
 use support::namespace::TestNamespace;
 use support::whole_state::WholeState;
+use support::writer::LIGHT_WRITE_INTERVAL;
 
 /// The maximum write pause in a planned step. A longer one means that quorum was lost. The
 /// `restarts` tests have a tighter limit and run under less load.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// Keeps the load light, because these tests run alongside others.
-const WRITE_EVERY: Duration = Duration::from_millis(250);
 
 /// A Helm release under test, and the data that it must preserve.
 struct Lifecycle {
@@ -46,7 +45,7 @@ impl Lifecycle {
     /// cluster's images as its defaults.
     fn new(values: Value) -> Self {
         let mut servers = TestNamespace::new(&[]);
-        servers.write_interval = WRITE_EVERY;
+        servers.write_interval = LIGHT_WRITE_INTERVAL;
         servers.sh(concat!("cp -R '", env!("CARGO_MANIFEST_DIR"), "/deploy' ."));
         let file = servers.directory.path().join("deploy/values.yaml");
         let mut defaults: Value =

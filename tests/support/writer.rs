@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 
 /// The default interval between writes: 20 per second.
 pub const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval for long tests that run alongside many others: 4 writes per second.
+pub const LIGHT_WRITE_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of voters is sampled once per this many writes.
 const WRITES_PER_VOTER_SAMPLE: u32 = 4;
 const KEY_PREFIX: &str = "writes/";
