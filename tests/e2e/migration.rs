@@ -65,7 +65,6 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     }
     let writes = servers.under_write_load(|| {
         servers.kubectl("rollout restart statefulset/consul");
-        servers.wait_for_rollout("statefulset/consul");
         assert_eq!(servers.wait_for_cluster(3), after);
     });
     // The length of write pauses is not checked. With Consul's default timing, a request can block

@@ -28,7 +28,7 @@ fn replaced_secrets_stay_replaced() {
         .unwrap();
     for _ in 0..2 {
         servers.kubectl("rollout restart statefulset consul-server");
-        servers.wait_for_rollout("statefulset/consul-server");
+        servers.wait_for_server_pods(3);
         let new = value("consul-management-acl", "token");
         // A freshly started server briefly rejects all tokens.
         servers.wait_for("the new token", || servers.status(ip, path, &new) == 200);

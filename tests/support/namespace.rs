@@ -251,12 +251,24 @@ impl TestNamespace {
     /// voters. Returns the voters, sorted by name.
     #[track_caller]
     pub fn wait_for_cluster(&self, count: usize) -> Vec<ListedVoter> {
-        let what = format!("exactly {count} server Pods, all ready and updated");
-        self.wait_for(&what, || self.all_ready_and_updated(count));
+        self.wait_for_server_pods(count);
         self.wait_for_voters(count)
     }
 
-    fn all_ready_and_updated(&self, count: usize) -> bool {
+    /// Waits until there are exactly `count` server Pods, all ready and updated. A rollout replaces
+    /// one Pod after the other, so the deadline applies to each Pod.
+    #[track_caller]
+    pub fn wait_for_server_pods(&self, count: usize) {
+        for done in 1..count {
+            let what = format!("{done} of {count} server Pods to be ready and updated");
+            self.wait_for(&what, || self.rollout_status().0 >= done);
+        }
+        let what = format!("exactly {count} server Pods, all ready and updated");
+        self.wait_for(&what, || self.rollout_status() == (count, count));
+    }
+
+    /// Returns how many server Pods are ready and updated, and how many exist.
+    fn rollout_status(&self) -> (usize, usize) {
         let (stateful_sets, pods) = (self.list::<StatefulSet>(""), self.pods(&self.selector));
         let is_updated = |pod: &Value| {
             let revision = &pod["metadata"]["labels"]["controller-revision-hash"];
@@ -265,7 +277,8 @@ impl TestNamespace {
                     && set["status"]["updateRevision"] == *revision
             })
         };
-        pods.len() == count && pods.iter().all(|pod| is_ready(pod) && is_updated(pod))
+        let done = pods.iter().filter(|pod| is_ready(pod) && is_updated(pod));
+        (done.count(), pods.len())
     }
 
     /// Returns the IPs of the server Pods, sorted by Pod name.

@@ -150,7 +150,6 @@ fn remove_convene(life: &mut Lifecycle) {
     life.servers.take_raft_snapshots();
     life.step("remove convene", Disruption::LongPause, |life| {
         life.servers.sh(&section("kubectl patch"));
-        life.servers.wait_for_rollout("statefulset/consul-server");
     });
     let pods = life.servers.pods(SERVERS);
     assert!(
