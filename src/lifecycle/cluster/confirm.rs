@@ -77,8 +77,8 @@ pub async fn confirm_removals(
     Ok(())
 }
 
-/// Waits until the agent's Raft configuration is committed. `None` if a query fails, or after
-/// [`COMMIT_TIMEOUT`].
+/// Waits until the agent's Raft configuration is committed. `None` if a query fails, if the agent's
+/// log is empty, or after [`COMMIT_TIMEOUT`].
 async fn poll_committed_peers(agent_client: &AgentClient) -> Option<Vec<RaftPeer>> {
     let started = Instant::now();
     let mut samples = Vec::new();

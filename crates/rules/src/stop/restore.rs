@@ -53,7 +53,7 @@ impl RestoreDetector {
 /// exceed `--disk-timeout`, and a slow device completes its large writes many seconds apart.
 ///
 /// The monitor waits longer, in proportion to the snapshot's size, because it would kill an agent
-/// that nobody asked to stop.
+/// whose Pod is not terminating.
 pub fn has_snapshot_timed_out(disk: &DiskView) -> bool {
     disk.device_idle.unwrap_or(disk.current_fsync_wait) >= TIMEOUT
 }
