@@ -4,11 +4,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::copy;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::thread;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use support::fake_agent::{SINGLE_SERVER, agent, agent_with, fake};
+use support::http::accept;
 use support::kubernetes::Kubernetes;
 use support::mock_agent::healthy;
 use support::rpc::serve_peer;
@@ -204,15 +205,11 @@ fn server_waits_for_a_new_service_that_is_slow_to_route() {
 
     let spec = json!({"spec": {"clusterIPs": [service]}});
     kubernetes.apply("services/consul-server-0", spec);
-    let proxy = TcpListener::bind((service, 8300)).unwrap();
-    let pod = (server.ip, 8300);
-    thread::spawn(move || {
-        drop(proxy.accept());
-        let routed_at = Instant::now() + Duration::from_secs(6);
-        for mut client in proxy.incoming().flatten() {
-            if Instant::now() >= routed_at {
-                let _ = TcpStream::connect(pod).and_then(|mut pod| copy(&mut pod, &mut client));
-            }
+    // The Service routes to the Pod 6 s after the first connection attempt.
+    let (pod, first_attempt) = ((server.ip, 8300), OnceLock::new());
+    accept(SocketAddr::new(service, 8300), move |mut client| {
+        if first_attempt.get_or_init(Instant::now).elapsed() >= Duration::from_secs(6) {
+            let _ = TcpStream::connect(pod).and_then(|mut pod| copy(&mut pod, &mut client));
         }
     });
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
