@@ -3,8 +3,10 @@
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, UdpSocket};
+use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
+use support::command::convene;
 use support::dns::{NXDOMAIN, SERVER_FAILURE, serve_names, serve_names_with};
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, blackhole};
@@ -332,5 +334,47 @@ fn nameservers_are_queried_in_order() {
         let (_, found) = discover(&mut LocalServer::new("b"), &options);
         let peers = found["peers"].as_array().unwrap();
         assert_eq!(peers.len(), expected_peers, "{case}: {found}");
+    }
+}
+
+/// `discover` omits the local agent from the servers. On a host that runs the Pods itself, as with
+/// kind, a Pod's agent must not be mistaken for the local one.
+#[test]
+#[ignore = "needs root, unshare"]
+fn agent_in_another_container_is_not_the_local_agent() {
+    const CONTAINER: &str = "unshare --pid --fork";
+    // The fake agent is a shell named `consul` that runs a script named `agent`.
+    let script = r#"
+        mkfifo up
+        ln -s "$(command -v bash)" consul
+        echo 'echo >up; while :; do sleep 1; done' >agent
+        $WRAPPER ./consul agent -server -advertise="$IP" -data-dir="$DATA" &
+        read -r _ <up
+        exec "$0" discover --output=json --discover="static:$IP"
+    "#;
+    for (wrapper, data_dir, is_listed) in [
+        (CONTAINER, "missing", true),
+        // The container's data directory is mounted from the host.
+        (CONTAINER, ".", false),
+        // `kubectl debug --target` shares the agent's processes, but not its volumes.
+        ("", "missing", false),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        // The outer namespace hides the agents of other tests, and kills this one at the end.
+        let output = Command::new("unshare")
+            .args(["--pid", "--fork", "--mount-proc", "sh", "-ec", script])
+            .arg(convene())
+            .current_dir(&directory)
+            .env("WRAPPER", wrapper)
+            .env("IP", new_ip().to_string())
+            .env("DATA", directory.path().join(data_dir))
+            .output()
+            .unwrap();
+        let found: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(
+            found["peers"].as_array().unwrap().len(),
+            usize::from(is_listed),
+            "{wrapper:?}, {data_dir}: {output:?}"
+        );
     }
 }

@@ -47,7 +47,7 @@ impl RunningAgent {
     }
 
     /// Parses a process's `/proc` directory. Returns `None` if it is not an agent that persists
-    /// data.
+    /// data, or if it runs in a container whose data directory does not exist here.
     fn from_process(process: &Path) -> Option<Self> {
         let pid = Pid::from_raw(process.file_name()?.to_str()?.parse().ok()?);
         let words: Vec<_> = fs::read(process.join("cmdline"))
@@ -64,6 +64,11 @@ impl RunningAgent {
         let directory = fs::read_link(process.join("cwd")).ok();
         let (data_dir, mut command) =
             AgentCommand::parse_running_command(words.clone(), directory)?;
+        // A host's `/proc` also lists the processes of its containers, such as the Pods of a kind
+        // cluster. A missing directory alone is not enough: `kubectl debug` has no volumes either.
+        if !data_dir.exists() && is_in_nested_pid_namespace(process) {
+            return None;
+        }
         command.is_config_current = started_at(process).is_some_and(|started| {
             are_unmodified_since(&command.files, started + CONFIG_READ_DELAY)
         });
@@ -139,6 +144,21 @@ pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)>
         matching_agent = Some((directory, agent.command));
     }
     matching_agent
+}
+
+/// Whether a process runs in a PID namespace below this process's. False if that is unknown.
+fn is_in_nested_pid_namespace(process: &Path) -> bool {
+    // `NSpid` lists a PID for each nested namespace. Unlike `ns/pid`, any user may read it.
+    let depth = |process: &Path| {
+        let status = fs::read_to_string(process.join("status")).ok()?;
+        let pids = status
+            .lines()
+            .find_map(|line| line.strip_prefix("NSpid:"))?;
+        Some(pids.split_whitespace().count())
+    };
+    depth(process)
+        .zip(depth(Path::new("/proc/self")))
+        .is_some_and(|(depth, own_depth)| depth > own_depth)
 }
 
 /// Returns a process's start time, which the kernel reports relative to boot.
