@@ -1,7 +1,9 @@
 //! Applies the manifests of `docs/statefulset.md` as they are printed, with ACLs enabled.
 
+use std::net::{IpAddr, SocketAddr};
 use support::command::variable;
 use support::markdown::Markdown;
+use support::namespace::doc_commands::block;
 use support::namespace::{TOKEN, TestNamespace};
 
 const PAGE: &str = "statefulset.md";
@@ -18,6 +20,23 @@ fn manifests(heading: &str) -> Vec<String> {
                 .replace("hashicorp/consul:1.22.6", &variable("CONSUL_IMAGE"))
         })
         .collect()
+}
+
+fn assert_discovery_commands_find_the_servers(servers: &TestNamespace) {
+    let addresses = servers.addresses();
+    let lists_all = |table: &str, addresses: &[IpAddr]| {
+        let is_listed = |ip: &IpAddr| table.split_whitespace().any(|cell| cell == ip.to_string());
+        addresses.iter().all(is_listed)
+    };
+    let table = servers.sh(&block(PAGE, "Discovery", "--discover=k8s:"));
+    assert!(lists_all(&table, &addresses), "{table}");
+    // CoreDNS caches the response to the first Pod's query for 30 s, and the cluster can form
+    // sooner. That response lists only the Pods that had an IP at the time.
+    let in_first_pod = block(PAGE, "Discovery", "--discover=dns:");
+    servers.wait_for("DNS to return the other servers", || {
+        let table = servers.run_script(&in_first_pod, &[]);
+        table.is_ok_and(|table| lists_all(&table, &addresses[1..]))
+    });
 }
 
 fn forms_a_cluster_and_uses_the_token(form: &str) {
@@ -40,9 +59,9 @@ fn forms_a_cluster_and_uses_the_token(form: &str) {
     );
     servers.apply_manifest(&[service, config_map, stateful_set].join("---\n"));
     servers.wait_for_cluster(3);
-    servers.run_commands(PAGE, "Discovery").unwrap();
+    assert_discovery_commands_find_the_servers(&servers);
 
-    let address = std::net::SocketAddr::new(servers.addresses()[0], 8500).to_string();
+    let address = SocketAddr::new(servers.addresses()[0], 8500).to_string();
     let management = [
         ("CONSUL_HTTP_ADDR", &*address),
         ("CONSUL_HTTP_TOKEN", TOKEN),

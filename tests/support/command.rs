@@ -56,7 +56,7 @@ pub fn write_script(path: &Path, text: &str) {
 /// Runs a command to completion and returns its stdout.
 ///
 /// # Errors
-/// Returns its stderr if it fails.
+/// Returns its stderr if it fails. Its stdout then goes to the output of the test.
 pub fn run(command: &mut Command) -> Result<String, String> {
     let output = command
         .output()
@@ -65,6 +65,7 @@ pub fn run(command: &mut Command) -> Result<String, String> {
     if output.status.success() {
         Ok(text(output.stdout))
     } else {
+        eprint!("{}", text(output.stdout));
         Err(text(output.stderr))
     }
 }
