@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 pub const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval for long tests that run alongside many others: 4 writes per second.
 pub const LIGHT_WRITE_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of voters is sampled once per this many writes.
-const WRITES_PER_VOTER_SAMPLE: u32 = 4;
+/// How often the number of voters is sampled, whatever the interval between writes.
+const VOTER_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 const KEY_PREFIX: &str = "writes/";
 
 /// Writes KV entries at a fixed interval and records the outcomes.
@@ -77,17 +77,13 @@ impl Writer {
                 let agent = write_turns.next().and_then(agent_for_turn);
                 scope.spawn(|| self.write(agent));
             };
-            repeat_during(
-                self.interval * WRITES_PER_VOTER_SAMPLE,
-                sample_voters,
-                || {
-                    repeat_during(self.interval, write, || {
-                        let result = disturb();
-                        self.writes().end = Instant::now();
-                        result
-                    })
-                },
-            )
+            repeat_during(VOTER_SAMPLE_INTERVAL, sample_voters, || {
+                repeat_during(self.interval, write, || {
+                    let result = disturb();
+                    self.writes().end = Instant::now();
+                    result
+                })
+            })
         })
     }
 
