@@ -8,6 +8,10 @@ use support::namespace::TestNamespace;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
+/// Enables backups, but schedules them for February 29. An hourly backup could start at any point
+/// of a test. It would add a Job, and `doctor` would report its failure if Consul was not up yet.
+const BACKUPS: &str = "backup.enabled=true,backup.schedule=0 0 29 2 *";
+
 /// Runs `helm` in the test's namespace.
 fn helm(servers: &TestNamespace, arguments: &[&str]) -> Result<String, String> {
     let namespace = ["--namespace", &servers.namespace];
@@ -35,7 +39,7 @@ fn apply(
     values: &str,
 ) -> Result<String, String> {
     let images = images();
-    let values = format!("backup.enabled=true,{values}");
+    let values = format!("{BACKUPS},{values}");
     helm(
         servers,
         &[
@@ -102,7 +106,7 @@ fn a_template_that_is_applied_twice_changes_nothing() {
         let servers = TestNamespace::new(components);
         let apply = format!(
             "helm template consul '{DEPLOY}' --skip-tests --set-string={} \
-             --set=backup.enabled=true,secure={secure} >all.yaml; kubectl apply -f all.yaml",
+             --set='{BACKUPS},secure={secure}' >all.yaml; kubectl apply -f all.yaml",
             images()
         );
         let generations = || {
@@ -115,8 +119,6 @@ fn a_template_that_is_applied_twice_changes_nothing() {
         };
         servers.sh(&apply);
         servers.wait_for_cluster(3);
-        // Otherwise a scheduled backup could create a new Job at the top of the hour.
-        servers.kubectl(r#"patch cronjob consul-backup -p {"spec":{"suspend":true}}"#);
         let before = (generations(), servers.containers());
         servers.sh(&apply);
         servers.wait_for_cluster(3);
