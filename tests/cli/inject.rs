@@ -3,7 +3,9 @@
 mod access;
 mod hazards;
 mod mistakes;
+mod other_workloads;
 mod ports;
+mod scripts;
 mod wired;
 
 use convene_inject::{Injected, inject as inject_with};

@@ -13,7 +13,6 @@ mod documents;
 mod objects;
 mod placement;
 mod ports;
-mod programs;
 mod script;
 mod stateful_set;
 mod template;

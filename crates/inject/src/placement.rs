@@ -1,13 +1,17 @@
 //! Detects how a container starts the Consul agent, and wraps that command in `convene run`.
 
-use super::programs::{CONVENE, is_consul, is_shell};
-use super::script::{self, ScriptRewrite};
+use super::script::{Script, ScriptRewrite};
 use super::values::{items, strings};
 use convene_consul::config::command::RENDERED_CONFIG;
 use convene_consul::config::entrypoint::ENTRYPOINT;
-use convene_pod::{Agent, Form, Image, arguments, is_convene};
+use convene_pod::{
+    Agent, Form, Image, Role, agent_container, arguments, is_convene, runs_consul,
+    runs_other_agent, shell,
+};
 use serde_json::{Value, json};
 
+/// The default path of convene in the agent's container.
+pub const CONVENE: &str = "/convene/convene";
 /// The environment variable that enables convene's HTTP probes. If the agent is started by a script
 /// that `inject` cannot read, users also set this variable to declare that the script calls
 /// convene.
@@ -42,7 +46,7 @@ pub enum Placement {
     /// Holds the script's path or a description, for the error message.
     Unclear(String),
     /// The inline script would not pass SIGTERM on.
-    NoSigterm,
+    NoSigterm { line: usize },
 }
 
 /// The new text of an inline script, and its position in `command` or `args`.
@@ -56,11 +60,14 @@ pub struct ScriptEdit {
 impl Placement {
     /// Returns `None` if the container starts no agent.
     pub fn find(container: &Value, agent: &Agent) -> Option<Self> {
+        if runs_other_agent(agent.container) {
+            return None;
+        }
         let command = arguments(agent.container);
         if command.iter().any(|word| is_convene(word)) {
             return Some(Self::AlreadyUsesConvene);
         }
-        if let Some(placement) = Self::in_script(container, script::exec_convene, Self::AddExec) {
+        if let Some(placement) = Self::in_script(container, |it| it.exec_convene(), Self::AddExec) {
             return Some(placement);
         }
         if agent.form == Form::Init {
@@ -69,16 +76,42 @@ impl Placement {
         if agent.variable(PROBE_PORT_VAR).is_some() && agent.form == Form::Run {
             return Some(Self::AlreadyUsesConvene);
         }
-        if inline_script(container).is_some() {
-            return Self::in_script(container, script::wrap_agent, Self::Script);
+        let placement = if inline_script(container).is_some() {
+            let wrap = |script: &Script| script.wrap_agent(&format!("{CONVENE} run -- "));
+            Self::in_script(container, wrap, Self::Script)
+        } else {
+            Self::in_command(agent)
+        };
+        placement.or_else(|| Self::find_indirect(container, agent))
+    }
+
+    /// Recognizes a server whose command cannot be located, as in `exec $BINARY agent -server`, so
+    /// that it is refused instead of skipped. This never applies to a sidecar with Consul's image.
+    fn find_indirect(container: &Value, agent: &Agent) -> Option<Self> {
+        if !runs_consul(agent.container)
+            || agent_container(agent.pod, &[])?.name != agent.container.name
+        {
+            return None;
         }
-        Self::in_command(agent)
+        let script = inline_script(container).map(|(.., text)| Script::parse(text));
+        if let Some(line) = script.and_then(|script| script.line_with(" -server")) {
+            return Some(Self::unclear_line(line));
+        }
+        let is_server = agent.role() == Role::Server && !agent.flags.is_empty();
+        let place = (agent.command.script_file()).or(is_server.then_some("its command"))?;
+        Some(Self::Unclear(place.to_owned()))
+    }
+
+    fn unclear_line(line: usize) -> Self {
+        Self::Unclear(format!(
+            "the script in its command (see line {line} of the script)"
+        ))
     }
 
     /// Like [`Self::find`], for a Pod whose init container runs `convene init`. The agent's command
     /// then needs no `convene run`, so at most a missing `exec` is added.
     fn find_in_init_form(container: &Value, agent: &Agent) -> Option<Self> {
-        if let Some(placement) = Self::in_script(container, script::exec_agent, Self::AddExec) {
+        if let Some(placement) = Self::in_script(container, |it| it.exec_agent(), Self::AddExec) {
             return Some(placement);
         }
         // Even if the command is not recognized, a `convene leave` hook or a reference to convene's
@@ -96,16 +129,16 @@ impl Placement {
     /// `if_changed`. `None` if there is no script, or if `edit` finds nothing in it.
     fn in_script(
         container: &Value,
-        edit: fn(&str) -> ScriptRewrite,
+        edit: fn(&Script) -> ScriptRewrite,
         if_changed: fn(ScriptEdit) -> Self,
     ) -> Option<Self> {
         let (field, index, text) = inline_script(container)?;
-        match edit(text) {
+        match edit(&Script::parse(text)) {
             ScriptRewrite::NoCall => None,
             ScriptRewrite::Unchanged => Some(Self::AlreadyUsesConvene),
             ScriptRewrite::Changed(text) => Some(if_changed(ScriptEdit { field, index, text })),
-            ScriptRewrite::NoSigterm => Some(Self::NoSigterm),
-            ScriptRewrite::Unclear => Some(Self::Unclear("the script in its command".to_owned())),
+            ScriptRewrite::NoSigterm { line } => Some(Self::NoSigterm { line }),
+            ScriptRewrite::Unclear { line } => Some(Self::unclear_line(line)),
         }
     }
 
@@ -114,10 +147,7 @@ impl Placement {
         let command = arguments(agent.container);
         let uses_entrypoint = agent.container.command.iter().all(Vec::is_empty);
         let has_consul_image = Image::of(agent.container).is_named_consul();
-        if command
-            .windows(2)
-            .any(|pair| matches!(pair, [program, "agent"] if is_consul(program)))
-        {
+        if agent.command.names_consul_agent() && command.contains(&"agent") {
             // Setting `command` overrides the image's entrypoint, so call the entrypoint
             // explicitly.
             let entrypoint = (uses_entrypoint && has_consul_image).then_some(ENTRYPOINT);
@@ -149,21 +179,22 @@ impl Placement {
                 container["command"] = json!(["/bin/bash", "-ec"]);
                 container["args"] = json!([BITNAMI_SCRIPT]);
             }
-            Self::AlreadyUsesConvene | Self::Unclear(_) | Self::NoSigterm => {}
+            Self::AlreadyUsesConvene | Self::Unclear(_) | Self::NoSigterm { .. } => {}
         }
     }
 }
 
-/// Returns the argument after a shell's `-c`, `-ec` or similar, with its field and index.
+/// Returns the script of a command such as `sh -c SCRIPT`, with its field and index.
 fn inline_script(container: &Value) -> Option<(&'static str, usize, &str)> {
-    ["command", "args"]
-        .into_iter()
-        .flat_map(|field| {
-            items(&container[field])
-                .enumerate()
-                .filter_map(move |(index, word)| Some((field, index, word.as_str()?)))
-        })
-        .skip_while(|(.., word)| !is_shell(word))
-        .skip_while(|(.., word)| !(word.starts_with('-') && word.ends_with('c')))
-        .nth(1)
+    let words: Vec<_> = items(&container["command"])
+        .chain(items(&container["args"]))
+        .map(|word| word.as_str().unwrap_or_default())
+        .collect();
+    let index = shell::script_index(&words)?;
+    Some(
+        match index.checked_sub(items(&container["command"]).count()) {
+            Some(index_in_args) => ("args", index_in_args, words[index]),
+            None => ("command", index, words[index]),
+        },
+    )
 }

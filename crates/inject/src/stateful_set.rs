@@ -140,10 +140,10 @@ impl<'a> ServerSet<'a> {
             Form::Init => "exec consul agent …",
         };
         let problem = match &self.placement {
-            Placement::NoSigterm => format!(
-                "the agent in the container {name} would not receive SIGTERM, because the script \
-                 runs it in a pipeline, in a subshell, in the background or before other \
-                 commands: end the script with `{command}`"
+            Placement::NoSigterm { line } => format!(
+                "the agent in the container {name} would not receive SIGTERM, because line {line} \
+                 of the script runs it in a pipeline, in a subshell, in the background or before \
+                 other commands: end the script with `{command}`"
             ),
             Placement::Unclear(script) if !self.agent.form.exits_before_agent() => format!(
                 "cannot put convene into the container {name} automatically. In {script}, write \

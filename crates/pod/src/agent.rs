@@ -66,8 +66,8 @@ pub struct Agent<'a> {
     pub data_dir: Option<String>,
     /// The texts from which the unknown part of the configuration may come: scripts, environment
     /// variables and templates. Empty if `has_all_config`.
-    pub possible_sources: Vec<&'a str>,
-    environment: Environment<'a>,
+    pub possible_sources: Vec<String>,
+    environment: Environment,
     config_maps: &'a [ConfigMap],
 }
 
@@ -284,7 +284,7 @@ impl<'a> Agent<'a> {
         }
         entrypoint::ignored_variables(&command, |name| {
             match self.environment.variables.get(name) {
-                Some(Some(value)) => Some(EnvValue::Literal((*value).to_owned())),
+                Some(Some(value)) => Some(EnvValue::Literal(value.clone())),
                 Some(None) => Some(EnvValue::Unknown),
                 None => (hidden_variables.iter().any(|other| other == name))
                     .then_some(EnvValue::Unknown),
@@ -312,18 +312,33 @@ pub fn init_container(pod: &PodSpec) -> Option<&Container> {
 pub fn runs_consul(container: &Container) -> bool {
     let image = Image::of(container);
     let command = CommandLine::of(container);
-    // Other programs, such as Vault, have an `agent` subcommand too.
     image.is_named_consul()
-        || (command.agent_calls().iter())
-            .any(|(program, _)| program.is_some() || image.repository.contains("consul"))
+        || command.names_consul_agent() && !runs_other_agent(container)
+        || !command.agent_calls().is_empty()
+            && image.repository.contains("consul")
+            && !image.is_other_agent()
         || command.calls_convene("run")
+}
+
+/// Whether `agent` in this container is the subcommand of another program, such as Nomad. That is
+/// not the case if the command names Consul's binary, which someone may have added to the image.
+pub fn runs_other_agent(container: &Container) -> bool {
+    Image::of(container).is_other_agent()
+        && (CommandLine::of(container).agent_calls().iter())
+            .all(|(program, _)| program.is_none_or(is_entrypoint))
+}
+
+/// Returns the containers that keep running: the regular ones, and then the native sidecars.
+pub fn running_containers(pod: &PodSpec) -> impl Iterator<Item = &Container> {
+    let init_containers = pod.init_containers.iter().flatten();
+    let sidecars = init_containers.filter(|it| it.restart_policy.as_deref() == Some("Always"));
+    pod.containers.iter().chain(sidecars)
 }
 
 /// Returns the container that most likely runs the agent. A sidecar can use Consul's image too, for
 /// example to save snapshots. `claims` are the names of the StatefulSet's claim templates.
 pub fn agent_container<'a>(pod: &'a PodSpec, claims: &[String]) -> Option<&'a Container> {
-    pod.containers
-        .iter()
+    running_containers(pod)
         .filter(|container| runs_consul(container))
         .min_by_key(|container| Reverse(agent_score(container, claims)))
         .or(pod.containers.first())

@@ -1,6 +1,6 @@
 //! Finds Consul and convene in the command of a container, a probe or a hook.
 
-use crate::shell;
+use crate::shell::{self, Command};
 use convene_consul::config::entrypoint::{is_consul, is_entrypoint};
 use k8s_openapi::api::core::v1::Container;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::path::Path;
 /// A command line, with any inline shell script split into its commands.
 #[derive(Default)]
 pub struct CommandLine {
-    commands: Vec<Vec<String>>,
+    commands: Vec<Command>,
 }
 
 impl CommandLine {
@@ -17,27 +17,38 @@ impl CommandLine {
     }
 
     pub fn parse(arguments: &[&str]) -> Self {
-        let (mut commands, mut words) = (Vec::new(), Vec::new());
+        let (mut commands, mut current) = (Vec::new(), Command::default());
+        let script_index = shell::script_index(arguments);
         let mut previous = "";
-        for argument in arguments {
-            // An argument with spaces is a script, unless it is a flag or the value of one. A
-            // shell's flag for a script is `-c`, `-ec` or similar.
+        for (index, argument) in arguments.iter().enumerate() {
+            // The shell may also be hidden behind `su -c` or the image's entrypoint. So an argument
+            // with spaces is a script too, unless it is a flag or the value of one.
             let is_value = previous.starts_with('-') && !previous.ends_with(['c', '-']);
-            if argument.contains(char::is_whitespace) && !argument.starts_with('-') && !is_value {
-                commands.push(std::mem::take(&mut words));
+            if script_index == Some(index)
+                || argument.contains(char::is_whitespace) && !argument.starts_with('-') && !is_value
+            {
+                commands.push(std::mem::take(&mut current));
                 commands.extend(shell::split(argument));
             } else {
-                words.push((*argument).to_owned());
+                current.words.push((*argument).to_owned());
             }
             previous = argument;
         }
-        commands.push(words);
-        commands.retain(|words| !words.is_empty());
+        commands.push(current);
+        commands.retain(|command| !command.words.is_empty());
         Self { commands }
     }
 
     pub fn words(&self) -> impl Iterator<Item = &str> {
-        self.commands.iter().flatten().map(String::as_str)
+        self.commands
+            .iter()
+            .flat_map(|command| &command.words)
+            .map(String::as_str)
+    }
+
+    /// Returns the program of the last command, or a reserved word such as `done`.
+    pub fn last_program(&self) -> &str {
+        self.commands.last().map_or("", Command::program)
     }
 
     pub fn has_word(&self, wanted: &str) -> bool {
@@ -90,14 +101,16 @@ impl CommandLine {
     pub(crate) fn agent_calls(&self) -> Vec<(Option<&str>, &[String])> {
         self.commands
             .iter()
-            .filter(|words| words.first().is_some_and(|program| program != "echo"))
-            .filter_map(|words| {
-                let (before, call) = words.split_at(words.iter().position(|it| it == "agent")?);
-                let program = before.last().map(String::as_str).filter(|it| *it != "--");
-                let flags = call.get(1..)?;
-                program.is_none_or(is_consul).then_some((program, flags))
-            })
+            .filter_map(|command| command.call("agent"))
+            .filter(|(program, _)| program.is_none_or(is_consul))
             .collect()
+    }
+
+    /// Whether the command starts an agent and names its program, as `consul agent` does.
+    pub fn names_consul_agent(&self) -> bool {
+        self.agent_calls()
+            .iter()
+            .any(|(program, _)| program.is_some())
     }
 }
 
@@ -112,7 +125,7 @@ pub fn joined_command(container: &Container) -> String {
     arguments(container).join(" ")
 }
 
-/// Whether a word of a command, which may be quoted, is the path of convene.
+/// Whether a word of a command is the path of convene.
 pub fn is_convene(program: &str) -> bool {
-    Path::new(program.trim_matches(['"', '\''])).ends_with("convene")
+    Path::new(program).ends_with("convene")
 }

@@ -3,17 +3,21 @@
 use k8s_openapi::api::core::v1::{ConfigMap, Container};
 use std::collections::BTreeMap;
 
+/// Linux's limit for one argument or variable, in bytes. Expansion stops there, because variables
+/// that refer to each other can grow exponentially.
+const MAX_LENGTH: usize = 128 << 10;
+
 /// The environment variables that a manifest sets in a container.
 #[derive(Default)]
-pub struct Environment<'a> {
+pub struct Environment {
     /// A value is `None` if it is unknown, for example because it comes from a Secret.
-    pub variables: BTreeMap<String, Option<&'a str>>,
+    pub variables: BTreeMap<String, Option<String>>,
     /// Whether `envFrom` may set further variables.
     pub is_partial: bool,
 }
 
-impl<'a> Environment<'a> {
-    pub fn of(container: &'a Container, config_maps: &'a [ConfigMap]) -> Self {
+impl Environment {
+    pub fn of(container: &Container, config_maps: &[ConfigMap]) -> Self {
         let mut environment = Self::default();
         for source in container.env_from.iter().flatten() {
             let reference = source.config_map_ref.as_ref();
@@ -24,15 +28,15 @@ impl<'a> Environment<'a> {
             let prefix = source.prefix.as_deref().unwrap_or_default();
             for (key, value) in map.data.iter().flatten() {
                 let name = format!("{prefix}{key}");
-                environment.variables.insert(name, Some(value));
+                environment.variables.insert(name, Some(value.clone()));
             }
         }
         for variable in container.env.iter().flatten() {
             let value = match &variable.value_from {
-                None => Some(variable.value.as_deref().unwrap_or_default()),
+                None => Some(environment.expand(variable.value.as_deref().unwrap_or_default())),
                 Some(source) => source.config_map_key_ref.as_ref().and_then(|reference| {
                     let map = find_config_map(config_maps, &reference.name)?;
-                    Some(map.data.as_ref()?.get(&reference.key)?.as_str())
+                    map.data.as_ref()?.get(&reference.key).cloned()
                 }),
             };
             environment.variables.insert(variable.name.clone(), value);
@@ -43,22 +47,33 @@ impl<'a> Environment<'a> {
     /// Returns a variable's value unless it is unset or empty. An unknown value reads `$NAME`, as
     /// it would in a script.
     pub fn get(&self, name: &str) -> Option<String> {
-        match self.variables.get(name)? {
+        match self.variables.get(name)?.as_deref() {
             Some("") => None,
-            Some(value) => Some((*value).to_owned()),
+            Some(value) => Some(value.to_owned()),
             None => Some(format!("${name}")),
         }
     }
 
-    /// Replaces each `$(NAME)` whose value is known, as the kubelet does.
-    pub fn expand(&self, argument: &str) -> String {
-        let mut argument = argument.to_owned();
-        for (name, value) in &self.variables {
-            if let Some(value) = value {
-                argument = argument.replace(&format!("$({name})"), value);
+    /// Replaces each `$(NAME)` whose value is known, and `$$` with `$`, as the kubelet does. The
+    /// inserted values are not expanded again.
+    pub fn expand(&self, mut text: &str) -> String {
+        let mut expanded = String::new();
+        while let Some((before, after)) = text.split_once('$')
+            && expanded.len() < MAX_LENGTH
+        {
+            expanded += before;
+            if let Some((name, rest)) = after.strip_prefix('(').and_then(|it| it.split_once(')')) {
+                match self.variables.get(name) {
+                    Some(Some(value)) => expanded += value,
+                    _ => expanded.extend(["$(", name, ")"]),
+                }
+                text = rest;
+            } else {
+                expanded.push('$');
+                text = after.strip_prefix('$').unwrap_or(after);
             }
         }
-        argument
+        expanded + text
     }
 }
 

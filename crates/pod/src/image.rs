@@ -2,6 +2,10 @@
 
 use k8s_openapi::api::core::v1::Container;
 
+/// The images of other programs that have an `agent` subcommand. A renamed image of Consul looks
+/// the same in a manifest, so only a list can tell them apart.
+const OTHER_AGENTS: [&str; 7] = ["dkron", "k3s", "nomad", "openbao", "rke2", "serf", "vault"];
+
 /// A container's image reference.
 #[derive(Debug, Clone, Copy)]
 pub struct Image<'a> {
@@ -37,6 +41,15 @@ impl<'a> Image<'a> {
     /// Whether the image is named like Consul's. It may be a mirror, Bitnami's, or the user's own.
     pub fn is_named_consul(self) -> bool {
         ["consul", "consul-enterprise", "consul-convene"].contains(&self.name)
+    }
+
+    /// Whether the image is one of [`OTHER_AGENTS`], or an edition such as `nomad-enterprise`.
+    pub(crate) fn is_other_agent(self) -> bool {
+        let product = self
+            .name
+            .trim_end_matches("-enterprise")
+            .trim_end_matches("-pro");
+        OTHER_AGENTS.contains(&product) && !self.tag.is_some_and(|tag| tag.contains("consul"))
     }
 
     /// Whether the image is certainly HashiCorp's.

@@ -12,10 +12,13 @@ pub mod discovery;
 mod environment;
 mod files;
 mod image;
-mod shell;
+pub mod shell;
 pub mod volumes;
 
-pub use agent::{Agent, Form, Role, agent_container, init_container, runs_consul};
+pub use agent::{
+    Agent, Form, Role, agent_container, init_container, running_containers, runs_consul,
+    runs_other_agent,
+};
 pub use command::{CommandLine, arguments, is_convene, joined_command};
 pub use image::Image;
 

@@ -198,6 +198,56 @@ fn role_and_data_directory_are_unknown_unless_the_command_shows_them() {
 }
 
 #[test]
+fn variables_are_expanded_as_by_the_kubelet() {
+    for (value, expected) in [
+        ("$(EARLIER)/data", "/a/data"),
+        ("$(LATER)", "$(LATER)"),
+        ("$$(EARLIER)", "$(EARLIER)"),
+        ("$$$(EARLIER)", "$/a"),
+        ("$(SECRET)", "$(SECRET)"),
+        ("$EARLIER $(EARLIER $", "$EARLIER $(EARLIER $"),
+    ] {
+        let env = json!([
+            {"name": "EARLIER", "value": "/a"},
+            {"name": "SECRET", "valueFrom": {"secretKeyRef": {"name": "a", "key": "a"}}},
+            {"name": "A", "value": value},
+            {"name": "LATER", "value": "/b"},
+        ]);
+        let pod = pod(
+            json!({"args": ["agent", "-node=$(A)"], "env": env}),
+            json!([]),
+        );
+        let agent = Agent::read(&pod, &pod.containers[0], &[]);
+        assert_eq!(agent.variable("A").as_deref(), Some(expected));
+        assert_eq!(agent.flag("node"), Some(expected));
+    }
+}
+
+#[test]
+fn nesting_exhausts_neither_stack_nor_memory() {
+    let mut container = script(&"\"$(${".repeat(50_000));
+    container["env"] = json!(vec![json!({"name": "A", "value": "$(A)$(A)"}); 64]);
+    let pod = pod(container, json!([]));
+    assert_eq!(
+        Agent::read(&pod, &pod.containers[0], &[]).role(),
+        Role::Unknown
+    );
+}
+
+#[test]
+fn native_sidecar_can_run_the_agent() {
+    for (policy, expected) in [(Some("Always"), "consul"), (None, "app")] {
+        let agent = pod(
+            json!({"args": ["agent"], "restartPolicy": policy}),
+            json!([]),
+        );
+        let mut pod = pod(json!({"name": "app", "image": "app"}), json!([]));
+        pod.init_containers = Some(agent.containers);
+        assert_eq!(agent_container(&pod, &[]).unwrap().name, expected);
+    }
+}
+
+#[test]
 fn user_depends_on_whether_the_entrypoint_runs() {
     for (container, user) in [
         (json!({"args": ["agent"]}), Some(100)),

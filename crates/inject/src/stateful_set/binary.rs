@@ -1,8 +1,7 @@
 //! Makes the convene binary available in the agent's container.
 
 use super::ServerSet;
-use crate::placement::Placement;
-use crate::programs::CONVENE;
+use crate::placement::{CONVENE, Placement};
 use crate::values::{add_if_missing, command_line, items, items_mut, push};
 use convene_pod::Image;
 use convene_pod::volumes::{locate, mounts};

@@ -2,8 +2,7 @@
 //! routable, and sidecars that a longer grace period would delay.
 
 use super::{GRACE_PERIOD_S, ServerSet};
-use crate::programs::is_shell;
-use crate::values::{name, strings};
+use crate::values::{command_line, name};
 use serde_json::Value;
 
 /// Kubernetes' default `terminationGracePeriodSeconds`.
@@ -80,21 +79,11 @@ impl ServerSet<'_> {
 /// Whether a container's command evidently ignores SIGTERM. PID 1 receives only signals for which
 /// it has a handler, and `sleep`, `tail` and shell loops install none.
 fn ignores_sigterm(container: &Value) -> bool {
-    let words: Vec<&str> = strings(&container["command"])
-        .chain(strings(&container["args"]))
-        .collect();
-    let last_command = match words[..] {
-        [shell, .., script] if is_shell(shell) && !script.contains("trap ") => script
-            .split([';', '\n', '&'])
-            .map(str::trim)
-            .rfind(|command| !command.is_empty()),
-        _ => words.first().copied(),
-    };
-    let program = last_command
-        .and_then(|command| command.split_whitespace().find(|word| *word != "exec"))
-        .and_then(|path| path.rsplit('/').next());
+    let command = command_line(container);
+    let program = command.last_program().rsplit('/').next();
     // `done` closes a shell loop. A container with a preStop hook is exempt, because the hook may
     // stop the process by other means.
     matches!(program, Some("done" | "sleep" | "tail"))
+        && !command.has_word("trap")
         && container["lifecycle"]["preStop"].is_null()
 }

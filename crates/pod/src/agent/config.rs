@@ -120,7 +120,7 @@ impl Agent<'_> {
         if self.runs_entrypoint() && (path == directory || path == local_file) {
             listing.is_partial |= self.environment.is_partial;
             if let Some(content) = self.environment.variables.get(LOCAL_CONFIG) {
-                listing.files.insert(local_file, *content);
+                listing.files.insert(local_file, content.as_deref());
             }
         }
         // The image's config directory is empty, unless a script fills it. But if the user names a
@@ -142,31 +142,35 @@ impl Agent<'_> {
             };
             if content.is_none_or(|text| self.config.merge(text.as_bytes(), format).is_err()) {
                 self.has_all_config = false;
-                self.possible_sources.extend(content);
+                self.possible_sources.extend(content.map(str::to_owned));
             }
         }
         may_be_generated
     }
 
     fn collect_possible_sources(&mut self, may_be_generated: bool) {
-        self.possible_sources.extend(arguments(self.container));
-        let names = self.container.env.iter().flatten();
-        self.possible_sources
-            .extend(names.map(|variable| variable.name.as_str()));
-        self.possible_sources
-            .extend(self.environment.variables.values().flatten());
-        if !may_be_generated {
-            return;
-        }
-        let init_containers = self.pod.init_containers.iter().flatten();
-        for container in init_containers.chain([self.container]) {
-            self.possible_sources.extend(arguments(container));
-            for mount in mounts(container) {
-                let listing = Listing::of_mount(mount, self.pod, self.config_maps);
-                self.possible_sources
-                    .extend(listing.files.into_values().flatten());
+        let mut sources = arguments(self.container);
+        let variables = self.container.env.iter().flatten();
+        sources.extend(variables.map(|variable| variable.name.as_str()));
+        sources.extend(
+            self.environment
+                .variables
+                .values()
+                .flatten()
+                .map(String::as_str),
+        );
+        if may_be_generated {
+            let init_containers = self.pod.init_containers.iter().flatten();
+            for container in init_containers.chain([self.container]) {
+                sources.extend(arguments(container));
+                for mount in mounts(container) {
+                    let listing = Listing::of_mount(mount, self.pod, self.config_maps);
+                    sources.extend(listing.files.into_values().flatten());
+                }
             }
         }
+        self.possible_sources
+            .extend(sources.into_iter().map(str::to_owned));
     }
 }
 
