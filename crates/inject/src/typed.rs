@@ -1,6 +1,6 @@
 //! Converts the objects around one StatefulSet into Kubernetes' types, for [`convene_pod`] to read.
 
-use crate::values::may_share_namespace;
+use crate::values::{items, may_share_namespace, name, refers_to_config_map};
 use convene_kubernetes::parse;
 use convene_pod::Agent;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// A StatefulSet's spec, and the ConfigMaps and Services of its namespace.
+/// A StatefulSet's spec, the ConfigMaps that it refers to, and the Services of its namespace.
 pub struct TypedObjects {
     pub spec: StatefulSetSpec,
     pub config_maps: Vec<ConfigMap>,
@@ -16,21 +16,26 @@ pub struct TypedObjects {
 }
 
 impl TypedObjects {
+    /// Reads only the spec of a workload that has no sign of Consul, because a manifest may have
+    /// hundreds of those.
     pub fn read(set: &Value, manifest: &[Value]) -> Self {
-        let of_kind = |kind: &'static str| {
-            manifest
-                .iter()
-                .filter(move |object| object["kind"] == kind && may_share_namespace(object, set))
-        };
-        Self {
+        let mut objects = Self {
             spec: convert(&set["spec"], parse::stateful_set_spec),
-            config_maps: of_kind("ConfigMap")
-                .map(|it| convert(it, parse::config_map))
-                .collect(),
-            services: of_kind("Service")
-                .map(|it| convert(it, parse::service))
-                .collect(),
+            config_maps: Vec::new(),
+            services: Vec::new(),
+        };
+        let pod = &set["spec"]["template"]["spec"];
+        if !items(&pod["containers"]).any(may_run_agent) {
+            return objects;
         }
+        for object in manifest.iter().filter(|it| may_share_namespace(it, set)) {
+            if object["kind"] == "ConfigMap" && refers_to_config_map(pod, name(object)) {
+                objects.config_maps.push(convert(object, parse::config_map));
+            } else if object["kind"] == "Service" && set["kind"] == "StatefulSet" {
+                objects.services.push(convert(object, parse::service));
+            }
+        }
+        objects
     }
 
     pub fn agent(&self, container_index: usize) -> Option<Agent<'_>> {
@@ -43,6 +48,16 @@ impl TypedObjects {
         let mut services = self.services.iter();
         services.find(|service| service.metadata.name.as_deref() == Some(name))
     }
+}
+
+/// A quick test that errs towards yes. A container with a renamed image and a start script still
+/// has convene's environment variables or its hook.
+fn may_run_agent(container: &Value) -> bool {
+    let text = |field: &str| container[field].to_string().to_lowercase();
+    let command = ["name", "image", "command", "args"].map(text).concat();
+    command.contains("consul")
+        || command.contains("agent")
+        || container.to_string().to_lowercase().contains("convene")
 }
 
 /// Converts a value, skipping the parts that do not fit the type. A manifest may still contain
@@ -80,4 +95,37 @@ fn valid_part(value: &Value, is_valid: &dyn Fn(&Value) -> bool) -> Option<Value>
         Value::Null | Value::Bool(_) | Value::String(_) => return None,
     };
     is_valid(&part).then_some(part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Converting every object for every workload would take quadratic time.
+    #[test]
+    fn unrelated_objects_are_not_converted() {
+        let manifest = [
+            ("ConfigMap", "mounted"),
+            ("ConfigMap", "other"),
+            ("Service", "a"),
+        ]
+        .map(|(kind, name)| json!({"kind": kind, "metadata": {"name": name}}));
+        for (kind, image, expected) in [
+            ("StatefulSet", "consul", (1, 1)),
+            ("StatefulSet", "redis", (0, 0)),
+            ("Deployment", "consul", (1, 0)),
+        ] {
+            let pod = json!({
+                "containers": [{"image": image, "env": [{"name": "CONSUL_HTTP_ADDR"}]}],
+                "volumes": [{"configMap": {"name": "mounted"}}],
+            });
+            let set = json!({"kind": kind, "spec": {"template": {"spec": pod}}});
+            let objects = TypedObjects::read(&set, &manifest);
+            assert_eq!(
+                (objects.config_maps.len(), objects.services.len()),
+                expected,
+                "{set}"
+            );
+        }
+    }
 }
