@@ -1,6 +1,7 @@
 //! Tests `convene inject`, which adds convene to manifests.
 
 mod access;
+mod formatting;
 mod hazards;
 mod mistakes;
 mod other_workloads;

@@ -1,22 +1,25 @@
 //! Reads a manifest, and prints it again. Unmodified documents are preserved byte for byte.
 
+use super::edit::edit;
 use super::values::is_same_object;
-use super::yaml::{comment_lines, has_content, is_separator, parse, split_documents};
-use convene_report::{Failure, Reason};
+use super::yaml::{self, Layout, has_content, is_separator, parse, split_documents};
+use convene_report::Failure;
 use serde_json::{Value, json};
-use serde_saphyr::ser_options;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A manifest: YAML with one or more documents, or one JSON object.
 pub struct Manifest {
     documents: Vec<Document>,
     is_json: bool,
+    has_byte_order_mark: bool,
 }
 
 #[derive(Default)]
 struct Document {
     /// The source text, including the preceding `---` separator.
     text: String,
-    /// The value as parsed. The document is only rendered again if `value` differs from it.
+    /// The value as parsed. The document is only edited if `value` differs from it.
     original: Value,
     value: Value,
 }
@@ -26,11 +29,14 @@ pub type Position = (usize, usize);
 
 impl Manifest {
     pub fn read(text: &str) -> Result<Self, Failure> {
+        let has_byte_order_mark = text.starts_with(BYTE_ORDER_MARK);
+        let text = text.trim_start_matches(BYTE_ORDER_MARK);
         if let Ok(value) = serde_json::from_str::<Value>(text) {
             let documents = vec![Document::new(text, value)];
             return Ok(Self {
                 documents,
                 is_json: true,
+                has_byte_order_mark,
             });
         }
         let mut documents = Vec::new();
@@ -42,6 +48,7 @@ impl Manifest {
         Ok(Self {
             documents,
             is_json: false,
+            has_byte_order_mark,
         })
     }
 
@@ -148,24 +155,15 @@ impl Manifest {
         let mut preceding_lines = 0;
         for document in &self.documents {
             if document.value == document.original {
-                let first_significant_line = document
-                    .text
-                    .lines()
-                    .find(|line| has_content(line) || is_separator(line));
-                append_separator(&mut text, first_significant_line.is_some_and(is_separator));
-                text += &document.text;
+                append_document(&mut text, &document.text);
             } else if self.is_json {
                 text += &format!("{:#}\n", document.value);
             } else {
-                let header = document.header();
-                append_separator(&mut text, header.lines().any(is_separator));
-                text += header;
-                text += &document.render()?;
-                // Rendering drops every comment below the header.
+                let edited = document.edited_text()?;
+                append_document(&mut text, &edited);
                 dropped_comment_lines.extend(
-                    comment_lines(&document.text)
+                    yaml::dropped_comment_lines(&document.text, &edited)
                         .into_iter()
-                        .filter(|number| *number > header.lines().count())
                         .map(|number| preceding_lines + number),
                 );
             }
@@ -181,6 +179,9 @@ impl Manifest {
             && !input_lines().any(|line| line.ends_with('\n') && !line.ends_with("\r\n"))
         {
             text = text.replace("\r\n", "\n").replace('\n', "\r\n");
+        }
+        if self.has_byte_order_mark {
+            text.insert(0, BYTE_ORDER_MARK);
         }
         Ok((text, dropped_comment_lines))
     }
@@ -209,11 +210,14 @@ impl Document {
         self.text.get(..line_lengths.sum()).unwrap_or_default()
     }
 
-    fn render(&self) -> Result<String, Failure> {
-        // Never fold long lines, such as those of a script.
-        let options = ser_options! { folded_wrap_chars: usize::MAX };
-        serde_saphyr::to_string_with_options(&self.value, options)
-            .map_err(|error| Failure::from_error(Reason::InvalidConfiguration, &error))
+    /// Returns the text for the current value. A document that is new or cannot be edited is
+    /// printed from scratch, which drops every comment below the header.
+    fn edited_text(&self) -> Result<String, Failure> {
+        let text = self.text.replace("\r\n", "\n");
+        match edit(&text, &self.original, &self.value) {
+            Some(edited) => Ok(edited),
+            None => Ok(self.header().to_owned() + &Layout::of(&text).render(&self.value)?),
+        }
     }
 }
 
@@ -223,12 +227,17 @@ fn is_list(value: &Value) -> bool {
     kind.is_some_and(|kind| kind.ends_with("List")) && value["items"].is_array()
 }
 
-/// Appends the newline and separator, if any, that the next document needs.
-fn append_separator(text: &mut String, next_has_separator: bool) {
+/// Appends a document, after the newline and the separator that it needs.
+fn append_document(text: &mut String, document: &str) {
+    let has_separator = document
+        .lines()
+        .find(|line| has_content(line) || is_separator(line))
+        .is_some_and(is_separator);
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
-    if !text.is_empty() && !next_has_separator {
+    if !text.is_empty() && !has_separator {
         text.push_str("---\n");
     }
+    text.push_str(document);
 }

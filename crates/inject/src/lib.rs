@@ -10,6 +10,7 @@
 
 mod changes;
 mod documents;
+mod edit;
 mod objects;
 mod placement;
 mod ports;

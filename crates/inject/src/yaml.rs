@@ -1,9 +1,9 @@
-//! Splits YAML text into documents, and parses them the way kubectl does.
+//! Splits YAML text into documents, parses them the way kubectl does, and prints them.
 
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 use serde_saphyr::granit_parser::{self, Event, Parser};
-use serde_saphyr::{DuplicateKeyPolicy, UserMessageFormatter, options};
+use serde_saphyr::{DuplicateKeyPolicy, UserMessageFormatter, options, ser_options};
 
 pub fn is_separator(line: &str) -> bool {
     line.strip_prefix("---")
@@ -101,12 +101,55 @@ fn quote_string_at(text: &str, line: u64, column: u64) -> Option<String> {
     is_string.then(|| format!("{before}\"{scalar}\"{after}"))
 }
 
-/// Returns the line numbers of all comments.
-pub fn comment_lines(text: &str) -> Vec<usize> {
+/// Returns the line numbers of the comments in `before` that are missing from `after`.
+pub fn dropped_comment_lines(before: &str, after: &str) -> Vec<usize> {
+    let mut dropped = comments(before);
+    for (_, kept) in comments(after) {
+        if let Some(index) = dropped.iter().position(|(_, text)| *text == kept) {
+            dropped.remove(index);
+        }
+    }
+    dropped.into_iter().map(|(line, _)| line).collect()
+}
+
+/// Returns the line number and the text of each comment.
+fn comments(text: &str) -> Vec<(usize, String)> {
     let options = granit_parser::options! { max_buffered_comment_events: usize::MAX };
     Parser::new_from_str_with_options(text, options)
         .map_while(Result::ok)
-        .filter(|(event, _)| matches!(event, Event::Comment(..)))
-        .map(|(_, span)| span.start.line())
+        .filter_map(|(event, span)| match event {
+            Event::Comment(text, ..) => Some((span.start.line(), text.trim().to_owned())),
+            _ => None,
+        })
         .collect()
+}
+
+/// The indentation of printed YAML. The default is kubectl's.
+#[derive(Clone, Copy, Default)]
+pub struct Layout {
+    /// Whether the items of a list are indented further than its key.
+    indents_lists: bool,
+}
+
+impl Layout {
+    /// Returns the layout of the first list in `text`.
+    pub fn of(text: &str) -> Self {
+        let lines = text.lines().filter(|line| has_content(line));
+        let indent = |line: &str| line.len() - line.trim_start().len();
+        let first_list = (lines.clone().zip(lines.skip(1)))
+            .find(|(_, item)| item.trim_start().starts_with("- "));
+        Self {
+            indents_lists: first_list.is_some_and(|(key, item)| indent(item) > indent(key)),
+        }
+    }
+
+    pub fn render(self, value: &Value) -> Result<String, Failure> {
+        let options = ser_options! {
+            compact_list_indent: !self.indents_lists,
+            // Never fold long lines, such as those of a script.
+            folded_wrap_chars: usize::MAX,
+        };
+        serde_saphyr::to_string_with_options(value, options)
+            .map_err(|error| Failure::from_error(Reason::InvalidConfiguration, &error))
+    }
 }
