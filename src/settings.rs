@@ -250,10 +250,9 @@ impl Config {
     /// Whether the config shows that ACLs will deny convene's requests for lack of a token.
     pub fn lacks_token(&self) -> bool {
         self.agent_client.token.is_none()
-            && self.agent.boolean("acl.enabled") == Some(true)
-            && self.agent.text("acl.default_policy") == Some("deny")
-            // Consul uses this token for requests without one.
-            && self.agent.text("acl.tokens.default").is_none()
+            && self.agent.acls_enabled() == Some(true)
+            && self.agent.denies_by_default()
+            && !self.agent.has_default_token()
     }
 
     /// The discovery settings to persist in the state file.
@@ -278,7 +277,7 @@ impl Config {
     /// leader. The release name is taken from the StatefulSet, which the chart names
     /// `<release>-server`.
     pub fn bootstrap_token_secret(&self) -> Option<String> {
-        let acl_setting = self.agent.boolean("acl.enabled");
+        let acl_setting = self.agent.acls_enabled();
         // If `acl.enabled` is not set, a config file that convene could not read may still set it.
         let may_need_token =
             self.agent_client.token.is_none() && acl_setting.unwrap_or(self.has_unread_files);

@@ -299,3 +299,23 @@ fn sigint_causes_a_leave_only_if_convene_may_need_it() {
         );
     }
 }
+
+/// The fallback for a rejected leave request is SIGINT.
+#[test]
+fn every_way_to_restrict_the_api_keeps_the_fallback_for_a_leave() {
+    for (flag, has_fallback) in [
+        ("-ui", false),
+        ("-hcl=acl { enabled = true }", true),
+        (r#"-hcl=acl_datacenter = "dc1""#, true),
+        ("-allow-write-http-from=10.0.0.0/8", true),
+    ] {
+        let (_kubernetes, mut server) = single_server();
+        let command = agent_with(&server, &[flag]);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+        assert_eq!(
+            server.rendered_config()["skip_leave_on_interrupt"],
+            !has_fallback,
+            "{flag}"
+        );
+    }
+}

@@ -21,6 +21,7 @@
 //! | | a candidate can report a leader after a transfer | `appendEntries` in `raft.go` |
 //! | `agent/self`, other fields | `NodeName`, `NodeID`, `Server`, `LeaveOnTerm`, `SkipLeaveOnInt`, `RPCBindAddr`, `Member` | `gossip::members_report_joins_failures_and_leaves` |
 //! | | `ACLsEnabled` | `acls::acls_deny_some_requests_and_filter_others` |
+//! | config files and flags | every spelling of a setting, and their precedence | `config::every_spelling_is_read_as_consul_reads_it` |
 //! | `Status.RaftStats` | index 0 with an empty log, even with data; `LastContact` is `never` | `raft::server_reports_its_raft_state` |
 //! | | `LastContact` is under a second on a follower | `leaderless_server_serves_until_a_peer_reports_leader_contact` |
 //! | Raft configuration | `Leader`, `Voter`, the name `(unknown)`; removal by ID | `raft::server_reports_its_raft_state` |
@@ -50,6 +51,7 @@
 //! No cluster here has a second running server, so load cannot cause an election.
 
 mod acls;
+mod config;
 mod gossip;
 mod log;
 mod raft;

@@ -4,6 +4,7 @@
 //! concatenated.
 
 pub mod command;
+mod deprecated;
 pub mod entrypoint;
 mod hcl;
 pub mod source;
@@ -39,7 +40,11 @@ pub struct AgentConfig(Map<String, Value>);
 /// thousands of services fast.
 const USED_SETTINGS: &[&str] = &[
     "acl",
+    "acl_agent_token",
+    "acl_datacenter",
     "acl_default_policy",
+    "acl_master_token",
+    "acl_token",
     "addresses",
     "advertise_addr",
     "advertise_addr_wan",
@@ -88,7 +93,12 @@ const USED_SETTINGS: &[&str] = &[
 ];
 
 /// The settings in `USED_SETTINGS` that are lists.
-const LIST_SETTINGS: &[&str] = &["retry_join", "start_join"];
+const LIST_SETTINGS: &[&str] = &[
+    "retry_join",
+    "retry_join_wan",
+    "start_join",
+    "start_join_wan",
+];
 
 /// The settings in `USED_SETTINGS` and in `tls` that are paths. Consul resolves them against its
 /// working directory.
@@ -197,12 +207,26 @@ impl AgentConfig {
         })
     }
 
-    /// The join addresses from `retry_join` and the deprecated `start_join`.
+    /// Whether ACLs are enabled. `None` if nothing sets that, in which case Consul disables them.
+    pub fn acls_enabled(&self) -> Option<bool> {
+        self.boolean("acl.enabled")
+    }
+
+    /// Whether the default policy is `deny`. It only applies if ACLs are enabled.
+    pub fn denies_by_default(&self) -> bool {
+        self.text("acl.default_policy") == Some("deny")
+    }
+
+    /// Whether the agent has a token that it uses for requests without one.
+    pub fn has_default_token(&self) -> bool {
+        self.text("acl.tokens.default").is_some()
+    }
+
+    /// The entries of `retry_join`.
     pub fn joins(&self) -> Vec<&str> {
-        let lists = ["retry_join", "start_join"]
+        self.get("retry_join")
+            .and_then(Value::as_array)
             .into_iter()
-            .filter_map(|key| self.0.get(key)?.as_array());
-        lists
             .flatten()
             .filter_map(Value::as_str)
             .map(str::trim)
@@ -226,7 +250,7 @@ impl AgentConfig {
             "http_config.allow_write_http_from",
         ];
         let rate_limit_mode = self.text("limits.request_limits.mode");
-        self.boolean("acl.enabled") == Some(true)
+        self.acls_enabled() == Some(true)
             || restrictions.iter().any(|path| self.get(path).is_some())
             || rate_limit_mode.is_some_and(|mode| mode != "disabled")
             || self.number("ports.http").is_some_and(|port| port <= 0)
@@ -267,12 +291,10 @@ impl AgentConfig {
     /// Merges `value` into the setting at a path such as `ports.http`, using `hcl::merge_value`.
     /// Ignores settings that convene does not use.
     pub fn put(&mut self, path: &str, value: Value) {
-        let (key, value) = match path.split_once('.') {
-            Some((outer, inner)) => (outer, json!({ inner: value })),
-            None => (path, value),
-        };
-        if is_used_setting(key) {
-            hcl::merge_value(&mut self.0, key, value);
+        match path.rsplit_once('.') {
+            Some((outer, key)) => self.put(outer, json!({ key: value })),
+            None if is_used_setting(path) => hcl::merge_value(&mut self.0, path, value),
+            None => {}
         }
     }
 
@@ -294,26 +316,22 @@ impl AgentConfig {
             }
             Format::Hcl => hcl::read(content, is_used_setting)?,
         };
+        let mut source = Self::default();
         for (key, value) in values {
             let is_list = LIST_SETTINGS.contains(&key.to_lowercase().as_str());
-            hcl::merge_value(
-                &mut self.0,
-                &key,
-                if is_list { value } else { unwrap_lists(value) },
-            );
+            source.put(&key, if is_list { value } else { unwrap_lists(value) });
+        }
+        deprecated::apply(&mut source);
+        for (key, value) in source.0 {
+            self.put(&key, value);
         }
         Ok(())
     }
 }
 
-/// Returns the keys of a TLS setting in order of precedence: the protocol's section,
-/// `tls.defaults`, and the top level.
-fn tls_keys(protocol: &str, key: &str) -> [String; 3] {
-    [
-        format!("tls.{protocol}.{key}"),
-        format!("tls.defaults.{key}"),
-        key.to_owned(),
-    ]
+/// Returns the keys of a TLS setting in order of precedence.
+fn tls_keys(protocol: &str, key: &str) -> [String; 2] {
+    [protocol, "defaults"].map(|section| format!("tls.{section}.{key}"))
 }
 
 fn is_used_setting(key: &str) -> bool {

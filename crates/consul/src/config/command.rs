@@ -252,7 +252,7 @@ impl AgentCommand {
     fn put_flags(&mut self, flags: &[Flag]) {
         for Flag { name, value } in flags {
             let value = match name.as_str() {
-                "join" | "retry-join" => json!([value]),
+                "join" | "join-wan" | "retry-join" | "retry-join-wan" => json!([value]),
                 _ => json!(value),
             };
             self.flags.put(&config_key(name), value.clone());
@@ -352,7 +352,8 @@ fn config_key(flag: &str) -> String {
     match key.as_str() {
         "advertise" | "bind" | "client" => format!("{key}_addr"),
         "advertise_wan" => "advertise_addr_wan".to_owned(),
-        "join" | "join_wan" => format!("start_{key}"),
+        "allow_write_http_from" => format!("http_config.{key}"),
+        "join" | "join_wan" => format!("retry_{key}"),
         "node" => "node_name".to_owned(),
         "rejoin" => "rejoin_after_leave".to_owned(),
         _ => key
