@@ -184,3 +184,24 @@ fn configured_node_id_is_written_to_the_volume() {
         assert_eq!(found, written.then(|| id.to_lowercase()));
     }
 }
+
+#[test]
+fn last_flag_without_its_value_is_rejected() {
+    for (flags, code) in [
+        (&["-pid-file"][..], 64),
+        (&["--retry-join"], 64),
+        (&["-pid-file", ""], 7),
+        (&["-pid-file", "-node"], 7),
+        (&["-pid-file="], 7),
+        (&["-ui"], 7),
+        (&["-flag-of-a-later-consul"], 7),
+    ] {
+        let mut server = fake("exit 7");
+        let command = agent_with(&server, flags);
+        assert_eq!(
+            server.run_to_exit(&SINGLE_SERVER, &command),
+            code,
+            "{flags:?}"
+        );
+    }
+}

@@ -1,10 +1,11 @@
 //! Compares convene's reading of a config with what Consul reports in `DebugConfig`.
 
 use convene_consul::config::AgentConfig;
-use convene_consul::config::command::AgentCommand;
+use convene_consul::config::command::{AgentCommand, takes_value};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::fs;
+use std::process::Command;
 use support::command::consul_binary;
 use support::local_cluster::create_certificates;
 use support::server::LocalServer;
@@ -111,6 +112,25 @@ fn every_spelling_is_read_as_consul_reads_it() {
         if case == "flags" {
             assert_same_values(&command.config, actual);
         }
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn flags_take_a_value_as_in_consuls_help() {
+    let output = Command::new(consul_binary())
+        .args(["agent", "-help"])
+        .output()
+        .unwrap();
+    let help = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let flags: Vec<_> = help
+        .lines()
+        .filter_map(|line| line.strip_prefix("  -"))
+        .collect();
+    assert!(flags.len() > 50, "{help}");
+    for flag in flags {
+        let name = flag.split('=').next().unwrap();
+        assert_eq!(takes_value(name), flag.contains('='), "{flag}");
     }
 }
 

@@ -1,8 +1,10 @@
 //! Parses the agent's command line, and the config that results from its flags and files.
 
+mod flags;
 mod init_container;
 mod running;
 
+pub use flags::{Flag, parse_flags, takes_value};
 pub use running::{RunningAgent, running_agent};
 
 use crate::config::entrypoint::{
@@ -11,7 +13,8 @@ use crate::config::entrypoint::{
 use crate::config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute_path, parse_bool};
 use crate::env_var;
 use clap::ValueEnum;
-use convene_report::{Failure, Reason};
+use convene_report::Failure;
+use flags::{attach_values, config_key};
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -63,16 +66,10 @@ enum RenderedFile {
     Read,
 }
 
-/// One of the agent's flags, without its hyphens. A flag without a value has the value `true`.
-pub struct Flag {
-    pub name: String,
-    pub value: String,
-}
-
 impl AgentCommand {
     /// Parses a command and the config files that it references. Fails if a flag and its value are
     /// a single argument, such as `"-encrypt KEY"`, because Consul's own error would leak the
-    /// value.
+    /// value. Also fails if the last flag lacks its value.
     pub fn read(words: Vec<OsString>) -> Result<Self, Failure> {
         Self::read_in(words, env::current_dir().ok(), RenderedFile::Skip)
     }
@@ -123,7 +120,7 @@ impl AgentCommand {
                 .skip(1)
                 .map(|word| word.to_string_lossy().into_owned()),
         );
-        let flags = parse_flags(flags)?;
+        let flags = parse_flags(attach_values(flags)?)?;
         command.persists_data = !flags.iter().any(|flag| {
             ["dev", "h", "help"].contains(&flag.name.as_str())
                 && parse_bool(&flag.value) != Some(false)
@@ -344,51 +341,6 @@ pub fn with_flags<'a>(config: AgentConfig, words: impl Iterator<Item = &'a str>)
         command.put_flags(&flags);
     }
     command.config
-}
-
-/// Returns the config file key that corresponds to a flag.
-fn config_key(flag: &str) -> String {
-    let key = flag.replace('-', "_");
-    match key.as_str() {
-        "advertise" | "bind" | "client" => format!("{key}_addr"),
-        "advertise_wan" => "advertise_addr_wan".to_owned(),
-        "allow_write_http_from" => format!("http_config.{key}"),
-        "join" | "join_wan" => format!("retry_{key}"),
-        "node" => "node_name".to_owned(),
-        "rejoin" => "rejoin_after_leave".to_owned(),
-        _ => key
-            .strip_suffix("_port")
-            .map_or(key.clone(), |port| format!("ports.{port}")),
-    }
-}
-
-/// Parses flags like Go's `flag` package.
-pub fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
-    let mut flags = Vec::new();
-    let mut words = words.into_iter().peekable();
-    while let Some(word) = words.next() {
-        let text = word.trim_start_matches('-');
-        let (name, value) = text
-            .split_once('=')
-            .map_or((text, None), |(name, value)| (name, Some(value.to_owned())));
-        if let Some((flag, _)) = name.split_once(char::is_whitespace) {
-            let message = format!(
-                "-{flag} and its value are one argument: write them as two list items, or as \
-                 -{flag}=VALUE"
-            );
-            return Err(Failure::new(Reason::InvalidConfiguration, message));
-        }
-        // Consul rejects positional arguments, so the next argument is the value unless it is a
-        // flag. A negative number such as `-1` counts as a value.
-        let value = value
-            .or_else(|| words.next_if(|next| !next.starts_with('-') || next.parse::<i64>().is_ok()))
-            .unwrap_or_else(|| "true".to_owned());
-        flags.push(Flag {
-            name: name.to_owned(),
-            value,
-        });
-    }
-    Ok(flags)
 }
 
 /// Whether this container uses Consul's image, in which a command that starts with `agent` goes to

@@ -52,8 +52,8 @@ impl RunningAgent {
         let pid = Pid::from_raw(process.file_name()?.to_str()?.parse().ok()?);
         let words: Vec<_> = fs::read(process.join("cmdline"))
             .ok()?
+            .strip_suffix(&[0])?
             .split(|byte| *byte == 0)
-            .filter(|word| !word.is_empty())
             .map(|word| OsStr::from_bytes(word).to_owned())
             .collect();
         // Match only the agent's own process, not a wrapper such as convene, which has `agent`
