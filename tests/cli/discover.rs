@@ -378,3 +378,57 @@ fn agent_in_another_container_is_not_the_local_agent() {
         );
     }
 }
+
+#[test]
+#[ignore = "needs root, unshare"]
+fn failure_of_the_cluster_zone_is_not_an_empty_result() {
+    // The listed names have no records, and all others get SERVFAIL.
+    for (source, listed, fails) in [
+        ("dns:consul", &["consul", "consul.corp"][..], true),
+        (
+            "dns:consul.shop",
+            &["consul.shop", "consul.shop.corp"],
+            true,
+        ),
+        (
+            "srv:_a._tcp.consul",
+            &["_a._tcp.consul", "_a._tcp.consul.corp"],
+            true,
+        ),
+        (
+            "dns:consul",
+            &["consul", "consul.corp", "consul.shop.svc.cluster.local"],
+            false,
+        ),
+        // The cluster has no upstream DNS.
+        ("dns:consul", &["consul.shop.svc.cluster.local"], false),
+        ("dns:consul.corp.", &["consul.corp"], false),
+    ] {
+        let server = LocalServer::new("client");
+        let resolv_conf = server.file("resolv.conf");
+        let settings = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local corp\n";
+        std::fs::write(&resolv_conf, settings).unwrap();
+        let names: Vec<_> = listed.iter().map(|name| (*name, &[][..])).collect();
+        let output = Command::new("unshare")
+            .args([
+                "-m",
+                "sh",
+                "-c",
+                r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#,
+            ])
+            .arg(resolv_conf)
+            .arg(convene())
+            .args(["discover", "--output=json", "--discover", source])
+            .arg(format!("--nameserver={}", serve_names(&names)))
+            .env("CONVENE_DATA_DIR", &server.data)
+            .env("KUBECONFIG", server.file("missing"))
+            .output()
+            .unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(
+            report["failures"] != json!([]),
+            fails,
+            "{source} {listed:?}: {report}"
+        );
+    }
+}

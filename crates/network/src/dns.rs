@@ -149,6 +149,21 @@ impl Dns {
 
     /// Looks up SRV records or addresses. Empty if the name does not exist.
     async fn records(&self, name: &str, kind: RecordType) -> Result<Vec<RData>, Error> {
+        let records = self.search(name, kind).await?;
+        // hickory reports only the result for the last search domain, so an upstream NXDOMAIN
+        // hides a failure of the cluster's own zone. Query that zone to detect it.
+        if records.is_empty()
+            && !self.with_cluster_domain(name).ends_with('.')
+            && let Some(namespace) = self.namespace()
+        {
+            self.search(&format!("{name}.{namespace}.svc"), kind)
+                .await?;
+        }
+        Ok(records)
+    }
+
+    /// Queries the nameservers. A relative name is tried in each search domain.
+    async fn search(&self, name: &str, kind: RecordType) -> Result<Vec<RData>, Error> {
         let lookup_error = |reason: String| Error {
             name: name.to_owned(),
             reason,
