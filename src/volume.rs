@@ -181,10 +181,11 @@ impl DataDir {
         let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
     }
 
+    /// `None` if the file is missing or blank. A power loss can leave it filled with zero bytes.
     pub fn node_id(&self) -> Result<Option<String>, Error> {
         Ok(self
             .read(NODE_ID)?
-            .map(|id| id.trim().to_lowercase())
+            .map(|id| id.trim_matches('\0').trim().to_lowercase())
             .filter(|id| !id.is_empty()))
     }
 

@@ -18,6 +18,7 @@ mod advertise;
 mod commit;
 mod facts;
 mod identity;
+mod node_id;
 mod old_address;
 pub mod overrides;
 mod progress;
@@ -123,6 +124,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
         let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
         old_address::announce(context, &facts, node_id, advertise, &own_ips).await;
     }
+    node_id::check_file(context)?;
     delete_one_shot_files(context)?;
     write_config(context, start, &address, &facts.discovery)
 }
@@ -344,6 +346,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         volume.state = Some(state_to_persist(context, &address, None));
     });
     write_result.or_else(|failure| handle_unwritable_volume(context, failure))?;
+    node_id::check_file(context)?;
     delete_one_shot_files(context)?;
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
-use support::fake_agent::{SINGLE_SERVER, agent, agent_with, fake};
+use support::fake_agent::{SINGLE_SERVER, agent, agent_with, fake, write_file};
 use support::http::accept;
 use support::kubernetes::Kubernetes;
 use support::mock_agent::healthy;
@@ -317,5 +317,36 @@ fn every_way_to_restrict_the_api_keeps_the_fallback_for_a_leave() {
             !has_fallback,
             "{flag}"
         );
+    }
+}
+
+#[test]
+fn empty_node_id_is_deleted_only_without_data() {
+    const ID: &str = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
+    let configured = format!("-node-id={ID}");
+    for (content, has_data, flag, code, remains) in [
+        ("", false, "-ui", 0, None),
+        ("\0\0\0", false, "-ui", 0, None),
+        ("\n", false, "-server=false", 0, None),
+        (ID, false, "-ui", 0, Some(ID)),
+        ("", true, "-ui", 78, Some("")),
+        ("", true, "-config-dir=/missing", 0, Some("")),
+        ("", true, &configured, 0, Some(ID)),
+    ] {
+        let mut server = fake("");
+        write_file(&server, "node-id", content);
+        if has_data {
+            write_file(&server, "raft/raft.db", "data");
+        }
+        let command = agent_with(&server, &[flag]);
+        server.set("CONVENE_EXPECT", "1");
+        assert_eq!(
+            init(&mut server, &SINGLE_SERVER[1..], &command),
+            code,
+            "{flag}"
+        );
+        let file = fs::read_to_string(server.data.join("node-id")).ok();
+        assert_eq!(file.as_deref(), remains, "{content:?} {flag}");
+        assert_eq!(server.logged("NodeIdEmpty").is_some(), remains == Some(""));
     }
 }

@@ -370,6 +370,10 @@ reasons! {
     /// The data directory does not exist or cannot be read. To do: Mount the volume at the data
     /// directory, and give the agent's user read and write permission.
     DataDirUnusable => NeedsOperator,
+    /// The file `node-id` is empty, but the volume has data. To do: Write the server's ID from
+    /// `consul operator raft list-peers -stale` into the file, or [replace the
+    /// disk](../runbook.md#a-disk-or-node-is-permanently-lost).
+    NodeIdEmpty => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
     /// the data directory. To keep existing data, run `consul snapshot save` before you change the
     /// mount, and `consul snapshot restore` afterwards.
