@@ -44,6 +44,7 @@ use convene_rules::start::{
     should_suggest_start_now, start_now,
 };
 use facts::observe;
+use nix::sys::signal::Signal;
 use progress::{LastResorts, WaitReporter};
 use render::write_config;
 use std::collections::BTreeSet;
@@ -107,6 +108,7 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
 async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     context.add_to_service().await;
     warn_if_token_missing(&context.config);
+    warn_if_shutdown_is_bypassed(&context.config);
     let address = wait_for_address(context).await?;
     let mut own_ips = context.config.own_addresses();
     own_ips.extend(address.ip.iter().chain(&address.service_ips));
@@ -228,6 +230,23 @@ fn warn_if_token_missing(config: &Config) {
          `convene run` without --exec restarts the agent to finish an aborted leave, but the \
          other modes cannot. {fix}"
     );
+}
+
+/// Warns if a server outside Kubernetes is configured to leave on a signal.
+fn warn_if_shutdown_is_bypassed(config: &Config) {
+    for (signal, setting) in [
+        (Signal::SIGTERM, "leave_on_terminate = true"),
+        (Signal::SIGINT, "skip_leave_on_interrupt = false"),
+    ] {
+        if config.leaves_on(signal) {
+            warn!(
+                reason = %Reason::ShutdownBypassed, %signal,
+                "with {setting}, this server leaves the cluster on every {signal}, without \
+                 convene's quorum check and leadership transfer. Remove that setting, and pass \
+                 --leave=always to convene if the server should leave"
+            );
+        }
+    }
 }
 
 /// Determines the address to advertise. Waits while the load balancer has no address, unless the

@@ -277,6 +277,9 @@ reasons! {
     /// An agent flag overrides one of convene's settings, because `convene init` can only write a
     /// config file. To do: Remove the flag from the commands of both containers.
     SettingOverridden => Usage,
+    /// A server outside Kubernetes is configured to leave on a signal, which skips convene's quorum
+    /// check and leadership transfer. To do: Remove the setting named in the message.
+    ShutdownBypassed => Usage,
     /// The agent does not load the config file that `convene init` wrote. To do: Add
     /// `-config-file=DATA_DIR/convene/agent.json` as the last flag of the agent's command.
     ConfigNotLoaded => Usage,

@@ -5,6 +5,7 @@ use support::fake_agent::{
     SINGLE_SERVER, agent, agent_with, fake, trapping, until_printed, until_up,
 };
 use support::server::LocalServer;
+use support::stateful_set::single_server;
 
 /// Runs an agent with this config file and these flags, and returns the exit code. In the file,
 /// `DIR` is a placeholder for the server's directory.
@@ -203,5 +204,22 @@ fn last_flag_without_its_value_is_rejected() {
             code,
             "{flags:?}"
         );
+    }
+}
+
+#[test]
+fn only_a_server_outside_kubernetes_warns_that_it_leaves_on_a_signal() {
+    const LEAVES: &str = "-hcl=leave_on_terminate=true";
+    let (_kubernetes, in_pod) = single_server();
+    for (mut server, flags, warnings) in [
+        (fake("exit 7"), &[LEAVES][..], 1),
+        (fake("exit 7"), &["-hcl=skip_leave_on_interrupt=false"], 1),
+        (fake("exit 7"), &[], 0),
+        (fake("exit 7"), &[LEAVES, "-server=false"], 0),
+        (in_pod, &[LEAVES], 0),
+    ] {
+        let command = agent_with(&server, flags);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 7);
+        assert_eq!(server.count("ShutdownBypassed"), warnings, "{flags:?}");
     }
 }
