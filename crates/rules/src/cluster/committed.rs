@@ -43,6 +43,9 @@ impl RaftSample {
 /// Only the latest run of samples with the same term and configuration counts. Raft reads the log
 /// index before the configuration, so it takes the run's second sample to bound the configuration's
 /// index. That bound is fixed, which lets the commit index reach it on a busy cluster too.
+///
+/// The bound has one exception: a leader whose log write fails still adopts that entry's
+/// configuration, so a voter can be recorded as removed, and its valid data is then archived.
 pub fn committed_peers(samples: &[RaftSample]) -> Option<&[RaftPeer]> {
     let latest = samples.last()?;
     let run = samples
