@@ -5,10 +5,13 @@
 //! diagnosis from here, and `convene doctor` repeats it. A diagnosis is only reported. It never
 //! affects a decision.
 
+mod token;
+
+pub use token::diagnose_token;
+
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::hints;
 use crate::settings::{Config, Role};
-use convene_consul::AgentClient;
 use convene_consul::config::SERVER_PORT;
 use convene_consul::config::source::Source;
 use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
@@ -118,42 +121,6 @@ pub fn diagnose_sources(
     } else {
         Some(discovery_failed(discovery))
     }
-}
-
-/// Tests convene's ACL token by reading the Raft configuration. The leader decides that request,
-/// so a restarted server that has not applied its log yet gets the right result too. Any error
-/// other than a denial is no evidence.
-pub async fn diagnose_token(agent: &AgentClient) -> Option<Failure> {
-    let error = agent.raft_configuration().await.err()?;
-    if !error.is_denied() {
-        return None;
-    }
-    let (reason, problem, fix) = if !agent.has_token() {
-        (
-            Reason::TokenMissing,
-            "convene has no ACL token",
-            "Set CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE. If it refers to a Secret, check that \
-             the Secret exists and has that key",
-        )
-    } else if error.is_unknown_token() {
-        (
-            Reason::TokenUnknown,
-            "Consul does not know convene's ACL token",
-            "Use the token's SecretID, not its AccessorID. After a snapshot restore, only the \
-             tokens in that snapshot exist",
-        )
-    } else {
-        (
-            Reason::TokenMissing,
-            "convene's ACL token lacks the operator permission",
-            "Add operator = \"write\" to the token's policy",
-        )
-    };
-    let message = format!(
-        "{problem}, so restarting the leader pauses writes for an election, and a server becomes \
-         ready before it is a voter. {fix}"
-    );
-    Some(Failure::new(reason, message))
 }
 
 /// Tests whether this Pod can use the Kubernetes API. Missing RBAC permissions and a missing

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{SystemTime, UNIX_EPOCH};
 use support::fake_agent::write_file;
+use support::http::serve;
 use support::kubernetes::Kubernetes;
 use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
@@ -248,4 +249,19 @@ fn only_a_stall_ends_the_retries_of_a_throttled_shutdown() {
     healthy.assert_waits();
     healthy.kubernetes.clear_failures();
     assert_eq!(healthy.cause_and_plan(), ["ScaledDown", "Leave"]);
+}
+
+#[test]
+fn denied_leadership_transfer_is_a_warning() {
+    let mut pod = TerminatingLeader::new(&SIBLINGS, 9);
+    let (agent, proxy) = (pod.server.agent(), SocketAddr::new(new_ip(), 8500));
+    serve(proxy, move |request| {
+        if request.path.contains("transfer-leader") {
+            return Some((403, json!("Permission denied")));
+        }
+        Some((200, agent.get(&request.path)?))
+    });
+    pod.server.set("CONSUL_HTTP_ADDR", &proxy.to_string());
+    pod.start_hook();
+    assert_eq!(pod.server.until_logged("TokenMissing")["level"], "WARN");
 }

@@ -1,5 +1,6 @@
 //! Tests what `convene doctor` relies on: the recovery that it recommends, and convene's diagnoses.
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
@@ -74,6 +75,21 @@ fn recover_works_on_servers_without_convene() {
     first.until_key("before");
 }
 
+/// Creates a token with these rules, and returns its SecretID.
+fn create_token(server: &LocalServer, rules: &str) -> String {
+    let put = |path, body: Value| {
+        server
+            .agent()
+            .request_json(Method::PUT, path, &body.to_string())
+    };
+    server.until("a token", || {
+        let name = format!("policy-{}", support::unique_number());
+        let policy = put("/v1/acl/policy", json!({"Name": name, "Rules": rules}))?;
+        let token = put("/v1/acl/token", json!({"Policies": [{"ID": policy["ID"]}]}))?;
+        Some(token["SecretID"].as_str()?.to_owned())
+    })
+}
+
 /// `doctor` relays the problems that `convene discover` reports in each Pod.
 #[test]
 #[ignore = "needs consul"]
@@ -87,6 +103,17 @@ fn discover_reports_a_token_that_does_not_work() {
     let command = server.consul(&consul_binary(), &["-server", &acls]);
     server.run(&SINGLE_SERVER, &command);
     server.until_logged("Ready");
+    server.token = MANAGEMENT;
+    let [sufficient, read_only, wrong_prefix] = [
+        ("consul-", "write"),
+        ("consul-", "read"),
+        ("other-", "write"),
+    ]
+    .map(|(prefix, operator)| {
+        let rules =
+            format!(r#"agent_prefix "{prefix}" {{ policy = "write" }} operator = "{operator}""#);
+        create_token(&server, &rules)
+    });
     let problems = |variable: &str, value: &str| {
         let mut discover = server.convene(["discover", "--output=json"]);
         let output = discover.env(variable, value).output().unwrap();
@@ -104,6 +131,9 @@ fn discover_reports_a_token_that_does_not_work() {
         ),
         ("CONSUL_HTTP_TOKEN", UNKNOWN, json!(["TokenUnknown"])),
         ("CONSUL_HTTP_TOKEN", MANAGEMENT, json!([])),
+        ("CONSUL_HTTP_TOKEN", &sufficient, json!([])),
+        ("CONSUL_HTTP_TOKEN", &read_only, json!(["TokenMissing"])),
+        ("CONSUL_HTTP_TOKEN", &wrong_prefix, json!(["TokenMissing"])),
         // This token exists, but has no permissions.
         ("CONSUL_HTTP_TOKEN", "anonymous", json!(["TokenMissing"])),
     ] {

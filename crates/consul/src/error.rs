@@ -62,6 +62,16 @@ impl Error {
         matches!(self, Self::Status { message, .. } | Self::Rpc { message, .. } if message.contains("ACL not found"))
     }
 
+    /// Whether ACLs denied a valid token. `http_config` can cause a 403 too, which does not count.
+    pub fn lacks_permission(&self) -> bool {
+        matches!(self, Self::Status { status: 403, message, .. } if message.contains("Permission denied"))
+    }
+
+    /// Whether the removal of a Raft peer failed because there is no such peer.
+    pub fn is_unknown_raft_peer(&self) -> bool {
+        matches!(self, Self::Status { message, .. } if message.contains("not found in the Raft configuration"))
+    }
+
     /// Whether the TLS handshake failed because either side rejected the other's certificate.
     pub fn is_certificate_rejected(&self) -> bool {
         matches!(self, Self::Unreachable { reason, .. }

@@ -153,6 +153,16 @@ impl Shutdown<'_> {
             .ok()
             .filter(|_| self.state.has_stable_address);
         let transfer_result = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
+        if transfer_result
+            .as_ref()
+            .is_err_and(convene_consul::Error::is_denied)
+        {
+            warn!(
+                reason = %Reason::TokenMissing,
+                "Consul denied the leadership transfer, so writes may pause for an election. Give \
+                 convene a token with operator = \"write\""
+            );
+        }
         let outcome = match &transfer_result {
             Ok(None) => return false,
             Ok(Some(name)) => format!("leadership transferred to {name}"),

@@ -35,6 +35,9 @@ fn acls_deny_some_requests_and_filter_others() {
         let agent_self = ok(async || client(agent, Some(TOKEN)).agent_self().await);
         assert_eq!(agent_self.debug_config.acls_enabled, Some(is_enabled));
     }
+    let removal = |token| error(async || client(server, token).remove_raft_peer("none").await);
+    assert!(removal(Some(TOKEN)).is_unknown_raft_peer());
+    assert!(removal(None).lacks_permission() && !removal(Some(UNKNOWN_TOKEN)).lacks_permission());
     for token in [None, Some(UNKNOWN_TOKEN)] {
         let agent = client(server, token);
         for error in [
