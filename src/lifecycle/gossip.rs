@@ -1,6 +1,8 @@
 //! Reads and updates other agents' member lists through the gossip protocol. This needs the agent's
 //! gossip key, but no ACL token.
 
+pub mod suspect;
+
 use crate::lifecycle::context::Context;
 use convene_consul::gossip::{self, Encryption, GossipMember};
 use k8s_openapi::ByteString;

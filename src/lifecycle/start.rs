@@ -173,7 +173,7 @@ async fn wait_for_start<'a>(
             Decision::Refuse(blocker) => return Err(blocker),
             Decision::Wait(blocker) => blocker,
             Decision::RemovePredecessor { leader, blocker } => {
-                remove_predecessor(context, &facts.own_addresses, leader).await;
+                remove_predecessor(context, &facts, leader).await;
                 blocker
             }
         };

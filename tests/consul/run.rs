@@ -8,6 +8,7 @@ mod degraded;
 mod disks;
 mod early_entries;
 mod kubernetes;
+mod long_suspicion;
 mod lost_write;
 mod missing_information;
 mod new_address;

@@ -73,6 +73,9 @@ reasons! {
     /// The server lost its volume and is starting without data, so the leader removed the Raft peer
     /// with this server's previous node ID.
     PredecessorRemoved => Success,
+    /// convene marked an unreachable gossip member as `left`, because that server has lost its data
+    /// or was scaled down. Its Raft peer can now be removed without waiting for gossip's timeout.
+    SuspicionEnded => Success,
     /// convene marked the gossip member at this server's old address as `left`, because the
     /// previous agent had stopped without leaving the cluster. The peers now accept the new address
     /// immediately.

@@ -9,6 +9,7 @@
 use super::marker;
 use super::record::record_or_refuse;
 use crate::lifecycle::context::Context;
+use crate::lifecycle::gossip::suspect;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::port;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
@@ -16,6 +17,7 @@ use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::Marker;
 use convene_rules::quorum::leave_lowers_quorum;
+use convene_rules::start::StartFacts;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -40,8 +42,16 @@ pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -
 /// Has the leader remove this server's *predecessor*: the Raft peer under which this server was a
 /// member before it lost its data. The server can then join with an empty volume. The peer is
 /// removed by node ID, because its address may have been reassigned.
-pub async fn remove_predecessor(context: &Context, own_ips: &BTreeSet<IpAddr>, leader: IpAddr) {
-    match try_remove_predecessor(context, own_ips, leader).await {
+pub async fn remove_predecessor(context: &Context, facts: &StartFacts<'_>, leader: IpAddr) {
+    let config = &context.config;
+    let agents = facts
+        .discovery
+        .peers_with_cluster()
+        .filter_map(|(peer, _)| peer.gossip_address(config.serf_port))
+        .collect();
+    // Autopilot waits for gossip too, so this also helps if convene may not remove the peer.
+    suspect::announce_left(context, agents, &config.node_name, None).await;
+    match try_remove_predecessor(context, &facts.own_addresses, leader).await {
         Ok(true) => {
             let message = "the leader removed this server's old Raft peer";
             context
@@ -229,14 +239,17 @@ pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
                 agent.force_leave(&peer.node).await?;
             }
             // The leader removes the Raft peer shortly after the member leaves the gossip pool.
-            let _ = timeout(REMOVAL_TIMEOUT, wait_until_removed(agent, &peer.id)).await;
-            Ok::<(), Failure>(())
+            let removed = timeout(REMOVAL_TIMEOUT, complete_removal(context, agent, &peer)).await;
+            Ok::<bool, Failure>(matches!(removed, Ok(Ok(()))))
         };
         match removal.await {
-            Ok(()) => info!(
+            Ok(true) => info!(
                 server = pod,
+                node_id = peer.id,
                 "removed an unresponsive server that was scaled down"
             ),
+            // The next call repeats the request if the peer is still listed.
+            Ok(false) => {}
             Err(failure) => info!(
                 server = pod,
                 "could not remove an unresponsive server that was scaled down: {failure}"
@@ -245,11 +258,24 @@ pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
     }
 }
 
-/// Waits until the leader no longer lists the Raft peer `id`, or a request fails.
-async fn wait_until_removed(agent: &AgentClient, id: &str) {
-    while let Ok(servers) = agent.raft_configuration().await
-        && servers.iter().any(|server| server.id == id)
-    {
+/// Waits until the leader no longer lists `peer`. `force-leave` takes effect only when gossip has
+/// declared the member failed, so this ends its suspicion.
+async fn complete_removal(
+    context: &Context,
+    agent: &AgentClient,
+    peer: &RaftServer,
+) -> Result<(), Error> {
+    loop {
+        let servers = agent.raft_configuration().await?;
+        if servers.iter().all(|server| server.id != peer.id) {
+            return Ok(());
+        }
+        let agents = servers
+            .iter()
+            .filter(|server| server.id != peer.id)
+            .filter_map(|server| Some(SocketAddr::new(server.ip()?, context.config.serf_port)))
+            .collect();
+        suspect::announce_left(context, agents, &peer.node, Some(&peer.id)).await;
         sleep(POLL_INTERVAL).await;
     }
 }

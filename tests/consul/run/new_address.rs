@@ -18,7 +18,7 @@ use support::subcommands::init;
 
 const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 
-const NEW_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
+pub const NEW_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 
 const KEYRING: &str = "serf/local.keyring";
 
@@ -138,7 +138,7 @@ fn remove_raft_peer(server: &LocalServer, id: &str) {
 
 /// Calls `make_unresponsive` on a server, and waits until a peer's gossip layer suspects it.
 /// Suspicion is visible only in Consul's log.
-fn until_suspect(
+pub fn until_suspect(
     peers: [&LocalServer; 2],
     server: &mut LocalServer,
     make_unresponsive: fn(&mut LocalServer),
