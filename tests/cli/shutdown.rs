@@ -2,6 +2,7 @@
 //! cluster that cannot commit.
 
 mod ownership;
+mod revert;
 
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,7 @@
 //! Queries Kubernetes for the [`Cause`] of a shutdown.
 
+mod revert;
+
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::port;
 use crate::lifecycle::own_pod::PodStatus;
@@ -42,7 +44,8 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
     loop {
         let (pod, cause) = match context.pod.read().await {
             Ok(PodStatus::Present(pod)) if pod::is_terminating(&pod) => {
-                (Some(*pod), cause_of_deletion(context).await)
+                let cause = cause_of_deletion(context, &pod).await;
+                (Some(*pod), cause)
             }
             Ok(PodStatus::Present(pod)) => (Some(*pod), Ok(Cause::ContainerRestarted)),
             // A force-deleted Pod disappears from the API before its containers stop.
@@ -113,7 +116,7 @@ pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leav
 }
 
 /// Determines from the StatefulSet why this Pod is being deleted.
-async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error> {
+async fn cause_of_deletion(context: &Context, pod: &Pod) -> Result<Cause, kubernetes::Error> {
     let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
         return Ok(Cause::PodDeleted);
     };
@@ -134,6 +137,9 @@ async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error
         // Kubernetes 1.33 deletes the Pods of a namespace before the StatefulSet, so check the
         // namespace too.
         _ if kube.namespace_is_terminating(pod_name).await => Cause::TornDown,
+        _ if revert::is_convene_removed(pod, ordinal.number, &stateful_set) => {
+            Cause::ConveneRemoved
+        }
         _ => Cause::PodDeleted,
     })
 }

@@ -9,6 +9,7 @@
 //! | The whole StatefulSet shuts down, and the cluster with it. | Stop |
 //! | The Pod is deleted, and the server advertises its Pod IP. | Leave |
 //! | The Pod is deleted, and the server has a stable address, such as a per-Pod Service. | Restart |
+//! | The Pod is deleted, and its replacement will run without convene. | Leave |
 //! | Only the container restarts. | Stop |
 //! | The Pod was force-deleted, and its replacement already exists. | Stop |
 //! | The per-Pod Service has a new address. | Restart |
@@ -41,6 +42,9 @@ pub enum Cause {
     ScaledDown,
     /// A rollout, a drain or the operator deleted the Pod. A new Pod will replace it.
     PodDeleted,
+    /// Like `PodDeleted`, but the new Pod will run without convene, and so will not advertise the
+    /// per-Pod Service.
+    ConveneRemoved,
     /// The Pod was force-deleted, and a new Pod already has its name. That name is also the
     /// server's identity in the restart lock and in gossip, so this process must not use either.
     PodReplaced,
@@ -100,7 +104,9 @@ pub fn choose_mode(cause: Cause, leave: Leave, has_stable_address: bool) -> Shut
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if has_stable_address => {
             ShutdownMode::Restart
         }
-        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) => ShutdownMode::Leave,
+        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess | Cause::ConveneRemoved) => {
+            ShutdownMode::Leave
+        }
     }
 }
 
@@ -130,6 +136,7 @@ impl fmt::Display for Cause {
         f.write_str(match self {
             Self::ScaledDown => "the StatefulSet was scaled down",
             Self::PodDeleted => "the Pod was deleted",
+            Self::ConveneRemoved => "convene was removed from the StatefulSet",
             Self::PodReplaced => "a new Pod has replaced this one",
             Self::TornDown => "the StatefulSet is being deleted or has no replicas",
             Self::Replaced => {
@@ -154,6 +161,7 @@ mod tests {
         let causes = [
             (Cause::ScaledDown, "ScaledDown"),
             (Cause::PodDeleted, "PodDeleted"),
+            (Cause::ConveneRemoved, "ConveneRemoved"),
             (Cause::PodReplaced, "PodReplaced"),
             (Cause::TornDown, "TornDown"),
             (Cause::Replaced, "Replaced"),

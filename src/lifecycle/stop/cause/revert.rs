@@ -1,0 +1,71 @@
+//! Detects that convene is being removed from the StatefulSet, as by `helm rollback`.
+//!
+//! The server then returns at its Pod's IP. Gossip would reject that address for a minute or more,
+//! unless the server has left. A needless leave costs a voter and the server's sessions, so this
+//! rule does not fire:
+//!
+//! - if the Pod or the template cannot be read;
+//! - if convene is only in the Pod's image, as with HashiCorp's chart, because the template's
+//!   image may contain it too;
+//! - if the template still has convene, or the label of the per-Pod Services, as after the
+//!   runbook's patch to start without convene;
+//! - if the next Pod will equal this one, because a partition holds the rollout back, or because
+//!   an admission webhook adds convene to the Pods.
+
+use convene_kubernetes::pod::{REACHABLE, revision};
+use convene_kubernetes::stateful_set::start_and_replicas;
+use convene_pod::{Agent, Form, Image};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec};
+
+/// Whether `pod` visibly uses convene, and its replacement will not.
+pub(super) fn is_convene_removed(pod: &Pod, ordinal: u32, set: &StatefulSet) -> bool {
+    let (Some(pod_spec), Some(set_spec)) = (&pod.spec, &set.spec) else {
+        return false;
+    };
+    containers_with_convene(pod_spec).any(|container| Image::of(container).name != "consul-convene")
+        && is_plain(&set_spec.template)
+        && !is_below_partition(ordinal, set)
+        && !is_up_to_date(pod, set)
+}
+
+fn containers_with_convene(pod: &PodSpec) -> impl Iterator<Item = &Container> {
+    pod.containers
+        .iter()
+        .filter(|container| Agent::read(pod, container, &[]).form != Form::Plain)
+}
+
+fn is_plain(template: &PodTemplateSpec) -> bool {
+    let labels = template
+        .metadata
+        .as_ref()
+        .and_then(|metadata| metadata.labels.as_ref());
+    labels.is_none_or(|labels| !labels.contains_key(REACHABLE))
+        && template
+            .spec
+            .as_ref()
+            .is_some_and(|pod| containers_with_convene(pod).next().is_none())
+}
+
+fn is_below_partition(ordinal: u32, set: &StatefulSet) -> bool {
+    let (start, _) = start_and_replicas(set);
+    set.spec
+        .as_ref()
+        .and_then(|spec| {
+            spec.update_strategy
+                .as_ref()?
+                .rolling_update
+                .as_ref()?
+                .partition
+        })
+        .is_some_and(|partition| i64::from(ordinal) < i64::from(start) + i64::from(partition))
+}
+
+/// Whether the Pod was created from the current template. The controller deletes the first Pod of a
+/// rollout before it updates the status, so a status of an earlier generation proves nothing.
+fn is_up_to_date(pod: &Pod, set: &StatefulSet) -> bool {
+    set.status.as_ref().is_some_and(|status| {
+        status.observed_generation == set.metadata.generation
+            && status.update_revision.as_deref() == revision(pod)
+    })
+}
