@@ -97,6 +97,9 @@ async fn diagnose_agent(
     }
     // In HashiCorp's chart, the token comes from the Kubernetes API.
     let is_token_readable = problems.is_empty() || config.bootstrap_token_secret().is_none();
+    if config.role == Role::Server && problems.is_empty() {
+        problems.extend(wiring::role_incomplete(config, kube).await);
+    }
     if let Ok(Some(_)) = config.agent_client.leader().await {
         if config.role == Role::Server {
             let agent = agent_client(config, kube).await;

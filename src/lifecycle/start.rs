@@ -114,6 +114,13 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
     identity::warn_if_node_id_changed(&facts);
+    // Skip the check if it cannot find anything, or if an API outage would delay the start.
+    if facts.discovery.replicas.is_none()
+        && !matches!(facts.marker, MarkerStatus::Unreadable(_))
+        && let Some(problem) = wiring::role_incomplete(&context.config, &context.kube).await
+    {
+        context.events.warn(problem.reason, &problem.message).await;
+    }
     if start.rule == Rule::Vote {
         // This server lost its data, and votes only because too few servers have data to elect a
         // leader without it.

@@ -18,10 +18,13 @@ use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
 use convene_consul::quorum::bootstrap_expect;
 use convene_consul::rpc::connect;
 use convene_kubernetes::Error;
+use convene_kubernetes::stateful_set::{lock_name, marker_name};
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use futures_util::future::join_all;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 
 /// The ports that users mistake for the LAN gossip port, with their defaults.
 const OTHER_PORTS: [(&str, u16); 6] = [
@@ -134,6 +137,24 @@ pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure>
          allow the address and port that `kubectl get endpoints kubernetes -n default` shows"
     );
     Some(Failure::new(Reason::KubernetesUnavailable, message))
+}
+
+/// Reports a server that has part of its Role, but may not read its StatefulSet. Running without
+/// the Role, or with one that only covers Pods, is a supported setup.
+pub async fn role_incomplete(config: &Config, kube: &KubeApi) -> Option<Failure> {
+    let name = &config.ordinal.as_ref()?.stateful_set;
+    // In this order, a Role that is created between the requests is not reported.
+    let has_role = kube.get::<Lease>(&lock_name(name)).await.is_ok()
+        || kube.get::<ConfigMap>(&marker_name(name)).await.is_ok();
+    if !has_role || !kube.get::<StatefulSet>(name).await.err()?.is_forbidden() {
+        return None;
+    }
+    let message = format!(
+        "this server's Role does not allow `get` on the StatefulSet {name}, so a scale-down can \
+         leave dead voters behind and lose the quorum. Add that rule, or correct its \
+         resourceNames: kustomize rewrites them if it generates a ConfigMap or Secret of that name"
+    );
+    Some(Failure::new(Reason::RoleIncomplete, message))
 }
 
 /// Whether Consul or convene responded at the peer's server port.

@@ -252,3 +252,29 @@ fn run_logs_the_cause_while_there_is_no_leader() {
     server.run(&["--expect=3", &discover], &agent(&server));
     server.until_logged("TooFewServers");
 }
+
+#[test]
+fn only_a_partial_role_without_the_stateful_set_is_reported() {
+    for (forbidden, is_reported) in [
+        (&["statefulsets"][..], true),
+        (&["statefulsets", "leases"], true),
+        (&["statefulsets", "leases", "configmaps"], false),
+        (&["leases"], false),
+        (&[], false),
+    ] {
+        let (kubernetes, mut server) = single_server();
+        for resource in forbidden {
+            kubernetes.fail("GET", resource, 403);
+        }
+        let command = agent(&server);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+        start_leaderless_agent(&mut server, &command);
+        for reasons in [kubernetes.events(), discovered_problems(&server)] {
+            assert_eq!(
+                reasons.contains(&"RoleIncomplete".to_owned()),
+                is_reported,
+                "{forbidden:?}"
+            );
+        }
+    }
+}
