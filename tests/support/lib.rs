@@ -45,7 +45,7 @@ pub mod writer;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Returns a number that is unique within this process.
-fn unique_number() -> usize {
+pub fn unique_number() -> usize {
     static NUMBER: AtomicUsize = AtomicUsize::new(1);
     NUMBER.fetch_add(1, Ordering::Relaxed)
 }

@@ -109,6 +109,9 @@ fn every_spelling_is_read_as_consul_reads_it() {
             consuls_answers(actual),
             "{case}"
         );
+        if command.config.acls_enabled() == Some(true) {
+            assert_same_tokens(&command.config, &mut server);
+        }
         if case == "flags" {
             assert_same_values(&command.config, actual);
         }
@@ -143,9 +146,6 @@ fn our_answers(config: &AgentConfig) -> Value {
     json!({
         "acls": config.acls_enabled() == Some(true),
         "denies": config.denies_by_default(),
-        "default token": config.has_default_token(),
-        "agent token": config.text("acl.tokens.agent").is_some(),
-        "management token": config.text("acl.tokens.initial_management").is_some(),
         "may reject leave": config.may_reject_leave_request(),
         "files": files,
         "RPC uses TLS": config.rpc_tls().is_some(),
@@ -166,9 +166,6 @@ fn consuls_answers(config: &Value) -> Value {
     json!({
         "acls": config["ACLsEnabled"],
         "denies": config["ACLResolverSettings"]["ACLDefaultPolicy"] == "deny",
-        "default token": config["ACLTokens"]["ACLDefaultToken"] != "",
-        "agent token": config["ACLTokens"]["ACLAgentToken"] != "",
-        "management token": config["ACLInitialManagementToken"] != "",
         "may reject leave": config["ACLsEnabled"] == true || config["AllowWriteHTTPFrom"] != json!([]),
         "files": files,
         "RPC uses TLS": config["TLS"]["InternalRPC"]["VerifyOutgoing"],
@@ -176,6 +173,22 @@ fn consuls_answers(config: &Value) -> Value {
         "joins": sorted(&config["RetryJoinLAN"]),
         "WAN joins": sorted(&config["RetryJoinWAN"]),
     })
+}
+
+/// `DebugConfig` hides tokens, so this looks up the token that a request without one gets.
+fn assert_same_tokens(config: &AgentConfig, server: &mut LocalServer) {
+    server.token = "";
+    let token = server.until("the default token", || {
+        server.agent().get("/v1/acl/token/self")
+    });
+    assert!(config.has_default_token());
+    for name in ["agent", "default", "initial_management"] {
+        assert_eq!(
+            config.text(&format!("acl.tokens.{name}")),
+            token["SecretID"].as_str(),
+            "{name}"
+        );
+    }
 }
 
 /// Compares the settings that have no deprecated name. Each of them must be set.
