@@ -6,7 +6,7 @@ server.hcl: |
 {{- if $on.locks }}
 locks.hcl: |
   gossip_lan {
-    suspicion_mult = 30
+    suspicion_mult = 100
   }
 {{- end }}
 {{- if $on.tls }}

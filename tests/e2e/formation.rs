@@ -1,9 +1,11 @@
 //! Tests that servers form a cluster with each component in `deploy/components`, and that the
 //! cluster survives a rollout.
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use support::agent::{ListedVoter, ids};
+use support::bench::locks::create_on_each_server;
 use support::command::variable;
 use support::namespace::{SERVERS, TestNamespace, address};
 
@@ -100,7 +102,15 @@ fn rollouts_upgrade_consul() {
         // Use the fully qualified name, because the kustomization would replace the tag of a short
         // one.
         let image = image.replacen("hashicorp/", "docker.io/hashicorp/", 1);
-        let patch = json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": image}]);
+        // One server is down for longer than Consul's default suspicion lasts.
+        let delay = json!({
+            "name": "delay", "image": image, "securityContext": restricted(),
+            "command": ["sh", "-c", "case $HOSTNAME in *-2) sleep 8 ;; esac"],
+        });
+        let patch = json!([
+            {"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": image},
+            {"op": "add", "path": "/spec/template/spec/initContainers/-", "value": delay},
+        ]);
         servers.apply(
             "server",
             json!([{"target": {"kind": "StatefulSet"}, "patch": patch.to_string()}]),
@@ -115,8 +125,13 @@ fn rollouts_upgrade_consul() {
     };
     let mut seen = versions();
     hold_lock(&servers);
+    let locks = lock_through_each_server(&servers);
     for image in newer.split(' ') {
         let (writes, after) = servers.disturb(3, || apply(image));
+        for (key, session) in &locks {
+            let entry = servers.request_any(Method::GET, &format!("{key}?consistent"), "");
+            assert_eq!(entry[0]["Session"], *session, "{key}");
+        }
         assert_eq!(after, before);
         writes.assert_steady();
         let now = versions();
@@ -127,16 +142,34 @@ fn rollouts_upgrade_consul() {
     assert_eq!(phase, "Running", "the lock was lost");
 }
 
-/// Starts a Pod that holds a lock with Consul's Go client, and exits if it loses the lock.
-fn hold_lock(servers: &TestNamespace) {
-    let restricted = json!({
+/// The security context that the `restricted` Pod Security Standard requires.
+fn restricted() -> Value {
+    json!({
         "allowPrivilegeEscalation": false, "runAsNonRoot": true, "runAsUser": 100,
         "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
-    });
+    })
+}
+
+/// Acquires a lock with a default session of each server. Returns the keys' paths and the sessions.
+fn lock_through_each_server(servers: &TestNamespace) -> Vec<(String, String)> {
+    create_on_each_server(servers, &json!({}))
+        .into_iter()
+        .map(|session| {
+            let key = format!("/v1/kv/locks/{session}");
+            let acquired =
+                servers.request_any(Method::PUT, &format!("{key}?acquire={session}"), "");
+            assert_eq!(acquired, true);
+            (key, session)
+        })
+        .collect()
+}
+
+/// Starts a Pod that holds a lock with Consul's Go client, and exits if it loses the lock.
+fn hold_lock(servers: &TestNamespace) {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "lock"},
         "spec": {"restartPolicy": "Never", "containers": [{
-            "name": "lock", "image": "CONSUL_IMAGE", "securityContext": restricted,
+            "name": "lock", "image": "CONSUL_IMAGE", "securityContext": restricted(),
             "command": ["consul", "lock", "-http-addr=consul:8500", "lock", "echo held; exec sleep 3600"],
         }]},
     });

@@ -1,4 +1,4 @@
-# For deploy/server: lets applications keep their locks while a server is down for up to 25 s, for
+# For deploy/server: lets applications keep their locks while a server is down for up to 100 s, for
 # example during an image pull. Use this component only if the cluster has no client agents: see
 # docs/applications.md#locks.
 apiVersion: kustomize.config.k8s.io/v1alpha1
@@ -12,5 +12,5 @@ patches:
       data:
         locks.hcl: |
           gossip_lan {
-            suspicion_mult = 30
+            suspicion_mult = 100
           }

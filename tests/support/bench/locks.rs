@@ -45,7 +45,7 @@ pub fn hold_during<T>(
 }
 
 /// Creates one session through each server, and returns the session IDs.
-fn create_on_each_server(servers: &TestNamespace, session: &Value) -> Vec<String> {
+pub fn create_on_each_server(servers: &TestNamespace, session: &Value) -> Vec<String> {
     let mut ids = Vec::new();
     for agent in servers.agents() {
         let response = servers.until("a session", || {
