@@ -21,8 +21,9 @@ use support::namespace::{
 use support::wait::{in_parallel, repeat_during};
 use support::writer::{Writer, Writes};
 
-const SETUPS: [&str; 5] = [
+const SETUPS: [&str; 6] = [
     "convene",
+    "locks",
     "fast-failover",
     "plain-services",
     "chart-shaped",
@@ -162,9 +163,9 @@ fn observe(servers: &TestNamespace, time: Duration) -> (Writes, usize) {
 /// Prints a row for each failure and setup, and returns the missed targets.
 fn print_table(runs: &[NodeRun]) -> Vec<String> {
     println!(
-        "| failure | setup | last failed write (s) | failed writes | all voters after repair (s) | fewest Ready | lost writes |"
+        "| failure | setup | last failed write (s) | longest write pause (s) | failed writes | all voters after repair (s) | fewest Ready | lost writes |"
     );
-    println!("|---|---|--:|--:|--:|--:|--:|");
+    println!("|---|---|--:|--:|--:|--:|--:|--:|");
     let mut missed = Vec::new();
     for (row, setup) in ROWS
         .iter()
@@ -175,8 +176,9 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
             .filter(|run| run.row == row && run.setup == setup)
             .collect();
         let spread = |figure: fn(&NodeRun) -> f64| Spread::of(runs.iter().copied().map(figure));
-        let (Some(last), Some(failed), Some(repaired)) = (
+        let (Some(last), Some(pause), Some(failed), Some(repaired)) = (
             spread(|run| run.writes.seconds_until_last_failure()),
+            spread(|run| run.writes.longest_pause().as_secs_f64()),
             spread(|run| run.writes.failed.len() as f64),
             spread(|run| run.repaired),
         ) else {
@@ -186,7 +188,7 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
         let lost: usize = runs.iter().map(|run| run.writes.lost.len()).sum();
         let name = row.name();
         println!(
-            "| {name} | `{setup}` | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
+            "| {name} | `{setup}` | {last:.1} | {pause:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
         );
         let has_convene = ["convene", "fast-failover"].contains(&setup);
         if row == NodeFailure::Cut && has_convene && last.median > LAST_FAILURE_IN_CUT_S {

@@ -5,7 +5,10 @@
 
 use super::TestNamespace;
 use crate::command::cluster;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
+use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -49,6 +52,25 @@ impl TestNamespace {
         self.delete_pods(ordinals, "--force --grace-period=0");
     }
 
+    /// Kills every process of these Pods with SIGKILL, and deletes the Pods. A forced deletion alone
+    /// sends SIGTERM first. Requires root, and nodes that run on this host, because a container
+    /// cannot kill its own first process.
+    pub fn crash(&self, ordinals: &[usize]) {
+        let pods = self.pods(&self.selector);
+        let processes: Vec<_> = ordinals
+            .iter()
+            .flat_map(|ordinal| processes(&pods[*ordinal]))
+            .collect();
+        // Suspend them until the Pods are deleted, or the kubelet would restart the containers.
+        processes
+            .iter()
+            .for_each(|pid| _ = kill(*pid, Signal::SIGSTOP));
+        self.kill(ordinals);
+        processes
+            .iter()
+            .for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
+    }
+
     fn delete_pods(&self, ordinals: &[usize], flags: &str) {
         let pods: Vec<_> = ordinals.iter().map(|ordinal| self.pod(*ordinal)).collect();
         self.kubectl(&format!(
@@ -79,16 +101,40 @@ impl TestNamespace {
         self.try_kubectl(&["create", "--raw", &path, "-f", &file])
     }
 
-    /// Drains a server's node and uncordons it after `delay`.
+    /// Drains the servers from a server's node, and uncordons it after `delay`.
     pub fn drain(&self, ordinal: usize, delay: Duration) {
         let pod = self.pod(ordinal);
         let node = self.kubectl(&format!("get pod {pod} -o jsonpath={{.spec.nodeName}}"));
         self.kubectl(&format!(
-            "drain {node} --ignore-daemonsets --delete-emptydir-data --force"
+            "drain {node} --ignore-daemonsets --delete-emptydir-data --force --pod-selector={}",
+            self.selector
         ));
         sleep(delay);
         self.kubectl(&format!("uncordon {node}"));
     }
+}
+
+/// Returns the processes on this host that belong to a Pod's first container.
+fn processes(pod: &Value) -> Vec<Pid> {
+    let url = pod["status"]["containerStatuses"][0]["containerID"]
+        .as_str()
+        .unwrap();
+    let (_, container) = url.split_once("://").unwrap();
+    let processes: Vec<_> = fs::read_dir("/proc")
+        .unwrap()
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .map(Pid::from_raw)
+        .filter(|pid| {
+            fs::read_to_string(format!("/proc/{pid}/cgroup"))
+                .is_ok_and(|groups| groups.contains(container))
+        })
+        .collect();
+    let may_kill = processes.iter().any(|pid| kill(*pid, None).is_ok());
+    assert!(
+        may_kill,
+        "a crash needs root, and nodes that run on this host"
+    );
+    processes
 }
 
 /// Drops all packets between the Pods of two nodes, until `cluster heal`.

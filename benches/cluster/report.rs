@@ -1,83 +1,21 @@
-//! `make bench-cluster`: measures how long servers on Kubernetes take to all become Ready voters,
-//! both at cluster formation and after restarts and failures. It also counts the locks that
-//! applications lose in the meantime. Servers with convene are compared with plain Consul, both
-//! behind per-Pod Services and configured like HashiCorp's chart.
-//!
-//! Prints Markdown tables and any missed targets, and exits with 1 if there are any.
-//! `CONVENE_BENCH_RUNS` sets the number of runs (default: 5). `CONVENE_BENCH_SIDES` and
-//! `CONVENE_BENCH_ROWS` select a subset, such as `convene,chart-shaped` and `formation,rolling
-//! restart`. `CONVENE_BENCH_AT_ONCE` sets how many clusters are measured concurrently (default: 1).
+//! Summarizes the runs as tables, and compares them with the targets.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
-
-use serde_json::json;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::process::ExitCode;
-use std::sync::Mutex;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-use support::bench::locks::{self, LostSessions};
-use support::bench::setups::{self, BenchSetup};
-use support::bench::{Spread, env_or, env_subset, finish_report};
-use support::command::variable;
-use support::namespace::TestNamespace;
-use support::wait::in_parallel;
+use crate::applications::{Route, RouteImpact};
+use crate::scenario::{ClusterScenario, ROWS, SERVERS, pod_delay_s};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use support::bench::Spread;
+use support::bench::locks::LostSessions;
 use support::writer::Writes;
 
-/// How long to wait for a cluster. Without convene, some clusters never recover.
-const TIMEOUT: Duration = Duration::from_secs(240);
-/// The delay between measurements, which lets Kubernetes settle.
-const SETTLE: Duration = Duration::from_secs(5);
-/// The TTL of the CoreDNS cache. If all Pods are replaced within this time of the last measurement,
-/// DNS returns only stale addresses.
-const DNS_CACHE: Duration = Duration::from_secs(30);
 /// The target for the longest write pause during graceful shutdowns.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-const SERVERS: usize = 3;
-/// The extra delay of a slow restart, and how long a drained node stays cordoned.
-const SLOW: Duration = Duration::from_secs(12);
-
-/// The measurements, in execution order. Those after a formation reuse its cluster.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ClusterScenario {
-    Formation,
-    /// All objects and volumes are deleted, and the objects are immediately reapplied in the same
-    /// namespace.
-    FormationAgain,
-    RollingRestart,
-    /// A server's node is drained and later uncordoned.
-    Drain,
-    OneKilled,
-    TwoKilled,
-    TwoDeleted,
-    AllDeleted,
-    AllKilled,
-    /// Each server is down for longer, as during an image pull.
-    SlowRestart,
-    /// All objects but the volumes are deleted, and applied again as soon as the Pods are gone.
-    InstalledAgain,
-}
-
-const ROWS: [ClusterScenario; 11] = [
-    ClusterScenario::Formation,
-    ClusterScenario::FormationAgain,
-    ClusterScenario::RollingRestart,
-    ClusterScenario::Drain,
-    ClusterScenario::OneKilled,
-    ClusterScenario::TwoKilled,
-    ClusterScenario::TwoDeleted,
-    ClusterScenario::AllDeleted,
-    ClusterScenario::AllKilled,
-    ClusterScenario::SlowRestart,
-    ClusterScenario::InstalledAgain,
-];
-
 /// The setups to compare. Those based on `deploy/server` have targets, and the number is the target
 /// for the median formation time in seconds.
-const SETUPS: [(&str, Option<f64>); 10] = [
+pub const SETUPS: [(&str, Option<f64>); 10] = [
     ("convene", Some(7.0)),
     ("init-container", Some(10.0)),
-    ("locks", Some(7.0)),
+    (LOCKS, Some(7.0)),
     ("entrypoint-dns", None),
     ("init-container-selector", None),
     ("entrypoint-injected", None),
@@ -89,6 +27,7 @@ const SETUPS: [(&str, Option<f64>); 10] = [
 
 /// The setups whose servers get new addresses after a kill. They must beat [`CHART_SHAPED`].
 const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
+pub const LOCKS: &str = "locks";
 const CHART_SHAPED: &str = "chart-shaped";
 /// The fastest setup without convene, and the baseline for a rollout of `deploy/server`.
 const PLAIN_SERVICES: &str = "plain-services";
@@ -125,21 +64,43 @@ const TABLES: [(&str, Figure); 7] = [
     }),
 ];
 
+/// Returns one figure of a run. `None` if its application did not run.
+type RouteFigure = fn(&RouteImpact) -> Option<f64>;
+
+/// The tables to print for each route: the title, the decimal places and the figure.
+const ROUTE_TABLES: [(&str, usize, RouteFigure); 4] = [
+    ("failed requests", 0, |impact| {
+        Some(impact.requests.failed as f64)
+    }),
+    ("longest stall in seconds", 1, |impact| {
+        Some(impact.requests.longest_stall.as_secs_f64())
+    }),
+    ("Vault's step-downs", 0, vault_step_downs),
+    ("seconds that Vault is unavailable", 0, |impact| {
+        Some(impact.vault?.requests.unavailable.as_secs_f64())
+    }),
+];
+
+fn vault_step_downs(impact: &RouteImpact) -> Option<f64> {
+    Some(impact.vault?.step_downs as f64)
+}
+
 /// One run of a measurement.
-struct ClusterRun {
-    setup: &'static str,
-    row: ClusterScenario,
+pub struct ClusterRun {
+    pub setup: &'static str,
+    pub row: ClusterScenario,
     /// Seconds until all servers were Ready voters, or infinity if they never were.
-    seconds: f64,
-    impact: Option<Impact>,
+    pub seconds: f64,
+    pub impact: Option<Impact>,
 }
 
 /// The impact of a disturbance on applications. It is not measured for a formation, because no
 /// writes are possible before the cluster exists.
-struct Impact {
-    writes: Writes,
+pub struct Impact {
+    pub writes: Writes,
     /// Ordinary locks, and locks without a node check.
-    locks: [LostSessions; 2],
+    pub locks: [LostSessions; 2],
+    pub routes: BTreeMap<Route, RouteImpact>,
 }
 
 /// The summary of all runs of one measurement and setup.
@@ -151,120 +112,33 @@ struct Summary {
     /// Seconds until the start of the last write that a server did not accept.
     all_accept: Option<Spread>,
     lost_writes: usize,
+    routes: Vec<(Route, RouteImpact)>,
     locks: [LostSessions; 2],
 }
 
-fn main() -> ExitCode {
-    let rounds: usize = env_or("CONVENE_BENCH_RUNS", 5);
-    let concurrency: usize = env_or("CONVENE_BENCH_AT_ONCE", 1);
-    let setups = setups::selected(&SETUPS.map(|(name, _)| name));
-    let names = env_subset("CONVENE_BENCH_ROWS", &ROWS.map(ClusterScenario::name));
-    // The formation always runs, since every other measurement needs its cluster.
-    let rows: Vec<ClusterScenario> = ROWS
-        .into_iter()
-        .filter(|row| *row == ClusterScenario::Formation || names.contains(&row.name()))
-        .collect();
-    assert!(
-        concurrency == 1 || !rows.contains(&ClusterScenario::Drain),
-        "CONVENE_BENCH_AT_ONCE: a drained node would disturb all clusters"
-    );
-    let clusters = Mutex::new(setups.repeat(rounds).into_iter());
-    let next = || clusters.lock().unwrap().next();
-    let runs = in_parallel(0..concurrency, |_| {
-        let runs = std::iter::from_fn(next).flat_map(|setup| measure_cluster(setup, &rows));
-        runs.collect::<Vec<_>>()
-    });
-    let runs: Vec<ClusterRun> = runs.into_iter().flatten().collect();
-    let setups: Vec<&str> = setups.iter().map(|setup| setup.name).collect();
+pub fn print_tables(runs: &[ClusterRun], setups: &[&str]) {
     for (title, figure) in TABLES {
-        print_table(title, figure, &runs, &setups);
+        print_table(title, figure, runs, setups);
     }
-    println!("Medians and ranges of {rounds} runs, {concurrency} at a time.");
-    finish_report(&missed_targets(&runs))
-}
-
-/// Creates a cluster, and runs the measurements until one fails.
-fn measure_cluster(setup: &BenchSetup, rows: &[ClusterScenario]) -> Vec<ClusterRun> {
-    let mut servers = setup.create_namespace();
-    servers.deadline = TIMEOUT;
-    let manifest = setup.manifest(&servers, &[]);
-    let mut runs = Vec::new();
-    for row in rows.iter().copied() {
-        let measured = catch_unwind(AssertUnwindSafe(|| measure(&servers, &manifest, row)));
-        let (seconds, impact) = measured.unwrap_or((f64::INFINITY, None));
-        let pause = impact.as_ref().map(|impact| impact.writes.longest_pause());
-        let (name, pause) = (row.name(), pause.unwrap_or_default());
-        eprintln!(
-            "{}: {name}: {seconds:.1} s, longest write pause {pause:.1?}",
-            setup.name
-        );
-        runs.push(ClusterRun {
-            setup: setup.name,
-            row,
-            seconds,
-            impact,
-        });
-        if seconds.is_infinite() {
-            break;
-        }
-    }
-    servers.remove();
-    runs
-}
-
-/// Runs a measurement once. Returns the seconds until all servers were Ready voters, and the impact
-/// on applications.
-fn measure(servers: &TestNamespace, manifest: &str, row: ClusterScenario) -> (f64, Option<Impact>) {
-    match row {
-        ClusterScenario::FormationAgain => {
-            servers.delete_manifest(manifest);
-            servers.kubectl("delete pvc --all");
-        }
-        ClusterScenario::AllDeleted
-        | ClusterScenario::AllKilled
-        | ClusterScenario::InstalledAgain => sleep(DNS_CACHE),
-        _ => sleep(SETTLE),
-    }
-    if matches!(
-        row,
-        ClusterScenario::Formation | ClusterScenario::FormationAgain
-    ) {
-        let started = Instant::now();
-        servers.apply_manifest(manifest);
-        servers.wait_for_cluster(SERVERS);
-        return (started.elapsed().as_secs_f64(), None);
-    }
-    let ((writes, _), locks) = locks::hold_during(servers, || {
-        servers.disturb(SERVERS, || disturb(servers, manifest, row))
-    });
-    (writes.seconds(), Some(Impact { writes, locks }))
-}
-
-fn disturb(servers: &TestNamespace, manifest: &str, row: ClusterScenario) {
-    match row {
-        ClusterScenario::Formation | ClusterScenario::FormationAgain => {}
-        ClusterScenario::RollingRestart => servers.restart(),
-        ClusterScenario::Drain => servers.drain(1, SLOW),
-        ClusterScenario::OneKilled => servers.kill(&[1]),
-        ClusterScenario::TwoKilled => servers.kill(&[0, 1]),
-        ClusterScenario::TwoDeleted => servers.delete(&[0, 1]),
-        ClusterScenario::AllDeleted => servers.delete(&[0, 1, 2]),
-        ClusterScenario::AllKilled => servers.kill(&[0, 1, 2]),
-        ClusterScenario::SlowRestart => {
-            let command = json!(["sleep", SLOW.as_secs().to_string()]);
-            let wait =
-                json!({"name": "slow", "image": variable("CONSUL_IMAGE"), "command": command});
-            servers.patch(json!({"template": {"spec": {"initContainers": [wait]}}}));
-        }
-        ClusterScenario::InstalledAgain => {
-            servers.delete_manifest(manifest);
-            servers.apply_manifest(manifest);
+    for route in Route::ALL {
+        for (title, digits, figure) in ROUTE_TABLES {
+            print_table(
+                &format!("{title}, through {}", route.name()),
+                |summary| Some(format!("{:.digits$}", summary.on_route(route, figure)?)),
+                runs,
+                setups,
+            );
         }
     }
 }
 
 /// Prints one figure, with a row for each scenario and a column for each setup.
-fn print_table(title: &str, figure: Figure, runs: &[ClusterRun], setups: &[&str]) {
+fn print_table(
+    title: &str,
+    figure: impl Fn(&Summary) -> Option<String>,
+    runs: &[ClusterRun],
+    setups: &[&str],
+) {
     println!("| {title} | `{}` |", setups.join("` | `"));
     println!("|---|{}", "--:|".repeat(setups.len()));
     for row in ROWS {
@@ -281,7 +155,7 @@ fn print_table(title: &str, figure: Figure, runs: &[ClusterRun], setups: &[&str]
     println!();
 }
 
-fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
+pub fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
     let mut missed = Vec::new();
     for row in ROWS {
         for (setup, formation) in SETUPS {
@@ -299,6 +173,19 @@ fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
             if (row, setup) == (ClusterScenario::RollingRestart, "convene") {
                 let baseline = Summary::new(runs, row, PLAIN_SERVICES);
                 targets.extend(summary.missed_in_rollout(baseline.as_ref()));
+            }
+            if row == ClusterScenario::SlowRestart && formation.is_some() {
+                let route = if setup == LOCKS {
+                    Route::Service
+                } else {
+                    Route::ClientAgent
+                };
+                if summary
+                    .on_route(route, vault_step_downs)
+                    .is_some_and(|count| count.max > 0.0)
+                {
+                    targets.push(format!("Vault stays active through {}", route.name()));
+                }
             }
             missed.extend(
                 targets
@@ -324,9 +211,19 @@ impl Summary {
             all_accept: Spread::of(
                 impact().map(|impact| impact.writes.seconds_until_last_failure()),
             ),
+            routes: impact().flat_map(|impact| impact.routes.clone()).collect(),
             lost_writes: impact().map(|impact| impact.writes.lost.len()).sum(),
             locks: [0, 1].map(|kind| impact().map(|impact| impact.locks[kind]).sum()),
         })
+    }
+
+    fn on_route(&self, route: Route, figure: RouteFigure) -> Option<Spread> {
+        Spread::of(
+            self.routes
+                .iter()
+                .filter(|(other, _)| *other == route)
+                .filter_map(|(_, impact)| figure(impact)),
+        )
     }
 
     /// Returns the rollout targets that `deploy/server` missed. `baseline` is `None` if
@@ -377,20 +274,17 @@ impl Summary {
             ClusterScenario::OneKilled
             | ClusterScenario::TwoKilled
             | ClusterScenario::AllKilled => (20.0, false),
-            ClusterScenario::SlowRestart => (60.0, true),
+            ClusterScenario::DiskLost | ClusterScenario::ScaledDown => (60.0, false),
+            ClusterScenario::SlowRestart => (24.0 + 3.0 * f64::from(pod_delay_s()), true),
             ClusterScenario::InstalledAgain => (15.0, false),
         };
-        let is_formation = matches!(
-            row,
-            ClusterScenario::Formation | ClusterScenario::FormationAgain
-        );
         let targets = [
             (
                 self.seconds.median <= seconds,
                 format!("a median of at most {seconds} s"),
             ),
             (
-                !is_formation || self.seconds.max <= 2.0 * self.seconds.median,
+                !row.is_formation() || self.seconds.max <= 2.0 * self.seconds.median,
                 "no run over twice the median".to_owned(),
             ),
             (
@@ -406,7 +300,7 @@ impl Summary {
             ),
             (self.lost_writes == 0, "no lost write".to_owned()),
             (
-                self.locks[1].lost == 0,
+                self.locks[1].lost == 0 || row.removes_a_server(),
                 "no lost lock without a node check".to_owned(),
             ),
         ];
@@ -415,23 +309,5 @@ impl Summary {
             .filter(|(met, _)| !met)
             .map(|(_, target)| target)
             .collect()
-    }
-}
-
-impl ClusterScenario {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Formation => "formation",
-            Self::FormationAgain => "formation again",
-            Self::RollingRestart => "rolling restart",
-            Self::Drain => "node drained",
-            Self::OneKilled => "one killed",
-            Self::TwoKilled => "two killed",
-            Self::TwoDeleted => "two deleted",
-            Self::AllDeleted => "all deleted",
-            Self::AllKilled => "all killed",
-            Self::SlowRestart => "slow restart",
-            Self::InstalledAgain => "installed again",
-        }
     }
 }

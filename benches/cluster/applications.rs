@@ -1,0 +1,111 @@
+//! The applications that use Consul during a measurement: a keep-alive client and Vault, once
+//! through a Service and once through a client agent.
+
+use crate::client::{Requests, send_during};
+use crate::vault::{self, Vault, VaultImpact};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use support::namespace::{TestNamespace, address};
+use support::writer::WRITE_INTERVAL;
+
+/// How an application reaches Consul.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Route {
+    Service,
+    ClientAgent,
+}
+
+/// The applications on one route.
+pub struct Applications {
+    route: Route,
+    consul: SocketAddr,
+    vault: Option<Vault>,
+}
+
+/// What the applications on one route observed.
+#[derive(Clone, Copy)]
+pub struct RouteImpact {
+    pub requests: Requests,
+    pub vault: Option<VaultImpact>,
+}
+
+impl Route {
+    pub const ALL: [Self; 2] = [Self::Service, Self::ClientAgent];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Service => "the Service",
+            Self::ClientAgent => "a client agent",
+        }
+    }
+}
+
+impl Applications {
+    pub fn start(servers: &TestNamespace, route: Route) -> Self {
+        let agent = servers.agent(match route {
+            Route::Service => create_service(servers),
+            Route::ClientAgent => start_client_agent(servers),
+        });
+        servers.wait_for("a first write", || agent.put("application", "x"));
+        Self {
+            route,
+            consul: agent.address,
+            vault: vault::is_installed().then(|| Vault::start(agent.address)),
+        }
+    }
+}
+
+/// Runs `disturb` while all these applications use Consul.
+pub fn observe(all: &[Applications], disturb: &mut dyn FnMut()) -> BTreeMap<Route, RouteImpact> {
+    let mut impacts = BTreeMap::new();
+    let Some((first, rest)) = all.split_first() else {
+        disturb();
+        return impacts;
+    };
+    let mut observe_rest = || impacts = observe(rest, disturb);
+    let mut vault = None;
+    let url = format!("http://{}/v1/kv/application", first.consul);
+    let requests = send_during(
+        WRITE_INTERVAL,
+        |client, _| client.put(&url).body("x"),
+        || match &first.vault {
+            Some(instances) => vault = Some(instances.observe(observe_rest)),
+            None => observe_rest(),
+        },
+    );
+    impacts.insert(first.route, RouteImpact { requests, vault });
+    impacts
+}
+
+/// Creates a Service for the ready servers. Unlike a setup's own, it always has a ClusterIP, and
+/// survives a reinstallation.
+fn create_service(servers: &TestNamespace) -> IpAddr {
+    let (label, value) = servers.selector.split_once('=').unwrap();
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "applications"},
+        "spec": {"selector": {label: value}, "ports": [{"port": 8500}]},
+    });
+    servers.apply_manifest(&service.to_string());
+    address(&servers.get("service applications")[0]).unwrap()
+}
+
+/// Starts a plain client agent in a Pod.
+fn start_client_agent(servers: &TestNamespace) -> IpAddr {
+    let join = format!(
+        "-retry-join={}",
+        SocketAddr::new(servers.addresses()[0], 8301)
+    );
+    let pod = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"},
+        "spec": {"terminationGracePeriodSeconds": 1, "containers": [{
+            "name": "consul", "image": "CONSUL_IMAGE",
+            "args": ["agent", "-client=0.0.0.0", "-hcl=disable_update_check=true", join],
+            "resources": {"requests": {"cpu": "100m"}},
+        }]},
+    });
+    servers.apply_manifest(&pod.to_string());
+    servers.until("the client's address", || {
+        address(&servers.get("pod client")[0])
+    })
+}
