@@ -83,7 +83,8 @@ spec:
 {{- if eq $number 0 }}
 # The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
 # stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
-# Service needs both families.
+# Service needs both families. On EKS, a NetworkPolicy allows egress to a Service only if it matches
+# the labels in the Service's selector.
 {{- end }}
 apiVersion: v1
 kind: Service
@@ -107,7 +108,7 @@ spec:
   */}}
   ipFamilyPolicy: {{ and $on.external (not $needsSecondFamily) | ternary "SingleStack" "PreferDualStack" }}
   publishNotReadyAddresses: true
-  selector: {statefulset.kubernetes.io/pod-name: consul-server-{{ $number }}, convene.dev/reachable: "true"}
+  selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server, statefulset.kubernetes.io/pod-name: consul-server-{{ $number }}, convene.dev/reachable: "true"}
   ports:
     - {name: server, port: {{ $ports.server }}}
     - {name: serf-lan, port: {{ $ports.serf_lan }}}

@@ -25,6 +25,8 @@ const COMPONENT_VALUES: &str =
 const SERVER_LABELS: &str =
     "\n  labels:\n    app.kubernetes.io/component: server\n    app.kubernetes.io/name: consul";
 
+const SERVER_SELECTOR: &str = "app.kubernetes.io/name: consul, app.kubernetes.io/component: server";
+
 /// The rule that only servers in HashiCorp's chart need.
 const BOOTSTRAP_TOKEN_RULE: &str = r#"  # To transfer leadership using the chart's management token, which has full access to Consul.
   # Without it: every restart of the leader causes an election, unless you provide a token in
@@ -208,6 +210,8 @@ fn hashicorp_chart_services(chart: &Chart) -> String {
     chart
         .per_pod_services(5)
         .edit(SERVER_LABELS, "")
+        // The labels of these Pods depend on the release.
+        .edit(&format!("{SERVER_SELECTOR}, "), "")
         .without_lines(&["name: grpc-tls"])
 }
 
@@ -277,14 +281,13 @@ fn own_stateful_set_services(chart: &Chart) -> String {
     let applications = chart
         .get("consul", &["Service"])
         .edit("  name: consul\n", "  name: consul-http\n")
-        .edit(
-            "app.kubernetes.io/name: consul, app.kubernetes.io/component: server",
-            "app: consul",
-        )
+        .edit(SERVER_SELECTOR, "app: consul")
         .without_lines(&["labels:", "app.kubernetes.io/name", "name: dns-"]);
     let per_pod = chart
         .per_pod_services(3)
         .edit(SERVER_LABELS, "")
+        // Users replace consul.yaml with their own StatefulSet, whose labels are unknown.
+        .edit(&format!("{SERVER_SELECTOR}, "), "")
         .without_lines(&["name: serf-wan", "name: https", "name: grpc"])
         .edit("consul-server", "consul");
     format!("{applications}---\n{per_pod}")

@@ -2,7 +2,8 @@
 //! StatefulSet. They are the chart's objects, renamed for that StatefulSet.
 
 use crate::template::{TEMPLATE_SET, template};
-use crate::values::{items, strings};
+use crate::values::{items, object_at, strings};
+use convene_kubernetes::pod::REACHABLE;
 use serde_json::{Value, json};
 
 /// The label on every generated object. Its value is the name of the StatefulSet.
@@ -71,11 +72,16 @@ impl ObjectBuilder<'_> {
         binding
     }
 
-    /// Returns the per-Pod Services.
-    pub fn services(&self) -> impl Iterator<Item = Value> {
+    /// Returns the per-Pod Services. They repeat the `matchLabels` of the StatefulSet's `selector`,
+    /// because EKS allows egress to a ClusterIP only if a NetworkPolicy matches the Service's
+    /// selector. The running Pods may lack any other label of the template.
+    pub fn services(&self, selector: &Value) -> impl Iterator<Item = Value> {
         self.pods.iter().map(|pod| {
             let mut service = self.object("Service", pod);
-            service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"] = json!(pod);
+            service["spec"]["selector"] = selector["matchLabels"].clone();
+            let labels = object_at(&mut service, &["spec", "selector"]);
+            labels["statefulset.kubernetes.io/pod-name"] = json!(pod);
+            labels[REACHABLE] = json!("true");
             service["spec"]["ports"] = json!(self.ports);
             service
         })

@@ -35,7 +35,7 @@ impl ServerSet<'_> {
             objects.extend([builder.role(), builder.role_binding()]);
         }
         if self.needs_services() {
-            objects.extend(builder.services());
+            objects.extend(builder.services(&self.selector()));
         }
         if self.needs_disruption_budget() {
             objects.push(builder.disruption_budget(&self.selector()));
