@@ -3,6 +3,8 @@
 mod api;
 mod kuberc;
 
+pub use convene_report::quoted;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -188,18 +190,6 @@ pub fn failure(output: &Output) -> io::Error {
         line += " ";
     }
     io::Error::other(line.trim_end())
-}
-
-/// Quotes a word for a shell.
-pub fn quoted(word: &str) -> String {
-    let is_plain = word
-        .chars()
-        .all(|character| character.is_ascii_alphanumeric() || "-_=./:,@%+".contains(character));
-    if is_plain && !word.is_empty() {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]

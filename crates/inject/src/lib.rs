@@ -25,10 +25,11 @@ mod yaml;
 use changes::Changes;
 use convene_report::Failure;
 use documents::Manifest;
+use objects::update_generated;
 use serde_json::Value;
 use stateful_set::ServerSet;
 use typed::TypedObjects;
-use values::{name, update_generated};
+use values::name;
 
 /// The output of [`inject`].
 #[derive(Debug)]

@@ -1,8 +1,9 @@
 //! Builds the RBAC objects, per-Pod Services and PodDisruptionBudget that convene needs alongside a
 //! StatefulSet. They are the chart's objects, renamed for that StatefulSet.
 
+use crate::ports::add_port;
 use crate::template::{TEMPLATE_SET, template};
-use crate::values::{items, object_at, strings};
+use crate::values::{is_superset, items, object_at, remove, strings};
 use convene_kubernetes::pod::REACHABLE;
 use serde_json::{Value, json};
 
@@ -21,6 +22,8 @@ pub struct ObjectBuilder<'a> {
     pub account: &'a str,
     /// Whether discovery uses a label selector, which requires permission to list Pods.
     pub lists_pods: bool,
+    /// Whether the Role may read every StatefulSet in the namespace, instead of only this one.
+    pub reads_any_stateful_set: bool,
     /// The ports of each per-Pod Service.
     pub ports: Vec<Value>,
 }
@@ -49,6 +52,10 @@ impl ObjectBuilder<'_> {
     /// because an empty `resourceNames` matches every object.
     fn rule(&self, template: &Value) -> Option<Value> {
         let mut rule = template.clone();
+        if self.reads_any_stateful_set && rule["resources"][0] == "statefulsets" {
+            remove(&mut rule, "resourceNames");
+            return Some(rule);
+        }
         let names = match strings(&template["resourceNames"]).next() {
             None => return Some(rule),
             Some(name) if name == format!("{TEMPLATE_SET}-0") => self.pods.clone(),
@@ -96,6 +103,70 @@ impl ObjectBuilder<'_> {
     fn object(&self, kind: &str, name: &str) -> Value {
         let mut object = template(kind).clone();
         object["metadata"] = json!({"name": name, "labels": {LABEL: self.stateful_set}});
+        protect_from_pruning(&mut object);
         object
+    }
+}
+
+/// Keeps Helm, Argo CD and Flux from deleting a generated object when convene is reverted, because
+/// the servers need it until the last one has been replaced. The user's own choices are kept.
+fn protect_from_pruning(object: &mut Value) {
+    if object["metadata"]["labels"][LABEL].is_null() || object["kind"] == "PodDisruptionBudget" {
+        return;
+    }
+    let annotations = object_at(object, &["metadata", "annotations"]);
+    for (key, value) in [
+        ("helm.sh/resource-policy", "keep"),
+        ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+    ] {
+        if annotations[key].is_null() {
+            annotations[key] = json!(value);
+        }
+    }
+    let options = &mut annotations["argocd.argoproj.io/sync-options"];
+    match options.as_str().unwrap_or_default() {
+        "" => *options = json!("Prune=false"),
+        others if !others.contains("Prune=") => *options = json!(format!("{others},Prune=false")),
+        _ => {}
+    }
+}
+
+/// Updates an object that an earlier run generated. Returns whether it changed.
+pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
+    let before = object.clone();
+    protect_from_pruning(object);
+    // Leave a load balancer alone, since any added ports would be exposed outside the cluster.
+    if object["spec"]["type"] == "LoadBalancer" {
+        return before != *object;
+    }
+    for part in ["roleRef", "subjects"] {
+        set_unless_superset(object, part, &wanted[part]);
+    }
+    // An earlier version of convene emitted `rules: null` on objects other than Roles.
+    if wanted["rules"].is_null() {
+        remove(object, "rules");
+    } else {
+        object["rules"] = wanted["rules"].clone();
+    }
+    if wanted["kind"] == "Service" {
+        let spec = object_at(object, &["spec"]);
+        for field in ["ipFamilyPolicy", "publishNotReadyAddresses", "selector"] {
+            set_unless_superset(spec, field, &wanted["spec"][field]);
+        }
+        // Keep the existing ports: the user may have added some whose configuration is not in the
+        // manifest.
+        let mut ports: Vec<Value> = items(&wanted["spec"]["ports"]).cloned().collect();
+        for port in items(&spec["ports"]) {
+            add_port(&mut ports, port.clone());
+        }
+        set_unless_superset(spec, "ports", &ports.into());
+    }
+    before != *object
+}
+
+/// Sets a field unless it is already a superset of `wanted`.
+fn set_unless_superset(object: &mut Value, field: &str, wanted: &Value) {
+    if !wanted.is_null() && !is_superset(&object[field], wanted) {
+        object[field] = wanted.clone();
     }
 }

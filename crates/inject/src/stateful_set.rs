@@ -15,6 +15,7 @@ mod volumes;
 mod wiring;
 mod zones;
 
+use super::objects::shared_name;
 use super::placement::{PROBE_PORT_VAR, Placement};
 use super::typed::{TypedObjects, typed};
 use super::values::{
@@ -223,11 +224,11 @@ impl<'a> ServerSet<'a> {
     }
 
     fn patch_pod(&self, pod: &mut Value, image: &str) {
-        for field in ["serviceAccountName", "serviceAccount"] {
-            // `serviceAccount` is a deprecated alias that appears in exported objects.
-            if field == "serviceAccountName" || !pod[field].is_null() {
-                pod[field] = json!(self.account());
-            }
+        pod["serviceAccountName"] = json!(self.account());
+        // Kubernetes copies the name into this deprecated alias, and restores it from there. So a
+        // revert removes the generated account from the Pods only if the manifest had both fields.
+        if self.account() == shared_name(name(self.set)) || !pod["serviceAccount"].is_null() {
+            pod["serviceAccount"] = json!(self.account());
         }
         pod["automountServiceAccountToken"] = json!(true);
         pod["terminationGracePeriodSeconds"] = json!(self.grace_period());

@@ -1,7 +1,6 @@
 //! Helpers that read and edit JSON values without assuming their type, since a manifest may be
 //! malformed.
 
-use super::ports::add_port;
 use convene_pod::CommandLine;
 use serde_json::{Map, Value};
 
@@ -27,13 +26,27 @@ pub fn command_line(container: &Value) -> CommandLine {
 
 /// Whether a part of a Pod spec mounts this ConfigMap, or reads environment variables from it.
 pub fn refers_to_config_map(value: &Value, config_map: &str) -> bool {
-    match value {
-        Value::Object(fields) => fields.iter().any(|(field, value)| {
-            field.starts_with("configMap") && value["name"] == config_map
-                || refers_to_config_map(value, config_map)
-        }),
-        _ => items(value).any(|item| refers_to_config_map(item, config_map)),
-    }
+    references(value, "configMap").contains(&config_map)
+}
+
+/// Returns the names of the objects that a part of a Pod spec mounts, or reads environment
+/// variables from. `prefix` is `configMap` or `secret`.
+pub fn references<'a>(value: &'a Value, prefix: &str) -> Vec<&'a str> {
+    let Value::Object(fields) = value else {
+        return items(value)
+            .flat_map(|item| references(item, prefix))
+            .collect();
+    };
+    fields
+        .iter()
+        .flat_map(|(field, value)| {
+            if field.starts_with(prefix) {
+                Vec::from_iter(value["name"].as_str().or(value["secretName"].as_str()))
+            } else {
+                references(value, prefix)
+            }
+        })
+        .collect()
 }
 
 /// Returns the items of a list field. Unlike a mutable index, this does not insert a missing key.
@@ -71,43 +84,6 @@ pub fn is_superset(value: &Value, wanted: &Value) -> bool {
             value.len() == wanted.len() && pairs.all(|(value, wanted)| is_superset(value, wanted))
         }
         _ => value == wanted,
-    }
-}
-
-/// Updates an object that an earlier run generated. Returns whether it changed.
-pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
-    // Leave a load balancer alone, since any added ports would be exposed outside the cluster.
-    if object["spec"]["type"] == "LoadBalancer" {
-        return false;
-    }
-    let before = object.clone();
-    for part in ["roleRef", "rules", "subjects"] {
-        set_unless_superset(object, part, &wanted[part]);
-    }
-    // An earlier version of convene emitted `rules: null` on objects other than Roles.
-    if wanted["rules"].is_null() {
-        remove(object, "rules");
-    }
-    if wanted["kind"] == "Service" {
-        let spec = object_at(object, &["spec"]);
-        for field in ["ipFamilyPolicy", "publishNotReadyAddresses", "selector"] {
-            set_unless_superset(spec, field, &wanted["spec"][field]);
-        }
-        // Keep the existing ports: the user may have added some whose configuration is not in the
-        // manifest.
-        let mut ports: Vec<Value> = items(&wanted["spec"]["ports"]).cloned().collect();
-        for port in items(&spec["ports"]) {
-            add_port(&mut ports, port.clone());
-        }
-        set_unless_superset(spec, "ports", &ports.into());
-    }
-    before != *object
-}
-
-/// Sets a field unless it is already a superset of `wanted`.
-fn set_unless_superset(object: &mut Value, field: &str, wanted: &Value) {
-    if !wanted.is_null() && !is_superset(&object[field], wanted) {
-        object[field] = wanted.clone();
     }
 }
 

@@ -4,6 +4,8 @@ mod failure;
 pub mod log;
 pub mod metrics;
 mod reason;
+mod shell;
 
 pub use failure::{Failure, error_chain};
 pub use reason::{Code, Reason};
+pub use shell::quoted;

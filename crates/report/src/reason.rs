@@ -270,8 +270,8 @@ reasons! {
     /// The manifest runs `consul agent -dev`, which keeps no data. To do: Run a server with a data
     /// directory, such as `consul agent -server -data-dir=/consul/data`.
     ConsulWithoutData => Negative,
-    /// An existing Service has the name that convene needs for a per-Pod Service. To do: Rename the
-    /// Service named in the message.
+    /// An existing Service has the name that convene needs for a per-Pod Service. To do: Keep the
+    /// Service, since a server may advertise its address, and add convene to the manifest by hand.
     ServiceExists => Negative,
 
     // Reasons that need the operator's attention.

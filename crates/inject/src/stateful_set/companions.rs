@@ -25,6 +25,7 @@ impl ServerSet<'_> {
             pods,
             account: &account,
             lists_pods: self.grants_pod_list(),
+            reads_any_stateful_set: self.generated_namesake().is_some(),
             ports: service_ports(&port_settings(&self.agent)),
         };
         let mut objects = Vec::new();
@@ -58,8 +59,10 @@ impl ServerSet<'_> {
             Some(service) => Err(self.rejection(
                 Reason::ServiceExists,
                 &format!(
-                    "convene needs the name {} for a per-Pod Service, but another Service \
-                     already has it: rename that Service",
+                    "the Service {} is named after a server's Pod, and `inject` does not take \
+                     over your own per-Pod Services. Keep them, since the servers may advertise \
+                     their addresses, and add convene manually: \
+                     docs/statefulset.md#wire-it-by-hand",
                     name(service)
                 ),
             )),

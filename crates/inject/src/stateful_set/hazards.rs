@@ -63,7 +63,7 @@ impl ServerSet<'_> {
 
     /// Returns the object with this kind and name in the StatefulSet's namespace. An object without
     /// a namespace may be applied to any.
-    fn sibling(&self, kind: &str, object_name: &str) -> Option<&Value> {
+    pub(super) fn sibling(&self, kind: &str, object_name: &str) -> Option<&Value> {
         let namespace = &self.set["metadata"]["namespace"];
         self.input.iter().find(|object| {
             let other = &object["metadata"]["namespace"];

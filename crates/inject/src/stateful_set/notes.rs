@@ -7,6 +7,7 @@ use crate::changes::Changes;
 use crate::ports::has_new_udp_port;
 use crate::typed::TypedObjects;
 use crate::values::{is_superset, name};
+use convene_report::quoted;
 use serde_json::Value;
 
 /// The LAN gossip port, which an agent connects to in order to join.
@@ -39,7 +40,11 @@ impl ServerSet<'_> {
             self.slow_sidecars_warning(),
             self.explicit_node_id_warning(),
         ];
-        let notes = [self.list_permission_note(), Some(self.coverage_note())];
+        let notes = [
+            self.list_permission_note(),
+            self.namesake_note(),
+            Some(self.coverage_note()),
+        ];
         labeled("note", notes.into_iter().flatten())
             .chain(labeled("warning", warnings.into_iter().flatten()))
             .chain(labeled("warning", self.doctor_warnings(output)))
@@ -52,6 +57,15 @@ impl ServerSet<'_> {
             "the Role may `list` all Pods in the namespace, because discovery uses a label selector"
                 .to_owned()
         })
+    }
+
+    fn namesake_note(&self) -> Option<String> {
+        Some(format!(
+            "the Role may `get` all StatefulSets in the namespace, because kustomize would rewrite \
+             the StatefulSet's name in that rule if it generates the {} {}",
+            self.generated_namesake()?,
+            name(self.set)
+        ))
     }
 
     /// States the maximum number of replicas that the Role and the Services cover, and how to scale
@@ -228,25 +242,31 @@ impl ServerSet<'_> {
         })
     }
 
-    fn next_steps(&self, changes: &Changes) -> Vec<String> {
-        let namespace = self.set["metadata"]["namespace"]
+    /// Advises recreating the StatefulSet if the output cannot be applied in place.
+    fn recreation_step(&self, changes: &Changes) -> Option<String> {
+        let metadata = &self.set["metadata"];
+        let advice = if changes.includes_field("podManagementPolicy") {
+            "if the StatefulSet exists, first set podManagementPolicy: Parallel in a separate \
+             change that you never revert. That field is immutable, so before you apply that change"
+        } else if !metadata["uid"].is_null() {
+            // `kubectl apply` does not remove the fields that another tool has set.
+            "if another tool, such as Helm, created this exported StatefulSet"
+        } else {
+            return None;
+        };
+        let namespace = metadata["namespace"]
             .as_str()
-            .map(|name| format!(" -n {name}"))
+            .map(|name| format!(" -n {}", quoted(name)))
             .unwrap_or_default();
-        // `podManagementPolicy` is immutable, and the live StatefulSet may predate a manifest that
-        // was wired by hand. Also, `kubectl apply` does not remove fields from an object that
-        // another tool, such as Helm, created.
-        let condition =
-            if self.already_uses_convene() && !changes.includes_field("podManagementPolicy") {
-                " without convene or podManagementPolicy: Parallel"
-            } else {
-                ""
-            };
-        let mut steps = vec![format!(
-            "if the StatefulSet exists{condition}, first delete it without its Pods: kubectl \
-             delete statefulset {} --cascade=orphan{namespace}",
-            name(self.set)
-        )];
+        Some(format!(
+            "{advice}, delete the StatefulSet without its Pods: kubectl delete statefulset {} \
+             --cascade=orphan{namespace}",
+            quoted(name(self.set))
+        ))
+    }
+
+    fn next_steps(&self, changes: &Changes) -> Vec<String> {
+        let mut steps = Vec::from_iter(self.recreation_step(changes));
         // A client-side apply merges a Service's ports by number, regardless of their protocol.
         if self.needs_services() && has_new_udp_port(&port_settings(&self.agent)) {
             steps.push(

@@ -2,7 +2,7 @@
 
 use super::ServerSet;
 use crate::objects::shared_name;
-use crate::values::{items, may_share_namespace, name, strings};
+use crate::values::{items, may_share_namespace, name, references, strings};
 use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 
@@ -73,6 +73,19 @@ impl<'a> ServerSet<'a> {
     /// Whether the Role that `inject` generates will grant `list` on Pods.
     pub(super) fn grants_pod_list(&self) -> bool {
         self.discovers_by_selector() && self.custom_role().is_none()
+    }
+
+    /// Returns the kind of an object that has the StatefulSet's name and that kustomize may
+    /// generate. kustomize would append its hash to that name in every rule of the generated Role,
+    /// including the rule for the StatefulSet.
+    pub(super) fn generated_namesake(&self) -> Option<&'static str> {
+        let set = name(self.set);
+        let (kind, _) = [("ConfigMap", "configMap"), ("Secret", "secret")]
+            .into_iter()
+            .find(|(kind, prefix)| {
+                references(self.pod(), prefix).contains(&set) && self.sibling(kind, set).is_none()
+            })?;
+        self.custom_role().is_none().then_some(kind)
     }
 
     /// Warns about discovery that may depend on a permission which the new ServiceAccount lacks.
