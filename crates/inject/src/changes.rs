@@ -58,6 +58,8 @@ impl Changes {
             _ => {
                 let values = format_scalar(before)
                     .zip(format_scalar(after))
+                    // An environment variable may hold a secret.
+                    .filter(|_| !path.contains(".env."))
                     .map(|(before, after)| format!(": {before} -> {after}"));
                 self.record("changed", path, &values.unwrap_or_default());
             }

@@ -11,6 +11,7 @@ mod network_policy;
 mod notes;
 mod permissions;
 mod special_cases;
+mod unseen;
 mod volumes;
 mod wiring;
 mod zones;

@@ -96,6 +96,12 @@ impl ServerSet<'_> {
         usize::try_from(replicas).unwrap_or(usize::MAX)
     }
 
+    /// Whether there is certainly only one server. `replicas` may also be a placeholder.
+    pub(super) fn is_single_server(&self) -> bool {
+        let replicas = &self.set["spec"]["replicas"];
+        replicas.is_null() || replicas == 1
+    }
+
     /// Returns how many replicas the generated objects cover. This is never fewer than the Role
     /// from an earlier `inject` covers, because servers that are being scaled down need their
     /// permissions in order to leave.

@@ -12,6 +12,16 @@ use serde_json::Value;
 
 /// The LAN gossip port, which an agent connects to in order to join.
 const GOSSIP_PORT: u16 = 8301;
+/// Registries whose images rarely need a pull secret.
+const PUBLIC_REGISTRIES: [&str; 7] = [
+    "docker.io",
+    "docker.mirror.hashicorp.services",
+    "index.docker.io",
+    "mirror.gcr.io",
+    "public.ecr.aws",
+    "quay.io",
+    "registry.k8s.io",
+];
 
 impl ServerSet<'_> {
     /// Returns the notes, warnings and next steps, one per line.
@@ -21,23 +31,16 @@ impl ServerSet<'_> {
             self.deadlock_warning(output),
             self.frozen_image_warning(),
             self.init_user_warning(),
-            self.selector_warning(),
-            self.advertise_flag_warning(),
+            self.unseen_config_warning(),
             self.assumed_server_warning(),
             self.marker_collision_warning(),
-            self.lock_collision_warning(),
             self.sigint_warning(),
-            self.missing_token_warning(),
             self.lost_pull_secrets_warning(changes),
-            self.lost_permissions_warning(),
             self.blocked_api_warning(),
-            self.blocked_probe_port_warning(),
             self.unverified_pre_stop_warning(),
-            self.stale_grace_period_flag_warning(),
             self.uncovered_replicas_warning(),
             self.other_datacenters_warning(),
             self.external_agents_warning(),
-            self.slow_sidecars_warning(),
             self.explicit_node_id_warning(),
         ];
         let notes = [
@@ -47,9 +50,30 @@ impl ServerSet<'_> {
         ];
         labeled("note", notes.into_iter().flatten())
             .chain(labeled("warning", warnings.into_iter().flatten()))
+            .chain(labeled("warning", self.coordination_warnings()))
             .chain(labeled("warning", self.doctor_warnings(output)))
             .chain(labeled("next", self.next_steps(changes)))
             .collect()
+    }
+
+    /// Returns the warnings that matter only if a server has peers.
+    fn coordination_warnings(&self) -> Vec<String> {
+        if self.is_single_server() {
+            return Vec::new();
+        }
+        [
+            self.selector_warning(),
+            self.advertise_flag_warning(),
+            self.lock_collision_warning(),
+            self.missing_token_warning(),
+            self.lost_permissions_warning(),
+            self.blocked_probe_port_warning(),
+            self.stale_grace_period_flag_warning(),
+            self.slow_sidecars_warning(),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 
     fn list_permission_note(&self) -> Option<String> {
@@ -138,7 +162,8 @@ impl ServerSet<'_> {
     }
 
     fn explicit_node_id_warning(&self) -> Option<String> {
-        self.agent.flag("node-id").map(|_| {
+        let node_id = self.agent.flag("node-id")?;
+        (node_id.contains('$') || !self.is_single_server()).then(|| {
             "-node-id must be unique per server and stable across restarts. If it is not, remove \
              the flag after this rollout: convene persists the node ID on the volume"
                 .to_owned()
@@ -153,15 +178,14 @@ impl ServerSet<'_> {
         {
             return None;
         }
-        let default_account_has_secrets = self.input.iter().any(|object| {
-            object["kind"] == "ServiceAccount"
-                && name(object) == "default"
-                && !object["imagePullSecrets"].is_null()
-        });
+        let default_account = self.sibling("ServiceAccount", "default");
         let image = self
             .containers()
             .filter_map(|container| container["image"].as_str())
-            .find(|image| default_account_has_secrets || has_custom_registry(image))?;
+            .find(|image| match default_account {
+                Some(account) => !account["imagePullSecrets"].is_null(),
+                None => may_be_private(image),
+            })?;
         let account = self.account();
         Some(format!(
             "the Pods now use the ServiceAccount {account}: if {image} needs the imagePullSecrets \
@@ -215,29 +239,15 @@ impl ServerSet<'_> {
         ))
     }
 
-    /// Warns about sidecars that may slow down a shutdown: Kubernetes waits for every container to
-    /// exit, until the grace period expires.
+    /// Warns about a sidecar that keeps `inject` from raising the grace period.
     fn slow_sidecars_warning(&self) -> Option<String> {
+        let container = self.sidecar_ignoring_sigterm()?;
         let original_s = self.original_grace_period();
-        if original_s >= GRACE_PERIOD_S {
-            return None;
-        }
-        if let Some(container) = self.sidecar_ignoring_sigterm() {
-            return Some(format!(
+        (original_s < GRACE_PERIOD_S).then(|| {
+            format!(
                 "the container {container} ignores SIGTERM, so terminationGracePeriodSeconds \
                  stays at {original_s}, which may be too short to wait for another server's \
                  restart: make the container exit on SIGTERM, and run `convene inject` again"
-            ));
-        }
-        let names: Vec<&str> = self
-            .sidecars()
-            .filter_map(|container| container["name"].as_str())
-            .collect();
-        (!names.is_empty()).then(|| {
-            format!(
-                "terminationGracePeriodSeconds is now {GRACE_PERIOD_S}: if the container {} \
-                 ignores SIGTERM, each shutdown takes {GRACE_PERIOD_S} s instead of {original_s} s",
-                names.join(" or ")
             )
         })
     }
@@ -292,11 +302,11 @@ fn labeled(label: &str, lines: impl IntoIterator<Item = String>) -> impl Iterato
         .map(move |line| format!("{label}: {line}"))
 }
 
-/// Whether an image comes from a registry other than Docker Hub.
-fn has_custom_registry(image: &str) -> bool {
+/// Whether an image comes from a registry other than the well-known public ones.
+fn may_be_private(image: &str) -> bool {
     image
         .split_once('/')
-        .is_some_and(|(host, _)| host.contains(['.', ':']) && host != "docker.io")
+        .is_some_and(|(host, _)| host.contains(['.', ':']) && !PUBLIC_REGISTRIES.contains(&host))
 }
 
 /// Whether `object` is a Service that exposes the gossip port outside the Kubernetes cluster.

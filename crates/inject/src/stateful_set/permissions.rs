@@ -101,11 +101,11 @@ impl<'a> ServerSet<'a> {
                  {account} may `list` Pods there"
             ));
         }
-        self.has_unknown_discovery().then(|| {
+        // A missing ConfigMap has its own warning.
+        (self.has_unknown_discovery() && self.unseen_config_maps().is_empty()).then(|| {
             format!(
                 "the servers now use the ServiceAccount {account}, and their retry_join is not in \
-                 this manifest: if it has provider=k8s, add its ConfigMap to the input, or allow \
-                 {account} to `list` Pods"
+                 this manifest: if it has provider=k8s, allow {account} to `list` Pods"
             )
         })
     }

@@ -55,7 +55,7 @@ impl ServerSet<'_> {
     }
 
     /// Returns the containers that run alongside the agent, including native sidecars.
-    pub(super) fn sidecars(&self) -> impl Iterator<Item = &Value> {
+    fn sidecars(&self) -> impl Iterator<Item = &Value> {
         let native_sidecars = self.pod()["initContainers"]
             .as_array()
             .into_iter()

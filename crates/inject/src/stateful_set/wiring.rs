@@ -18,7 +18,7 @@ impl ServerSet<'_> {
         let (spec, replicas) = (&output.spec, self.replicas());
         let headless_service =
             DiscoveryService::find(agent, name(self.set), spec, &output.services)
-                .filter(|_| replicas > 1)
+                .filter(|_| replicas > 1 && !self.discovers_through_api())
                 .and_then(|it| checks::headless_service(agent, &it, output.service(&it.name)?));
         [
             checks::config_not_loaded(agent),
@@ -40,8 +40,25 @@ impl ServerSet<'_> {
         ]
         .into_iter()
         .flatten()
-        .map(|mistake| format!("{}: {mistake}", mistake.check))
+        .map(|mistake| self.describe(&mistake))
         .collect()
+    }
+
+    fn describe(&self, mistake: &checks::Mistake) -> String {
+        let mut text = format!("{}: {mistake}", mistake.check);
+        if mistake.check == "DataNotPersistent" && self.is_single_server() {
+            text += ". A rollout erases the data of this single server, so save a snapshot before \
+                     you apply any change, and restore it afterwards";
+        }
+        text
+    }
+
+    /// Whether the servers find each other without DNS once they have the Role.
+    fn discovers_through_api(&self) -> bool {
+        let sources = self.agent.option("discover");
+        sources.is_empty()
+            || (sources.iter())
+                .any(|it| matches!(it.parse(), Ok(Source::StatefulSet | Source::Pods(_))))
     }
 
     pub(super) fn missing_separator_warning(&self) -> Option<String> {

@@ -56,7 +56,7 @@ impl Agent<'_> {
     }
 
     /// Returns the paths of all `-config-dir` and `-config-file` flags.
-    pub(crate) fn config_paths(&self) -> Vec<PathBuf> {
+    pub fn config_paths(&self) -> Vec<PathBuf> {
         let directory = Path::new(self.container.working_dir.as_deref().unwrap_or_default());
         self.flags
             .iter()
