@@ -3,6 +3,7 @@
 use super::Output;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use convene_inject::SecretKey;
 use std::path::PathBuf;
 
 /// The exit code section of `rescue --help`.
@@ -69,6 +70,21 @@ pub struct InjectArgs {
     /// convene's image, such as REGISTRY/convene:0.1.0
     #[arg(long, env = "CONVENE_IMAGE", value_name = "IMAGE", value_parser = NonEmptyStringValueParser::new())]
     pub image: String,
+    /// Run convene as an init container and a preStop hook, instead of as the entrypoint
+    #[arg(long, env = "CONVENE_INIT_CONTAINER")]
+    pub init_container: bool,
+    /// The Secret with convene's ACL token. KEY defaults to `token`
+    #[arg(long, env = "CONVENE_TOKEN_SECRET", value_name = "NAME[:KEY]")]
+    pub token_secret: Option<SecretKey>,
+    /// Whether to add per-Pod Services. Use false only when you first add convene [default: the
+    /// choice of an earlier run, or true]
+    #[arg(
+        long,
+        env = "CONVENE_POD_SERVICES",
+        value_name = "BOOL",
+        hide_possible_values = true
+    )]
+    pub pod_services: Option<bool>,
 }
 
 #[derive(Debug, Args)]

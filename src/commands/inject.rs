@@ -3,6 +3,7 @@
 //! with 64 if the manifest cannot be read or parsed.
 
 use crate::cli::tools::InjectArgs;
+use convene_inject::{Options, inject_with_options};
 use convene_report::{Failure, Reason};
 use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
 use std::path::Path;
@@ -14,7 +15,12 @@ pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
         Failure::new(reason, format!("{}: {message}", file.display()))
     };
     let text = read(file).map_err(|error| with_path(Reason::InvalidConfiguration, &error))?;
-    let injected = convene_inject::inject(&text, &args.image)
+    let options = Options {
+        init_container: args.init_container,
+        token_secret: args.token_secret.clone(),
+        pod_services: args.pod_services,
+    };
+    let injected = inject_with_options(&text, &args.image, &options)
         .map_err(|failure| with_path(failure.reason, &failure))?;
     match stdout().write_all(injected.manifest.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {

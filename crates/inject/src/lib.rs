@@ -12,6 +12,7 @@ mod changes;
 mod documents;
 mod edit;
 mod objects;
+mod options;
 mod placement;
 mod ports;
 mod script;
@@ -21,6 +22,8 @@ mod typed;
 mod values;
 mod version;
 mod yaml;
+
+pub use options::{Options, SecretKey};
 
 use changes::Changes;
 use convene_report::Failure;
@@ -42,6 +45,15 @@ pub struct Injected {
 
 /// Adds convene to each StatefulSet of Consul servers. `image` is convene's container image.
 pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
+    inject_with_options(text, image, &Options::default())
+}
+
+/// Like [`inject`], with the user's choices.
+pub fn inject_with_options(
+    text: &str,
+    image: &str,
+    options: &Options,
+) -> Result<Injected, Failure> {
     let mut manifest = Manifest::read(text)?;
     let input: Vec<Value> = manifest.objects().cloned().collect();
     let (mut report, mut summaries) = (Vec::new(), Vec::new());
@@ -62,6 +74,9 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
             ));
             continue;
         };
+        let chosen = servers.with_options(options, image)?;
+        let objects = TypedObjects::read(&chosen, &input);
+        let servers = servers.read_again(&chosen, &objects)?;
         *set = servers.with_convene(image);
         let after = set.clone();
         let mut changes = Changes::between(&before, &after);

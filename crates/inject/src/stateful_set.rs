@@ -2,9 +2,11 @@
 
 mod agent_config;
 mod binary;
+mod choices;
 mod companions;
 mod dns;
 mod hazards;
+mod init_container;
 mod lifecycle;
 mod liveness;
 mod network_policy;

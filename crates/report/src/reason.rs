@@ -273,6 +273,9 @@ reasons! {
     /// An existing Service has the name that convene needs for a per-Pod Service. To do: Keep the
     /// Service, since a server may advertise its address, and add convene to the manifest by hand.
     ServiceExists => Negative,
+    /// `--init-container`, `--token-secret` or `--pod-services=false` conflicts with the manifest.
+    /// To do: Change the manifest as described in the message, or omit the flag.
+    FlagConflict => Negative,
 
     // Reasons that need the operator's attention.
     /// convene cannot read part of the configuration, or does not recognize a setting. To do:

@@ -106,7 +106,7 @@ impl ServerSet<'_> {
     /// Returns the init container that copies convene into the volume. It inherits the user and the
     /// resources of the agent's container, so that it passes the same admission policies and
     /// quotas.
-    fn install_container(&self, image: &str) -> Value {
+    pub(super) fn install_container(&self, image: &str) -> Value {
         let consul = self.container();
         let is_name_taken =
             items(&self.pod()["initContainers"]).any(|other| other["name"] == BINARY_VOLUME);

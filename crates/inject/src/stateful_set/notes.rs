@@ -31,6 +31,7 @@ impl ServerSet<'_> {
             self.deadlock_warning(output),
             self.frozen_image_warning(),
             self.init_user_warning(),
+            self.new_volume_warning(),
             self.unseen_config_warning(),
             self.assumed_server_warning(),
             self.marker_collision_warning(),
@@ -46,6 +47,7 @@ impl ServerSet<'_> {
         let notes = [
             self.list_permission_note(),
             self.namesake_note(),
+            self.dropped_intentions_note(),
             Some(self.coverage_note()),
         ];
         labeled("note", notes.into_iter().flatten())
@@ -195,7 +197,10 @@ impl ServerSet<'_> {
 
     /// Warns about WAN federation, because other datacenters cannot reach a ClusterIP.
     fn other_datacenters_warning(&self) -> Option<String> {
-        if !self.may_advertise_lan_address_to_wan() || self.uses_host_network() {
+        if !self.may_advertise_lan_address_to_wan()
+            || self.uses_host_network()
+            || self.declines_services()
+        {
             return None;
         }
         let Some(service) = self.existing_per_pod_service() else {
@@ -231,11 +236,9 @@ impl ServerSet<'_> {
             None if self.uses_cloud_auto_join() => "retry_join uses cloud auto-join".to_owned(),
             None => return None,
         };
-        let set = name(self.set);
         Some(format!(
             "{reason}, but agents outside of Kubernetes cannot reach the servers' new ClusterIPs: \
-             if you have such agents, delete the Services {set}-0, {set}-1 and so on from the \
-             output"
+             if you have such agents, pass --pod-services=false"
         ))
     }
 

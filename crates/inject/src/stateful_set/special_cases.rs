@@ -2,7 +2,7 @@
 //! routable, and sidecars that a longer grace period would delay.
 
 use super::{GRACE_PERIOD_S, ServerSet};
-use crate::values::{command_line, name};
+use crate::values::command_line;
 use serde_json::Value;
 
 /// Kubernetes' default `terminationGracePeriodSeconds`.
@@ -12,19 +12,18 @@ impl ServerSet<'_> {
     /// Whether to add per-Pod Services, whose ClusterIPs the servers then advertise.
     pub(super) fn needs_services(&self) -> bool {
         // With `hostNetwork`, clients outside Kubernetes rely on the node addresses.
-        if self.uses_host_network() {
+        if self.uses_host_network() || self.declines_services() {
             return false;
         }
         // Other datacenters cannot reach a ClusterIP, but existing per-Pod Services are kept.
         !self.may_advertise_lan_address_to_wan() || self.existing_per_pod_service().is_some()
     }
 
-    /// Returns the first server's per-Pod Service if the manifest already has it.
+    /// Returns a per-Pod Service if the manifest already has one.
     pub(super) fn existing_per_pod_service(&self) -> Option<&Value> {
-        let first_pod_name = self.pod_names().next()?;
-        self.input
-            .iter()
-            .find(|object| object["kind"] == "Service" && name(object) == first_pod_name)
+        self.pod_names()
+            .take(self.replicas().max(1))
+            .find_map(|pod| self.sibling("Service", &pod))
     }
 
     /// Returns the input's `terminationGracePeriodSeconds`.

@@ -139,8 +139,8 @@ impl ServerSet<'_> {
         };
         Some(format!(
             "TokenMissing: convene {verb} no ACL token in the container {}. With ACLs, writes then \
-             pause when the leader restarts: set CONSUL_HTTP_TOKEN_FILE in each container that \
-             runs convene, as in docs/security.md#tokens",
+             pause when the leader restarts: pass --token-secret=NAME, or set \
+             CONSUL_HTTP_TOKEN_FILE: docs/statefulset.md#the-acl-token",
             caller.container.name
         ))
     }
