@@ -77,7 +77,8 @@ spec:
 ---
 # The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
 # stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
-# Service needs both families.
+# Service needs both families. On EKS, a NetworkPolicy allows egress to a Service only if it matches
+# the labels in the Service's selector.
 apiVersion: v1
 kind: Service
 metadata:
@@ -88,7 +89,7 @@ metadata:
 spec:
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
-  selector: {statefulset.kubernetes.io/pod-name: consul-server-0, convene.dev/reachable: "true"}
+  selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server, statefulset.kubernetes.io/pod-name: consul-server-0, convene.dev/reachable: "true"}
   ports:
     - {name: server, port: 8300}
     - {name: serf-lan, port: 8301}

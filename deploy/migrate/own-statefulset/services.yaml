@@ -11,7 +11,8 @@ spec:
 ---
 # The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
 # stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
-# Service needs both families.
+# Service needs both families. On EKS, a NetworkPolicy allows egress to a Service only if it matches
+# the labels in the Service's selector.
 apiVersion: v1
 kind: Service
 metadata:
