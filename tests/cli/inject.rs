@@ -1,16 +1,19 @@
 //! Tests `convene inject`, which adds convene to manifests.
 
 mod access;
+mod adoption;
 mod formatting;
 mod hazards;
 mod mistakes;
+mod options;
 mod other_workloads;
 mod ports;
 mod scripts;
+mod secrets;
 mod wired;
 
-use convene_inject::{Injected, inject as inject_with};
-use convene_report::Reason;
+use convene_inject::{Injected, Options, inject_with_options};
+use convene_report::{Failure, Reason};
 use json_patch::merge;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -21,6 +24,18 @@ use support::manifests::{check_grace_period, without_lists};
 use support::server::{LocalServer, new_ip};
 
 const IMAGE: &str = "registry.example/convene:0.1.0";
+
+/// Runs `inject`, and asserts that its messages would reveal no secret in this manifest.
+#[track_caller]
+fn try_inject(manifest: &str, image: &str, options: &Options) -> Result<Injected, Failure> {
+    secrets::assert_no_leak(manifest, image, options);
+    inject_with_options(manifest, image, options)
+}
+
+#[track_caller]
+fn inject_with(manifest: &str, image: &str) -> Result<Injected, Failure> {
+    try_inject(manifest, image, &Options::default())
+}
 
 #[track_caller]
 fn inject(manifest: &str) -> Injected {
@@ -373,8 +388,11 @@ fn warnings_appear_only_when_they_apply() {
     let private = json!({"args": ["agent", "-server"], "image": "a.example/consul:1.22.6"});
     let cloud = json!({"args": ["agent", "-server", "-retry-join=provider=aws tag_key=a"]});
     for (manifest, expected_text) in [
-        (format!("{plain}\n---\n{}", service("NodePort")), "consul-0"),
-        (stateful_set(&cloud).to_string(), "consul-0"),
+        (
+            format!("{plain}\n---\n{}", service("NodePort")),
+            "--pod-services=false",
+        ),
+        (stateful_set(&cloud).to_string(), "--pod-services=false"),
         (stateful_set(&private).to_string(), "imagePullSecrets"),
     ] {
         let warnings = warnings(&manifest);
@@ -440,10 +458,8 @@ fn grace_period_is_kept_if_a_sidecar_ignores_sigterm() {
         );
         check_grace_period(template);
         let warnings = warnings(&set.to_string());
-        assert!(
-            matches!(&warnings[..], [only] if only.contains("second")),
-            "{warnings:?}"
-        );
+        assert_eq!(warnings.len(), usize::from(seconds == 10), "{warnings:?}");
+        assert!(warnings.iter().all(|it| it.contains("second")));
     }
 }
 

@@ -1,22 +1,14 @@
 //! Tests the warnings about parts of a manifest that would defeat one of convene's safeguards.
 
-use super::{IMAGE, plain, stateful_set, with_config_map};
+use super::{plain, stateful_set, warnings, with_config_map};
 use serde_json::{Value, json};
-use std::fs;
-use support::server::LocalServer;
 
 /// Whether `convene inject` prints a warning that mentions `subject`.
 fn warns_about(subject: &str, objects: &[&Value]) -> bool {
-    let workstation = LocalServer::new("workstation");
-    let file = workstation.file("manifest.yaml");
     let documents: Vec<_> = objects.iter().map(ToString::to_string).collect();
-    fs::write(&file, documents.join("\n---\n")).unwrap();
-    let arguments = ["inject", "--image", IMAGE, file.to_str().unwrap()];
-    let output = workstation.convene(arguments).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let report = String::from_utf8(output.stderr).unwrap();
-    let mut warnings = report.lines().filter(|line| line.contains("warning"));
-    warnings.any(|line| line.contains(subject))
+    warnings(&documents.join("\n---\n"))
+        .concat()
+        .contains(subject)
 }
 
 fn config_map(name: &str, data: Value) -> Value {

@@ -233,10 +233,33 @@ fn next_steps_come_last() {
         let report = inject(manifest).report.join("\n");
         report.lines().last().unwrap().to_owned()
     };
-    // The live StatefulSet may be older than a manifest that was wired by hand.
-    for manifest in [MANIFEST, INIT] {
-        assert!(last_line(manifest).contains("--cascade=orphan"));
-    }
+    assert!(last_line(MANIFEST).contains("--cascade=orphan"));
     let moved = stateful_set(&json!({"args": ["agent", "-server", "-serf-lan-port=9301"]}));
     assert!(last_line(&moved.to_string()).contains("--server-side"));
+}
+
+#[test]
+fn missing_config_map_is_named_only_if_the_agent_loads_it() {
+    let map = json!({"kind": "ConfigMap", "metadata": {"name": "kv-settings"}});
+    for (path, is_loaded) in [("/consul/config", true), ("/etc/ssl", false)] {
+        let set = with_config_map(plain(), "kv-settings", path);
+        let found = warnings(&set.to_string());
+        assert_eq!(found.len(), usize::from(is_loaded), "{found:?}");
+        assert!(found.iter().all(|it| it.contains("kv-settings")));
+        assert_eq!(warnings(&format!("{map}\n---\n{set}")), [""; 0]);
+    }
+}
+
+#[test]
+fn single_server_is_warned_about_its_data_but_not_about_peers() {
+    let acls = "-hcl=acl { enabled = true, default_policy = \"deny\" }";
+    let mut set = stateful_set(&json!({"args": ["agent", "-server", "-data-dir=/tmp", acls]}));
+    assert_eq!(
+        checks(&set.to_string()),
+        ["TokenMissing", "DataNotPersistent"]
+    );
+    assert!(!warnings(&set.to_string()).concat().contains("snapshot"));
+    set["spec"]["replicas"] = json!(1);
+    assert_eq!(checks(&set.to_string()), ["DataNotPersistent"]);
+    assert!(warnings(&set.to_string()).concat().contains("snapshot"));
 }

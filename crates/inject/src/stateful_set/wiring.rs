@@ -18,7 +18,7 @@ impl ServerSet<'_> {
         let (spec, replicas) = (&output.spec, self.replicas());
         let headless_service =
             DiscoveryService::find(agent, name(self.set), spec, &output.services)
-                .filter(|_| replicas > 1 && !self.discovers_through_api())
+                .filter(|_| replicas > 1)
                 .and_then(|it| checks::headless_service(agent, &it, output.service(&it.name)?));
         [
             checks::config_not_loaded(agent),
@@ -51,14 +51,6 @@ impl ServerSet<'_> {
                      you apply any change, and restore it afterwards";
         }
         text
-    }
-
-    /// Whether the servers find each other without DNS once they have the Role.
-    fn discovers_through_api(&self) -> bool {
-        let sources = self.agent.option("discover");
-        sources.is_empty()
-            || (sources.iter())
-                .any(|it| matches!(it.parse(), Ok(Source::StatefulSet | Source::Pods(_))))
     }
 
     pub(super) fn missing_separator_warning(&self) -> Option<String> {

@@ -1,0 +1,160 @@
+//! Tests that the output of `convene inject` can be applied and reverted with the usual tools.
+
+use super::*;
+use std::fs;
+use std::path::Path;
+use support::command::run;
+
+/// The output of an earlier version, which had no protection from pruning.
+const EARLIER_OUTPUT: &str = include_str!("earlier-output.yaml");
+const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
+
+fn parse(manifest: &str) -> Vec<Value> {
+    serde_saphyr::from_multiple(manifest).unwrap()
+}
+
+#[test]
+fn objects_that_the_servers_need_outlive_a_revert() {
+    let expected = json!({
+        "helm.sh/resource-policy": "keep",
+        "kustomize.toolkit.fluxcd.io/prune": "disabled",
+        ARGO_OPTIONS: "Prune=false",
+    });
+    for manifest in [&plain().to_string(), EARLIER_OUTPUT] {
+        for object in objects(manifest) {
+            let is_needed =
+                object["kind"] != "StatefulSet" && object["kind"] != "PodDisruptionBudget";
+            assert_eq!(
+                object["metadata"]["annotations"] == expected,
+                is_needed,
+                "{object}"
+            );
+        }
+    }
+    for (given, expected) in [
+        ("Validate=false", "Validate=false,Prune=false"),
+        ("Prune=confirm", "Prune=confirm"),
+    ] {
+        let mut role = find(&parse(EARLIER_OUTPUT), "Role", "consul-convene").clone();
+        role["metadata"]["annotations"][ARGO_OPTIONS] = json!(given);
+        let output = objects(&format!("{role}\n---\n{}", plain()));
+        assert_eq!(output[0]["metadata"]["annotations"][ARGO_OPTIONS], expected);
+    }
+}
+
+#[test]
+fn injecting_an_earlier_output_restarts_no_pod() {
+    let mut stored = find(&parse(EARLIER_OUTPUT), "StatefulSet", "consul").clone();
+    // The API server has already filled in this alias.
+    let pod = &mut stored["spec"]["template"]["spec"];
+    pod["serviceAccount"] = pod["serviceAccountName"].clone();
+    assert_eq!(
+        *find(&objects(EARLIER_OUTPUT), "StatefulSet", "consul"),
+        stored
+    );
+}
+
+#[test]
+fn services_select_only_labels_that_every_pod_has() {
+    let mut set = plain();
+    set["spec"]["template"]["metadata"]["labels"]["version"] = json!("2");
+    let expected = json!({"app": "consul", "statefulset.kubernetes.io/pod-name": "consul-0", "convene.dev/reachable": "true"});
+    for manifest in [&set.to_string(), EARLIER_OUTPUT] {
+        assert_eq!(
+            find(&objects(manifest), "Service", "consul-0")["spec"]["selector"],
+            expected
+        );
+    }
+}
+
+#[test]
+fn role_is_widened_only_if_kustomize_may_rewrite_it() {
+    let earlier_role = find(&parse(EARLIER_OUTPUT), "Role", "consul-convene").clone();
+    for (volume, kind_in_input, is_widened) in [
+        (json!({"configMap": {"name": "consul"}}), "Secret", true),
+        (json!({"configMap": {"name": "consul"}}), "ConfigMap", false),
+        (json!({"configMap": {"name": "other"}}), "Secret", false),
+        (
+            json!({"secret": {"secretName": "consul"}}),
+            "ConfigMap",
+            true,
+        ),
+        (json!({"secret": {"secretName": "consul"}}), "Secret", false),
+    ] {
+        let set = with_pod_spec(plain(), json!({"volumes": [volume]}));
+        let namesake = json!({"kind": kind_in_input, "metadata": {"name": "consul"}});
+        let output = objects(&format!("{earlier_role}\n---\n{namesake}\n---\n{set}"));
+        let mut expected = earlier_role["rules"].clone();
+        if is_widened {
+            expected[3] =
+                json!({"apiGroups": ["apps"], "resources": ["statefulsets"], "verbs": ["get"]});
+        }
+        assert_eq!(output[0]["rules"], expected, "{volume}");
+    }
+}
+
+#[test]
+fn recreation_is_advised_only_if_needed() {
+    for (policy, uid, expected) in [
+        ("OrderedReady", None, true),
+        ("Parallel", None, false),
+        ("Parallel", Some("1"), true),
+    ] {
+        let mut set = plain();
+        let metadata = json!({"name": "a b", "namespace": "$(c)", "uid": uid});
+        merge(
+            &mut set,
+            &json!({"metadata": metadata, "spec": {"podManagementPolicy": policy}}),
+        );
+        let report = inject(&set.to_string()).report.concat();
+        assert_eq!(
+            report.contains("statefulset 'a b' --cascade=orphan -n '$(c)'"),
+            expected,
+            "{report}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn inject_is_a_helm_post_renderer() {
+    let home = tempfile::tempdir().unwrap();
+    let chart = home.path().join("chart");
+    fs::create_dir_all(chart.join("templates")).unwrap();
+    fs::write(
+        chart.join("Chart.yaml"),
+        "{apiVersion: v2, name: a, version: 1.0.0}",
+    )
+    .unwrap();
+    let manifest = serde_saphyr::to_string(&plain()).unwrap();
+    fs::write(chart.join("templates/servers.yaml"), &manifest).unwrap();
+    let binaries = Path::new(env!("CARGO_BIN_EXE_convene")).parent().unwrap();
+    let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
+    let helm = |arguments: &[&str]| {
+        run(Command::new("helm")
+            .args(arguments)
+            .current_dir(&home)
+            .env("PATH", &path)
+            .env("KUBECONFIG", "/dev/null")
+            .env("HELM_DATA_HOME", home.path())
+            .env("HELM_PLUGINS", home.path().join("plugins")))
+        .unwrap()
+    };
+    if !helm(&["version", "--short"]).starts_with("v3") {
+        helm(&[
+            "plugin",
+            "install",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/helm-plugin"),
+        ]);
+    }
+    let rendered = parse(&helm(&[
+        "template",
+        "./chart",
+        "--post-renderer=convene",
+        "--post-renderer-args=inject",
+        &format!("--post-renderer-args=--image={IMAGE}"),
+    ]));
+    for object in objects(&manifest) {
+        assert!(rendered.contains(&object), "{object}");
+    }
+}
