@@ -35,22 +35,33 @@ spec:
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ";
 
+/// Returns [`MANIFEST`] after the change that the guide asks for before `inject`.
+pub fn parallel_manifest() -> String {
+    MANIFEST
+        .replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"))
+        .replace(
+            "  replicas: 3",
+            "  replicas: 3\n  podManagementPolicy: Parallel",
+        )
+}
+
 #[test]
 fn migration_guide_adds_convene_to_a_custom_statefulset() {
     let servers = TestNamespace::new(&[]);
     servers.allow_root();
-    let image = variable("CONSUL_IMAGE");
-    servers.write_file("consul.yaml", &MANIFEST.replace("CONSUL_IMAGE", &image));
+    servers.write_file("consul.yaml", &parallel_manifest());
     servers.apply_manifest(MANIFEST);
     let before = servers.wait_for_cluster(3);
 
     let state = servers.store_whole_state(Acls::Off);
     let (writes, after) = servers.disturb(3, || {
-        for step in [
-            "3. Run inject",
-            "4. Prepare the running servers",
-            "5. Roll out",
-        ] {
+        servers.run_block(
+            "statefulset.md",
+            "Before you start",
+            "--cascade=orphan",
+            &[],
+        );
+        for step in ["1. Inject", "4. Apply"] {
             servers.run_commands("statefulset.md", step).unwrap();
         }
     });
@@ -75,14 +86,14 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
 }
 
 #[test]
-fn convene_can_be_removed_from_a_custom_statefulset() {
+fn reverting_the_manifest_removes_convene() {
     let servers = TestNamespace::new(&[]);
     servers.allow_root();
-    let image = variable("CONSUL_IMAGE");
-    let with_min_ready = "  replicas: 3\n  minReadySeconds: 30";
-    let manifest = MANIFEST
-        .replace("CONSUL_IMAGE", &image)
-        .replace("  replicas: 3", with_min_ready);
+    // With this long suspicion, a server that did not leave would be shut out at its new address.
+    let manifest = parallel_manifest().replace(
+        "-server,",
+        "-server, '-hcl=gossip_lan { suspicion_mult = 100 }',",
+    );
     servers.write_file("consul.yaml", &manifest);
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
     servers.wait_for_cluster(3);
@@ -97,9 +108,8 @@ fn convene_can_be_removed_from_a_custom_statefulset() {
     writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);
     servers.assert_whole_state(&state);
-    let pods = servers.pods(SERVERS);
-    assert!(
-        pods.iter()
-            .all(|pod| pod["spec"]["initContainers"].is_null())
-    );
+    for pod in servers.pods(SERVERS) {
+        assert!(pod["spec"]["initContainers"].is_null());
+        assert_ne!(pod["spec"]["serviceAccountName"], "consul-convene");
+    }
 }

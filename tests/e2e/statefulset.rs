@@ -1,26 +1,11 @@
-//! Applies the manifests of `docs/statefulset.md` as they are printed, with ACLs enabled.
+//! Tests both forms that `docs/statefulset.md` describes, with ACLs enabled.
 
+use crate::migration::parallel_manifest;
 use std::net::{IpAddr, SocketAddr};
-use support::command::variable;
-use support::markdown::Markdown;
 use support::namespace::doc_commands::block;
 use support::namespace::{TOKEN, TestNamespace};
 
 const PAGE: &str = "statefulset.md";
-
-/// Returns the YAML blocks under a heading of the page, with the test cluster's images.
-fn manifests(heading: &str) -> Vec<String> {
-    Markdown::parse(include_str!("../../docs/statefulset.md"))
-        .blocks_with_language("yaml")
-        .filter(|block| block.section == heading)
-        .map(|block| {
-            block
-                .code
-                .replace("convene:0.1.0", &variable("CONVENE_IMAGE"))
-                .replace("hashicorp/consul:1.22.6", &variable("CONSUL_IMAGE"))
-        })
-        .collect()
-}
 
 fn assert_discovery_commands_find_the_servers(servers: &TestNamespace) {
     let addresses = servers.addresses();
@@ -39,25 +24,25 @@ fn assert_discovery_commands_find_the_servers(servers: &TestNamespace) {
     });
 }
 
-fn forms_a_cluster_and_uses_the_token(form: &str) {
+fn forms_a_cluster_and_uses_the_token(flags: &str) {
     let mut servers = TestNamespace::new(&[]);
     servers.allow_root();
     servers.stateful_set = "consul".to_owned();
     servers.selector = "app=consul".to_owned();
     servers.use_token(TOKEN);
-    let [service, config_map] = manifests("Wire it by hand").try_into().unwrap();
-    let [stateful_set] = manifests(form).try_into().unwrap();
-    let config_map = format!(
-        r#"{config_map}  acl.hcl: |
-    disable_update_check = true
-    acl {{
-      enabled        = true
-      default_policy = "deny"
-      tokens {{ initial_management = "{TOKEN}", agent = "{TOKEN}" }}
-    }}
-"#
-    );
-    servers.apply_manifest(&[service, config_map, stateful_set].join("---\n"));
+    let tokens = format!(r#"tokens {{ initial_management = "{TOKEN}", agent = "{TOKEN}" }}"#);
+    let acls = format!(r#"-hcl=acl {{ enabled = true, default_policy = "deny", {tokens} }}"#);
+    // With `OnDelete`, only the Pod that the test deletes gets the token.
+    let manifest = parallel_manifest()
+        .replace("RollingUpdate", "OnDelete")
+        .replace(
+            "-server,",
+            &format!("-server, -hcl=disable_update_check=true, '{acls}',"),
+        );
+    servers.write_file("plain.yaml", &manifest);
+    servers.sh(&format!(
+        "convene inject {flags} plain.yaml >consul.yaml && kubectl apply -f consul.yaml"
+    ));
     servers.wait_for_cluster(3);
     assert_discovery_commands_find_the_servers(&servers);
 
@@ -66,23 +51,25 @@ fn forms_a_cluster_and_uses_the_token(form: &str) {
         ("CONSUL_HTTP_ADDR", &*address),
         ("CONSUL_HTTP_TOKEN", TOKEN),
     ];
-    servers
-        .run_commands_with(PAGE, "2. Create an ACL token", &management)
-        .unwrap();
+    servers.run_block(PAGE, "Before you start", "consul acl", &management);
+    servers.sh("convene inject --token-secret=convene-token consul.yaml | kubectl apply -f -");
+    servers.kubectl("wait statefulset/consul --for=jsonpath={.status.observedGeneration}=2");
     servers.delete(&[2]);
-    servers.wait_for_cluster(3);
     // Reading the Raft configuration needs the token, which only the new Pod has.
     let list_peers = "consul operator raft list-peers";
     assert!(servers.exec("consul-0", list_peers).is_err());
-    servers.exec("consul-2", list_peers).unwrap();
+    servers.wait_for("the new Pod to use the token", || {
+        servers.exec("consul-2", list_peers).is_ok()
+    });
+    servers.wait_for_voters(3);
 }
 
 #[test]
 fn the_entrypoint_manifest_works() {
-    forms_a_cluster_and_uses_the_token("Entrypoint");
+    forms_a_cluster_and_uses_the_token("");
 }
 
 #[test]
 fn the_init_container_manifest_works() {
-    forms_a_cluster_and_uses_the_token("Init container");
+    forms_a_cluster_and_uses_the_token("--init-container");
 }
