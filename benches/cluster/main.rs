@@ -89,7 +89,10 @@ fn measure_cluster(setup: &BenchSetup, rows: &[ClusterScenario]) -> Vec<ClusterR
         }
         let measured = catch_unwind(AssertUnwindSafe(|| {
             if applications.is_empty() && !row.is_formation() {
-                applications = in_parallel(routes, |route| Applications::start(&servers, *route));
+                applications = routes
+                    .iter()
+                    .map(|route| Applications::start(&servers, *route))
+                    .collect();
             }
             measure(&servers, &manifest, row, &applications)
         }));
