@@ -16,6 +16,7 @@ mod crashes;
 mod disks;
 mod exposure;
 mod fixes;
+mod flag_patch;
 mod foreign;
 mod gossip_keys;
 mod identity;

@@ -5,6 +5,7 @@ mod files;
 mod inspector;
 mod kubernetes;
 pub mod pod;
+pub(crate) mod redact;
 
 use crate::cluster::objects::Objects;
 use crate::cluster::{DataCounts, RaftRole, Server, View, WriteAvailability};

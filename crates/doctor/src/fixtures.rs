@@ -1,8 +1,51 @@
 //! Test helpers shared by the doctor checks and the rescue rules. Both crates compile this file.
 
 use super::cluster::{AgentState, DiskState, Known, View};
+use k8s_openapi::api::core::v1::Container;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
+
+/// The secret that [`with_secrets`] plants.
+pub const SECRET: &str = "pl4nted";
+
+/// Returns a copy of `view` with [`SECRET`] in the arguments, scripts and environment of every
+/// container. It is planted last, because a test may have replaced any of these.
+pub fn with_secrets(view: &View) -> View {
+    let mut view = view.clone();
+    let objects = &mut view.objects;
+    plant_secret(&mut objects.container);
+    let pods = view
+        .servers
+        .iter_mut()
+        .filter_map(|server| server.pod.as_mut()?.spec.as_mut());
+    for pod in pods
+        .chain(&mut objects.stateful_set.template.spec)
+        .chain([&mut objects.pod_spec])
+    {
+        let init_containers = pod.init_containers.iter_mut().flatten();
+        init_containers
+            .chain(&mut pod.containers)
+            .for_each(plant_secret);
+    }
+    view
+}
+
+fn plant_secret(container: &mut Container) {
+    let variable = typed(json!({"name": "LICENSE", "value": SECRET}));
+    container.env.get_or_insert_default().push(variable);
+    let flag = format!("-encrypt={SECRET}");
+    if let Some(words) = container.args.as_mut().or(container.command.as_mut()) {
+        match words.iter_mut().find(|word| word.contains(" agent ")) {
+            Some(script) => *script = script.replace(" agent ", &format!(" agent {flag} ")),
+            None => words.push(flag),
+        }
+    }
+}
+
+#[track_caller]
+pub fn assert_no_secret(output: &str) {
+    assert!(!output.contains(SECRET), "{output}");
+}
 
 /// Deserializes a JSON literal into the type that the caller expects.
 pub fn typed<T: DeserializeOwned>(value: Value) -> T {

@@ -12,6 +12,7 @@ pub use convene_doctor::cluster::{
     AgentState, Claim, DataCounts, DiskState, Known, PodState, RaftServer, Server, Storage, View,
 };
 use convene_doctor::collect::view_of;
+use convene_doctor::show;
 use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 pub use raft::{ip, socket};
@@ -389,7 +390,27 @@ impl TestRescue {
     }
 
     pub fn plan(&self) -> Result<Vec<RescueStep>, Blocker> {
+        self.assert_prints_no_secret();
         plan(&self.view, &self.request, &self.history)
+    }
+
+    fn assert_prints_no_secret(&self) {
+        let (view, request, history) = (&with_secrets(&self.view), &self.request, &self.history);
+        let commands = CommandBuilder {
+            view,
+            request,
+            history,
+            directory: "saved".as_ref(),
+        };
+        let mut output = text::left_behind(&commands);
+        output.push(text::with_causes(show::status(view), view));
+        output.extend(text::prevention_advice(&commands, 0));
+        let steps = plan(view, request, history).unwrap_or_else(|blocker| {
+            output.push(text::blocker(&blocker));
+            blocker.manual_steps
+        });
+        output.push(text::manual_steps(&steps, &commands));
+        assert_no_secret(&output.join("\n"));
     }
 
     pub fn outcome(&self) -> PlanOutcome {
@@ -399,6 +420,7 @@ impl TestRescue {
     /// Advances the clock until the rescue stops waiting. Returns the elapsed seconds, and the
     /// resulting step or blocker.
     pub fn wait(&mut self) -> (i64, Result<RescueStep, Blocker>) {
+        self.assert_prints_no_secret();
         let result = loop {
             match next(&self.view, &self.request, &self.history) {
                 RescueDecision::Do(step) => break Ok(step),

@@ -2,6 +2,7 @@
 //! StatefulSet.
 
 use convene_doctor::cluster::View;
+use convene_doctor::kubectl::quoted;
 
 /// The annotation that, when set to `disabled`, stops Flux from reconciling an object.
 const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";
@@ -41,7 +42,8 @@ impl<'a> GitOpsController<'a> {
         match *self {
             Self::ArgoCd { application } => Err(format!(
                 "Argo CD may revert this. Note its sync policy, and pause it: argocd app set \
-                 {application} --sync-policy=none"
+                 {} --sync-policy=none",
+                quoted(application)
             )),
             Self::FluxKustomization => Ok(view.kubectl.arguments(&[
                 "annotate",
@@ -67,7 +69,8 @@ impl<'a> GitOpsController<'a> {
         match self {
             Self::ArgoCd { application } => format!(
                 "# add --auto-prune and --self-heal if the sync policy had those options\n   \
-                 argocd app set {application} --sync-policy=automated"
+                 argocd app set {} --sync-policy=automated",
+                quoted(application)
             ),
             Self::FluxKustomization => {
                 let resume = [
@@ -75,10 +78,16 @@ impl<'a> GitOpsController<'a> {
                     &format!("statefulset/{}", view.name),
                     &format!("{FLUX_RECONCILE}-"),
                 ];
-                format!("kubectl {}", view.kubectl.arguments(&resume).join(" "))
+                let arguments = view.kubectl.arguments(&resume);
+                let words: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
+                format!("kubectl {}", words.join(" "))
             }
             Self::FluxHelmRelease { namespace, name } => {
-                format!("flux resume helmrelease {name} --namespace={namespace}")
+                format!(
+                    "flux resume helmrelease {} --namespace={}",
+                    quoted(name),
+                    quoted(namespace)
+                )
             }
         }
     }

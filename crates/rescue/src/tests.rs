@@ -1,6 +1,7 @@
 //! Tests behavior common to all rescue rules: saves, consent, commands and the printed plan.
 
 use super::fixtures::*;
+use super::gitops::GitOpsController;
 use super::text;
 use convene_doctor::cluster::WriteAvailability;
 use convene_doctor::show;
@@ -89,6 +90,24 @@ fn pauses_gitops_controller_before_changing_stateful_set() {
     assert!(
         matches!(&argo_commands[0], StepCommand::Hint(hint) if hint.contains("argocd app set app "))
     );
+}
+
+#[test]
+fn gitops_commands_quote_names_and_contexts() {
+    for annotation in [
+        "argocd.argoproj.io/tracking-id",
+        "helm.toolkit.fluxcd.io/name",
+        "kustomize.toolkit.fluxcd.io/name",
+    ] {
+        let mut view = healthy(3);
+        view.kubectl.context = Some("a b".into());
+        view.objects.metadata.annotations = Some([(annotation.into(), "a b".into())].into());
+        let controller = GitOpsController::of(&view).unwrap();
+        let pause = controller.pause_arguments(&view).err();
+        for command in pause.into_iter().chain([controller.resume_command(&view)]) {
+            assert!(command.contains("a b'"), "{command}");
+        }
+    }
 }
 
 #[test]

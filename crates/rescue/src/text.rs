@@ -133,7 +133,7 @@ fn command(command: &StepCommand) -> String {
         | StepCommand::CleanUp(arguments) => {
             return kubectl(arguments, []);
         }
-        StepCommand::Hint(hint) => hint.clone(),
+        StepCommand::Hint(hint) => hint.replace('\n', " "),
         StepCommand::Write {
             file, description, ..
         } => format!("{} {description}", quoted_path(file)),
@@ -239,7 +239,8 @@ pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> O
     {
         Some(release) => format!(
             "roll back your last change in Helm too, including its ConfigMaps: helm rollback \
-             {release}"
+             {}",
+            quoted(release)
         ),
         None => "revert the last StatefulSet change in your manifest too".to_owned(),
     };

@@ -7,6 +7,7 @@ use super::pods::{marker_refused, volumes_empty};
 use super::setup::has_stable_addresses;
 use super::wiring::has_not_formed;
 use crate::cluster::{AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names};
+use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
 use std::collections::BTreeSet;
@@ -228,8 +229,8 @@ pub fn dead_voter(view: &View) -> Option<Finding> {
         fix.push(view.consul_cli(&match name {
             // Prefer `force-leave`: after `remove-peer` alone, the leader could re-add the server,
             // which is still a gossip member.
-            Some(name) => format!("force-leave {name}"),
-            None => format!("operator raft remove-peer -id={}", id?),
+            Some(name) => format!("force-leave {}", quoted(&name)),
+            None => format!("operator raft remove-peer -id={}", quoted(&id?)),
         }));
     }
     (agent.raft.is_some() && !fix.is_empty())
@@ -254,7 +255,7 @@ pub fn dead_non_voter(view: &View) -> Option<Finding> {
                 .all(|member| member.tags.get("id") != Some(&peer.id))
         })
         .map(|peer| {
-            let remove = format!("operator raft remove-peer -id={}", peer.id);
+            let remove = format!("operator raft remove-peer -id={}", quoted(&peer.id));
             (peer.address.as_str(), view.consul_cli(&remove))
         })
         .unzip();

@@ -4,6 +4,7 @@
 use super::check::Finding;
 use super::fixes::{commented_out, doubled};
 use crate::cluster::{PodState, Server, View, names};
+use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;
@@ -123,7 +124,7 @@ pub fn disk_nearly_full(view: &View) -> Option<Finding> {
 /// Returns the fix for a full disk. The fix first backs up any reachable server, with a KV export
 /// because a snapshot would need space on the same disk.
 fn disk_space_fix(view: &View, server: &Server) -> String {
-    let (source, data_dir) = (view.reachable_server(), view.objects.data_path());
+    let (source, data_dir) = (view.reachable_server(), quoted(&view.objects.data_path()));
     let backup_commands = format!(
         "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
          is full. Once there is space, the agent may need a restart: \

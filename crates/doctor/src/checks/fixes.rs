@@ -2,6 +2,9 @@
 //!
 //! A shell comment must be on its own line and contain no quotes. Interactive zsh does not
 //! recognize comments by default, and would pass a trailing one to the command as arguments.
+//!
+//! Users share this output, so a fix never repeats an argument, a script or an environment value
+//! that it does not change. Quote any value that Kubernetes has not validated as a name.
 
 use super::check::Finding;
 use super::log_search::{SETTLE_TIME, merge_shared};
@@ -11,7 +14,6 @@ use crate::cluster::{Server, View, WriteAvailability};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::this_pod::is_in_pod;
-use k8s_openapi::api::core::v1::Container;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -26,6 +28,12 @@ pub fn commented_out(commands: &str) -> String {
         .map(|line| format!("# {}", line.trim_start_matches("# ")))
         .collect::<Vec<_>>()
         .join("\n")
+}
+
+/// Formats JSON as one shell word.
+pub fn quoted_json(value: &Value) -> String {
+    // A single quote would end the shell quoting, so use its JSON escape.
+    format!("'{}'", value.to_string().replace('\'', "\\u0027"))
 }
 
 /// Doubles a Kubernetes quantity, such as `1.5Gi`.
@@ -233,9 +241,7 @@ impl View {
 
     /// Returns a `kubectl patch` command, preceded by a reminder to update the manifest.
     pub(super) fn patch(&self, object: &str, change: &Value) -> String {
-        // A single quote would end the shell quoting, so use its JSON escape.
-        let change = change.to_string().replace('\'', "\\u0027");
-        let patch = self.kubectl(&format!("patch {object} -p '{change}'"));
+        let patch = self.kubectl(&format!("patch {object} -p {}", quoted_json(change)));
         format!("# {UPDATE_MANIFEST_HINT}\n{patch}")
     }
 
@@ -258,14 +264,18 @@ impl View {
         )
     }
 
-    /// Returns the commands that patch the Pod template and get the change rolled out. They are
-    /// commented out if replacing the Pods would lose the data. During an outage, they also delete
-    /// the Pods, because the rollout would block.
+    /// Returns the commands that patch the Pod template and get the change rolled out.
     pub(super) fn patch_template_commands(&self, change: &Value) -> String {
-        let patch = self.patch(
+        self.with_rollout(self.patch(
             &self.stateful_set_ref(),
             &json!({"spec": {"template": change}}),
-        );
+        ))
+    }
+
+    /// Completes a command that changes the Pod template. It is commented out if replacing the Pods
+    /// would lose the data. During an outage, the Pods are deleted too, because the rollout would
+    /// block.
+    pub(super) fn with_rollout(&self, patch: String) -> String {
         if !self.objects.keeps_data() {
             return commented_out(&format!(
                 "# save a snapshot first: the servers lose their data when their Pods are \
@@ -318,32 +328,6 @@ impl View {
         self.patch_template_commands(
             &json!({"spec": {"containers": [{"name": self.objects.container.name, key: value}]}}),
         )
-    }
-
-    /// Returns the commands that replace one of the agent's flags with the flags in `replacement`.
-    pub(super) fn replace_flag_commands(&self, flag: &str, replacement: &[&str]) -> String {
-        let Container { command, args, .. } = &self.objects.container;
-        let (key, words) = if args.is_some() {
-            ("args", args)
-        } else {
-            ("command", command)
-        };
-        let mut new_words: Vec<String> = Vec::new();
-        for word in words.iter().flatten() {
-            if word == flag {
-                new_words.extend(replacement.iter().map(ToString::to_string));
-            } else {
-                // This word may be a whole shell script that contains the flag.
-                new_words.push(
-                    word.replace(&format!(" {flag}"), &format!(" {}", replacement.join(" "))),
-                );
-            }
-        }
-        if words.as_ref().is_none_or(|words| *words == new_words) {
-            let edit = self.kubectl(&format!("edit {}", self.stateful_set_ref()));
-            return format!("# replace {flag} with: {}\n{edit}", replacement.join(" "));
-        }
-        self.patch_container_commands(key, &json!(new_words))
     }
 
     /// Returns the command that deletes a server's PVC and Pod, so that it rejoins with an empty

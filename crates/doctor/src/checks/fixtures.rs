@@ -128,7 +128,12 @@ pub fn address(number: usize) -> SocketAddr {
     format!("10.244.0.{number}:8300").parse().unwrap()
 }
 
+/// Returns the findings, and asserts that no output format would reveal a secret.
 pub fn findings(view: &View) -> Vec<(&'static Check, Finding)> {
+    let secret_view = with_secrets(view);
+    let report = examine(&secret_view);
+    assert_no_secret(&show::report(&secret_view, &report));
+    assert_no_secret(&show::report_json(&secret_view, &report).to_string());
     examine(view).findings
 }
 

@@ -170,7 +170,7 @@ pub fn token_unknown(view: &View) -> Option<Finding> {
     }
     let line = view.repeated_log_line(|line| LogPattern::TokenUnknown.matches(line))?;
     let mut variables = view.objects.container.env.iter().flatten();
-    let token_file_variable = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
+    let has_token_file = variables.any(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
     let fix = if view.objects.consul_secure_pod.is_some() {
         let restart = view.kubectl(&format!("rollout restart {}", view.stateful_set_ref()));
         format!(
@@ -180,12 +180,10 @@ pub fn token_unknown(view: &View) -> Option<Finding> {
              {restart}",
             view.consul_secure_log_command()
         )
-    } else if let Some(file) = token_file_variable.and_then(|variable| variable.value.as_ref()) {
-        let create = format!(
-            "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; unset \
-             CONSUL_HTTP_TOKEN_FILE; consul acl token create -policy-name=consul-server \
-             -secret=\"$(cat {file})\" >/dev/null"
-        );
+    } else if has_token_file {
+        let create = "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; \
+                      file=$CONSUL_HTTP_TOKEN_FILE; unset CONSUL_HTTP_TOKEN_FILE; consul acl token \
+                      create -policy-name=consul-server -secret=\"$(cat \"$file\")\" >/dev/null";
         format!(
             "# this recreates the server token. Its policy is in deploy/policies/server.hcl\n{}",
             view.exec(

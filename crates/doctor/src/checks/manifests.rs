@@ -2,7 +2,7 @@
 //! [`convene_pod::checks`], and get their commands here.
 
 use super::check::Finding;
-use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
+use super::fixes::{UPDATE_MANIFEST_HINT, commented_out, quoted_json};
 use super::setup::{has_stable_addresses, lacks_token};
 use crate::cluster::View;
 use crate::kubectl::quoted;
@@ -25,7 +25,11 @@ pub fn has_multiple_servers(view: &View) -> bool {
 
 pub fn updates_paused(view: &View) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
-    let patch = view.kubectl(&format!("patch {} -p '{change}'", view.stateful_set_ref()));
+    let patch = view.kubectl(&format!(
+        "patch {} -p {}",
+        view.stateful_set_ref(),
+        quoted_json(&change)
+    ));
     Some(view.finding("", format!("# once all servers are voters\n{patch}")))
 }
 

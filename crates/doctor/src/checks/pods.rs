@@ -8,6 +8,7 @@ use super::log_search::{SETTLE_TIME, not_ready_since};
 use super::zones;
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{InitContainer, PodState, RaftRole, Server, View};
+use crate::collect::redact::redact_kubelet_message;
 use convene_consul::log::redact_secrets;
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_kubernetes::pod;
@@ -340,7 +341,7 @@ fn why_waiting(
     let texts = [
         last_exit.and_then(|last_exit| last_exit.message.as_deref().map(redact_secrets)),
         last_exit.map(|_| log.collect::<Vec<_>>().join("\n")),
-        waiting.message.clone(),
+        waiting.message.as_deref().map(redact_kubelet_message),
     ];
     let text = texts
         .into_iter()

@@ -101,6 +101,18 @@ fn every_fix_is_valid_shell_syntax() {
 }
 
 #[test]
+fn data_directory_is_quoted_in_every_command() {
+    for mut view in faulty_views() {
+        view.objects.data_dir = Some("/consul/data/a b".to_owned());
+        for (_, finding) in findings(&view) {
+            for command in finding.fix.lines().filter(|line| line.contains("kubectl ")) {
+                assert!(!command.contains(" /consul/data/a b"), "{command}");
+            }
+        }
+    }
+}
+
+#[test]
 fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
     for (reason, apply_fault, apply_harmless_change) in CASES.concat() {
         let (mut faulty_view, mut harmless_view) = (example_cluster(3), example_cluster(3));

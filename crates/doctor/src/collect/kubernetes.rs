@@ -4,6 +4,7 @@
 //! by name, because a list can be truncated.
 
 use super::pod;
+use super::redact::redact_kubelet_message;
 use crate::cluster::objects::{Objects, dedicated_claim};
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
@@ -208,6 +209,9 @@ async fn read_server(
 async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
     let mut events = kube.list::<Event>("", fields).await?;
     events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
+    for event in &mut events {
+        event.message = event.message.as_deref().map(redact_kubelet_message);
+    }
     Ok(events)
 }
 

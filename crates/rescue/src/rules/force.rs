@@ -18,6 +18,7 @@ use convene_consul::recovery::space_for_recovery;
 use convene_consul::survivors::OldVolume;
 use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
+use convene_doctor::kubectl::quoted;
 use convene_kubernetes::stateful_set::marker_name;
 
 /// Makes the server with the newest log the only member, if there is no leader and no quorum.
@@ -186,7 +187,7 @@ fn require_all_accounted_for(
         ),
         format!(
             "Only if their data is permanently lost, set --lost={}",
-            unknown_voters.join(",")
+            quoted(&unknown_voters.join(","))
         ),
     ))
 }

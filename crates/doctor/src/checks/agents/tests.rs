@@ -149,7 +149,7 @@ pub const FIXES: &[FixCase] = &[
             set_args(view, &["agent", "-bootstrap-expect=5"]);
             agents(view).for_each(|agent| *agent = AgentState::default());
         },
-        r#"["agent","-bootstrap-expect=3"]"#,
+        r#"/args/1","value":"-bootstrap-expect=3""#,
     ),
 ];
 

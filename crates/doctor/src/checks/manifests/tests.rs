@@ -153,15 +153,15 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| set_args(view, &["sh", "-c", "consul agent -dev -node='a'"]),
-        "-node=\\u0027a\\u0027",
+        "edit statefulset/consul-server",
     ),
     (
         |view| set_args(view, &["agent", "-dev"]),
-        r#"["agent","-server","-bootstrap-expect=3","-retry-join=consul-server"]"#,
+        r#"/args/3","value":"-retry-join=consul-server""#,
     ),
     (
         |view| set_args(view, &["sh", "-c", "consul agent -dev -ui"]),
-        "consul agent -server -bootstrap-expect=3",
+        "-server -bootstrap-expect=3",
     ),
 ];
 
