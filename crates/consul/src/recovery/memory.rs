@@ -45,9 +45,20 @@ impl ContainerMemory {
     /// many small objects. The current usage is too low until the running agent has applied its
     /// log.
     pub fn has_memory_for_copy(self, size: u64) -> bool {
-        let memory_for_data = size.saturating_mul(MEMORY_PER_DATA_BYTE).max(self.used);
-        self.limit.saturating_sub(self.used) >= memory_for_data.saturating_add(BASE_MEMORY)
+        self.limit >= required_memory(self.used, size)
     }
+
+    /// Returns a limit that satisfies [`Self::has_memory_for_copy`], even if the agent grows to the
+    /// whole current limit.
+    pub fn limit_for_copy(self, size: u64) -> u64 {
+        required_memory(self.limit, size)
+    }
+}
+
+fn required_memory(used: u64, size: u64) -> u64 {
+    let memory_for_data = size.saturating_mul(MEMORY_PER_DATA_BYTE).max(used);
+    used.saturating_add(memory_for_data)
+        .saturating_add(BASE_MEMORY)
 }
 
 #[cfg(test)]

@@ -27,6 +27,30 @@ pub enum ReplayOutcome {
     Dropped,
 }
 
+/// Why the running agent has to take the snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    ChunkedEntry,
+    NoSecondAgent,
+    LowMemory,
+}
+
+impl Obstacle {
+    /// Describes the obstacle as a phrase that follows the server's name.
+    fn text(self) -> &'static str {
+        match self {
+            Self::ChunkedEntry => CHUNKED_ENTRY_PROBLEM,
+            Self::NoSecondAgent => {
+                "cannot start the additional agents needed to preserve its recent intentions"
+            }
+            Self::LowMemory => {
+                "has too little memory for the additional agents needed to preserve its recent \
+                 intentions"
+            }
+        }
+    }
+}
+
 /// The preparatory step, if one is needed, and the expected outcome of the replay.
 type ReplayPreparation = Result<(Option<RescueStep>, ReplayOutcome), Blocker>;
 
@@ -55,7 +79,7 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         ..saved_log
     };
     if log.would_crash() {
-        return agent_snapshot_step(situation, name, CHUNKED_ENTRY_PROBLEM);
+        return agent_snapshot_step(situation, new_leader, Obstacle::ChunkedEntry);
     }
     if !needs_log_copy(situation, new_leader) {
         return Ok((None, ReplayOutcome::Kept));
@@ -77,8 +101,8 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         return Ok((None, ReplayOutcome::Kept));
     }
     // Fall back to the running agent's snapshot, unless the agent has already taken one.
-    if let Some(why) = extra_agents_obstacle.filter(|_| newer_snapshot_index.is_none()) {
-        return agent_snapshot_step(situation, name, why);
+    if let Some(obstacle) = extra_agents_obstacle.filter(|_| newer_snapshot_index.is_none()) {
+        return agent_snapshot_step(situation, new_leader, obstacle);
     }
     // `convene recover` takes the snapshot itself, or refuses to proceed.
     if new_leader.uses_convene() {
@@ -125,40 +149,71 @@ fn require_copy_recoverable(situation: &Situation, name: &str) -> Result<(), Blo
 }
 
 /// Returns the reason why additional agents cannot run in the server's container, if any.
-fn why_no_extra_agents(
-    situation: &Situation,
-    server: &Server,
-    log: &Replay,
-) -> Option<&'static str> {
+fn why_no_extra_agents(situation: &Situation, server: &Server, log: &Replay) -> Option<Obstacle> {
     if last_failure(situation, &Action::SnapshotLog(server.name.clone())).is_some() {
-        return Some("cannot start the additional agents needed to preserve its recent intentions");
+        return Some(Obstacle::NoSecondAgent);
     }
-    (!server.disk.get()?.memory?.has_memory_for_copy(log.size)).then_some(
-        "has too little memory for the additional agents needed to preserve its recent intentions",
-    )
+    (!server.disk.get()?.memory?.has_memory_for_copy(log.size)).then_some(Obstacle::LowMemory)
 }
 
 /// Returns the step in which the running agent takes a snapshot, or a blocker if earlier attempts
-/// have not helped. `why` explains the need for the snapshot, as a phrase that follows the server's
-/// name.
-fn agent_snapshot_step(situation: &Situation, name: &str, why: &str) -> ReplayPreparation {
-    let action = Action::SnapshotAgent(name.to_owned());
+/// have not helped.
+fn agent_snapshot_step(
+    situation: &Situation,
+    server: &Server,
+    obstacle: Obstacle,
+) -> ReplayPreparation {
+    let (name, why) = (&server.name, obstacle.text());
+    let action = Action::SnapshotAgent(name.clone());
+    let way_out = more_memory_advice(situation, server).filter(|_| obstacle == Obstacle::LowMemory);
     if !situation.history.is_exhausted(&action) {
-        let step = action.because(format!(
-            "{name} {why}: first have its agent take a snapshot"
-        ));
-        return Ok((Some(step.loses(Loss::DroppedAtStart)), ReplayOutcome::Kept));
+        let mut reason = format!("{name} {why}: first have its agent take a snapshot");
+        if obstacle == Obstacle::LowMemory {
+            reason += ". That needs memory too, and can get the agent OOM-killed";
+        }
+        // Until the log is saved, it may hold a chunked entry, which only the running agent can put
+        // into a snapshot. So the plan must not suggest restarting that agent in advance.
+        if let Some(way_out) = way_out {
+            reason += &format!(". Only if that happens, {way_out}");
+        }
+        let step = action.because(reason).loses(Loss::DroppedAtStart);
+        return Ok((Some(step), ReplayOutcome::Kept));
     }
     let cause = last_failure(situation, &action)
         .map_or("it does not cover the end of the log", |error| {
             &error.message
         });
-    Err(Blocker::needs_operator(
-        format!("{name} {why}. Its agent's snapshot did not help: {cause}"),
-        format!(
+    let advice = match way_out {
+        Some(way_out) => format!("Its data is intact. To continue, {way_out}."),
+        None => format!(
             "A server that has restarted since it last had a leader cannot take such a \
              snapshot.\n{ELECTION_ADVICE}"
         ),
+    };
+    Err(Blocker::needs_operator(
+        format!("{name} {why}. Its agent's snapshot did not help: {cause}"),
+        advice,
+    ))
+}
+
+/// Explains how to get enough memory for a snapshot from a copy of the log. `None` if the restart
+/// would lose the data, if the disk has no room for the copy, or if the saved log is unreadable and
+/// may therefore hold a chunked entry.
+fn more_memory_advice(situation: &Situation, server: &Server) -> Option<String> {
+    let is_persistent = server.keeps_data() && situation.view.objects.keeps_data();
+    if !is_persistent || has_room_for_copy(server) == Some(false) {
+        return None;
+    }
+    let disk = server.disk.get()?;
+    let size = match situation.history.logs.get(&server.name) {
+        Some((log, _)) if log.last_droppable.is_none() => return None,
+        Some((log, _)) => log.size,
+        None => disk.raft_size?,
+    };
+    let gibibytes = disk.memory?.limit_for_copy(size).div_ceil(1 << 30);
+    Some(format!(
+        "raise the servers' memory limit to {gibibytes}Gi, delete their Pods, and run the rescue \
+         again"
     ))
 }
 

@@ -97,6 +97,68 @@ fn starts_no_extra_agent_when_memory_is_short() {
     }
 }
 
+fn low_on_memory() -> View {
+    changed(with_consul_1_22(two_disks_lost()), |view| {
+        (disk(view, 0).memory, disk(view, 0).raft_size) = (LOW_MEMORY, Some(300 * MB));
+    })
+}
+
+/// Returns the memory limit that the plan or its blocker suggests, in bytes.
+fn suggested_limit(rescue: &TestRescue) -> Option<u64> {
+    let text = format!("{:?}", rescue.plan());
+    let mut words = text.split([' ', ',']);
+    words.find_map(|word| Some(word.strip_suffix("Gi")?.parse::<u64>().ok()? << 30))
+}
+
+#[test]
+fn plan_suggests_a_memory_limit_that_fits_the_unread_log() {
+    let limit = suggested_limit(&TestRescue::of(&low_on_memory())).unwrap();
+    let memory = ContainerMemory {
+        limit,
+        used: 200 * MB,
+    };
+    assert!(memory.has_memory_for_copy(300 * MB));
+}
+
+#[test]
+fn more_memory_is_suggested_only_if_a_restart_is_safe_and_helps() {
+    fn saved_log(rescue: &mut TestRescue) -> &mut Replay {
+        &mut rescue.history.logs.get_mut(&name(0)).unwrap().0
+    }
+    type Change = fn(&mut TestRescue);
+    let cases: [(Change, bool); 6] = [
+        (|_| (), true),
+        (|rescue| saved_log(rescue).last_chunk = 95, false),
+        (|rescue| saved_log(rescue).last_droppable = None, false),
+        (
+            |rescue| rescue.view.servers[0].storage = Storage::Pod,
+            false,
+        ),
+        (|rescue| disk(&mut rescue.view, 0).free = Some(MB), false),
+        (
+            |rescue| {
+                rescue.failed(snapshot_from_log_copy(), ActionErrorKind::NoSecondAgent);
+            },
+            false,
+        ),
+    ];
+    for (number, (change, is_suggested)) in cases.into_iter().enumerate() {
+        let mut rescue = rescue_after_save(&low_on_memory(), 0);
+        change(&mut rescue);
+        // The rescue plans the snapshot twice, and then gives up.
+        for _ in 0..3 {
+            assert_eq!(
+                suggested_limit(&rescue).is_some(),
+                is_suggested,
+                "case {number}"
+            );
+            rescue.failed(snapshot_running_agent(), ActionErrorKind::Other);
+        }
+        let advice = rescue.plan().unwrap_err().advice;
+        assert_eq!(advice.contains(ELECTION_ADVICE), !is_suggested);
+    }
+}
+
 #[test]
 fn does_not_force_a_leader_if_recovering_a_copy_of_its_raft_log_failed() {
     for (kind, expected) in [
