@@ -19,7 +19,15 @@ pub mod marker_key {
     pub const LEAVING: &str = "leaving";
     pub const LEFT_OUT: &str = "left_out";
 
-    pub(super) const ALL: [&str; 10] = [
+    /// The prefix of every key that is added from now on. After a rollback, this version must not
+    /// mistake such a key for the user's.
+    pub const RESERVED_PREFIX: &str = "convene.dev_";
+
+    pub(super) fn is_ours(key: &str) -> bool {
+        UNPREFIXED.contains(&key) || key.starts_with(RESERVED_PREFIX)
+    }
+
+    const UNPREFIXED: [&str; 10] = [
         FORMED,
         FORMAT,
         ID,
@@ -66,7 +74,7 @@ impl MarkerOwnership {
         let keys = Vec::from_iter(keys);
         if !keys.is_empty() && !keys.contains(&marker_key::FORMED) {
             Self::Foreign
-        } else if keys.iter().all(|key| marker_key::ALL.contains(key)) {
+        } else if keys.iter().all(|key| marker_key::is_ours(key)) {
             Self::Ours
         } else {
             Self::Mixed
@@ -139,6 +147,8 @@ mod tests {
                 json!({"data": {"formed": ""}, "binaryData": {"a": ""}}),
                 Mixed,
             ),
+            (json!({"data": {"formed": "", "convene.dev_a": ""}}), Ours),
+            (json!({"data": {"formed": "", "convene.hcl": ""}}), Mixed),
             (json!({"data": {"a.hcl": ""}}), Foreign),
             (json!({"data": {"bootstrap_expect": "3"}}), Foreign),
             (json!({"binaryData": {"a": ""}}), Foreign),
