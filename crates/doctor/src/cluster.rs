@@ -11,6 +11,7 @@ mod known;
 pub mod loss;
 
 pub mod objects;
+pub(crate) mod other_pods;
 mod raft;
 mod server;
 pub mod slow;

@@ -25,7 +25,7 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Event, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
+use kube::api::{ListParams, LogParams, ObjectList, Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use request::{API_SERVER, Retry};
@@ -296,48 +296,29 @@ impl Kube {
     /// matches everything. Each page has its own timeout, and the list fails if any page does.
     pub async fn list<K: Object>(&self, labels: &str, fields: &str) -> Result<Vec<K>, Error> {
         let selector = if labels.is_empty() { "objects" } else { labels };
-        let mut params = ListParams::default()
-            .labels(labels)
-            .fields(fields)
-            .limit(PAGE_SIZE);
-        let mut objects = Vec::new();
-        for _ in 0..MAX_PAGES {
-            let page_params = &params;
-            let page = self
-                .namespaced_request("list", selector, |api: Api<K>| async move {
-                    api.list(page_params).await
-                })
-                .await?;
-            objects.extend(page.items);
-            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-            if params.continue_token.is_none() {
-                return Ok(objects);
-            }
-        }
-        Err(Error::Failed(RequestError {
-            verb: "list",
-            kind: K::kind(&()).into_owned(),
-            name: selector.to_owned(),
-            status: None,
-            message: format!("the list has more than {MAX_PAGES} pages"),
-        }))
+        let params = ListParams::default().labels(labels).fields(fields);
+        read_pages(selector, params, Some, |params| async move {
+            let params = &params;
+            self.namespaced_request("list", selector, |api: Api<K>| async move {
+                api.list(params).await
+            })
+            .await
+        })
+        .await
     }
 
-    /// Lists all objects of a kind across all namespaces, in one unpaginated request that can time
-    /// out in a large cluster.
-    pub async fn list_all_namespaces<K>(&self) -> Result<Vec<K>, Error>
+    /// Lists the objects of a kind across all namespaces. `keep` drops or trims each object as its
+    /// page arrives, so that memory does not grow with the Kubernetes cluster.
+    pub async fn list_all_namespaces<K>(&self, keep: fn(K) -> Option<K>) -> Result<Vec<K>, Error>
     where
         K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
     {
-        // Serve the list from the API server's watch cache, which is faster in a large cluster.
-        let (objects, params) = (
-            Api::<K>::all(self.client.clone()),
-            ListParams::default().match_any(),
-        );
-        Ok(self
-            .request::<K, _, _>("list", "in all namespaces", || objects.list(&params))
-            .await?
-            .items)
+        let (api, name) = (&Api::<K>::all(self.client.clone()), "in all namespaces");
+        read_pages(name, ListParams::default(), keep, |params| async move {
+            self.request::<K, _, _>("list", name, || api.list(&params))
+                .await
+        })
+        .await
     }
 
     /// Whether the namespace has any object of a resource in the core API group, such as
@@ -463,4 +444,35 @@ impl Kube {
                 pod.metadata.managed_fields = None;
             })
     }
+}
+
+/// Reads every page of a list. `params` must not allow a cached response, for which the API server
+/// may ignore the page size.
+async fn read_pages<K, F>(
+    name: &str,
+    params: ListParams,
+    keep: fn(K) -> Option<K>,
+    read_page: impl Fn(ListParams) -> F,
+) -> Result<Vec<K>, Error>
+where
+    K: Resource<DynamicType = ()> + Clone,
+    F: Future<Output = Result<ObjectList<K>, Error>>,
+{
+    let mut params = params.limit(PAGE_SIZE);
+    let mut objects = Vec::new();
+    for _ in 0..MAX_PAGES {
+        let page = read_page(params.clone()).await?;
+        objects.extend(page.items.into_iter().filter_map(keep));
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok(objects);
+        }
+    }
+    Err(Error::Failed(RequestError {
+        verb: "list",
+        kind: K::kind(&()).into_owned(),
+        name: name.to_owned(),
+        status: None,
+        message: format!("the list has more than {MAX_PAGES} pages"),
+    }))
 }

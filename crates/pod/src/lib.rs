@@ -8,6 +8,7 @@
 mod agent;
 pub mod checks;
 mod command;
+pub mod containers;
 pub mod discovery;
 mod environment;
 mod files;

@@ -2,8 +2,8 @@
 
 use super::check::Finding;
 use crate::cluster::View;
-use convene_kubernetes::pod::{annotation, has_terminated};
-use convene_pod::joined_command;
+use crate::cluster::other_pods::{has_service_annotation, runs_sync};
+use convene_kubernetes::pod::has_terminated;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
@@ -43,22 +43,6 @@ pub fn not_synced(view: &View) -> Option<Finding> {
     let fix = "run clients with deploy/components/sync on these nodes. If the nodes are tainted, \
                add a toleration to the client DaemonSet";
     Some(Finding::new(Vec::from_iter(nodes).join(" "), details, fix))
-}
-
-fn has_service_annotation(pod: &Pod) -> bool {
-    let mut domains = ["convene.dev", "katalog-sync.wish.com"].into_iter();
-    domains.any(|domain| annotation(pod, &format!("{domain}/service-names")).is_some())
-}
-
-fn runs_sync(pod: &Pod) -> bool {
-    pod.spec
-        .iter()
-        .flat_map(|spec| &spec.containers)
-        .any(|container| {
-            joined_command(container)
-                .split_whitespace()
-                .any(|word| word == "sync" || word.ends_with("katalog-sync-daemon"))
-        })
 }
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 
 use super::check::Finding;
 use crate::cluster::View;
+use crate::cluster::other_pods::has_consul_container;
 use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, has_terminated};
-use convene_pod::{Agent, agent_container, runs_consul};
+use convene_pod::{Agent, agent_container};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -24,7 +25,7 @@ pub fn foreign_servers(view: &View) -> Option<Finding> {
         // Consul, and require a unique match.
         let pods: Vec<_> = (objects.all_pods.items_or_empty().iter())
             .filter(|pod| !has_terminated(pod) && addresses(pod).contains(&address))
-            .filter(|pod| (pod.spec.iter()).any(|spec| spec.containers.iter().any(runs_consul)))
+            .filter(|pod| has_consul_container(pod))
             .collect();
         if let [pod] = pods.as_slice()
             && is_foreign(view, pod)

@@ -5,9 +5,9 @@ use super::check::Finding;
 use super::gossip_keys::KeySplit;
 use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
 use crate::cluster::View;
+use crate::cluster::other_pods::has_consul_container;
 use convene_consul::log::{self, LogPattern, is_gossip_key_error, sender_ip};
 use convene_kubernetes::pod::{addresses, is_ready};
-use convene_pod::runs_consul;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
@@ -137,16 +137,9 @@ fn has_no_secret(view: &View, client: &Pod) -> bool {
 /// Returns the Pod that has `address` and runs a Consul agent.
 fn client_at(view: &View, address: IpAddr) -> Option<&Pod> {
     view.objects.all_pods.items_or_empty().iter().find(|pod| {
-        // A sidecar can be an init container.
-        let mut containers = (pod.spec.iter()).flat_map(|spec| {
-            spec.init_containers
-                .iter()
-                .flatten()
-                .chain(&spec.containers)
-        });
         // With `hostNetwork`, several Pods have the node's address, so also require a Consul
         // container.
-        addresses(pod).contains(&address) && containers.any(runs_consul)
+        addresses(pod).contains(&address) && has_consul_container(pod)
     })
 }
 

@@ -61,8 +61,7 @@ pub struct Objects {
     pub budgets: Known<Vec<PodDisruptionBudget>>,
     pub roles: Known<Vec<Role>>,
     pub nodes: Known<Vec<Node>>,
-    /// Pods in all namespaces, for checking client agents and applications that should be
-    /// registered.
+    /// The Pods in all namespaces that run Consul or `sync`, or that should be registered.
     pub all_pods: Known<Vec<Pod>>,
     /// The CronJobs that back up the cluster.
     pub backups: Known<Vec<CronJob>>,

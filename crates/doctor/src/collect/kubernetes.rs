@@ -6,6 +6,7 @@
 use super::pod;
 use super::redact::redact_kubelet_message;
 use crate::cluster::objects::{Objects, dedicated_claim};
+use crate::cluster::other_pods::keep_if_relevant;
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, start_and_replicas};
@@ -92,7 +93,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<View, Error>
         events(kube, &warnings_selector),
         kube.get(objects.stateful_set.service_name.as_ref().unwrap_or(name)),
         kube.list("", ""),
-        kube.list_all_namespaces(),
+        kube.list_all_namespaces(Some),
     );
     // Without the lists of Pods and PVCs, a server removed by a scale-down would look as if it
     // never existed, so fail on any error except missing permissions.
@@ -264,7 +265,7 @@ async fn offers_volumes(
     {
         return Some(true);
     }
-    let volumes: Vec<PersistentVolume> = kube.list_all_namespaces().await.ok()?;
+    let volumes: Vec<PersistentVolume> = kube.list_all_namespaces(Some).await.ok()?;
     let available = volumes
         .into_iter()
         .filter_map(|volume| volume.spec)
@@ -332,8 +333,8 @@ pub async fn read_doctor_objects(kube: &Kube, stateful_set: &str) -> Objects {
         kube.list("", ""),
         kube.list("", ""),
         kube.list(BACKUP_SELECTOR, ""),
-        kube.list_all_namespaces(),
-        kube.list_all_namespaces(),
+        kube.list_all_namespaces(|node| Some(trimmed(node))),
+        kube.list_all_namespaces(keep_if_relevant),
     );
     Objects {
         has_foreign_lock: matches!(lock, Ok(Some(lease)) if !is_restart_lock(&lease, stateful_set)),
@@ -346,6 +347,14 @@ pub async fn read_doctor_objects(kube: &Kube, stateful_set: &str) -> Objects {
         all_pods: all_pods.into(),
         ..Objects::default()
     }
+}
+
+/// Drops the large parts of a Node, such as its list of images. The checks read only its labels and
+/// taints.
+fn trimmed(mut node: Node) -> Node {
+    node.status = None;
+    node.metadata.managed_fields = None;
+    node
 }
 
 /// Returns the volume of a PVC that should be kept, but that `kubectl apply --prune` could delete.

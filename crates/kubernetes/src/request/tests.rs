@@ -193,6 +193,13 @@ async fn list_is_complete_or_fails() {
             .map(|pods| Vec::from_iter(pods.iter().map(ResourceExt::name_any)).join(" "));
         assert_eq!(names.as_deref(), expected, "{labels}");
     }
+
+    let mock = Mock::start(pages);
+    let kube = mock.client(Retry::Never);
+    let pods = kube.list_all_namespaces(|pod: Pod| (pod.name_any() == "b").then_some(pod));
+    assert_eq!(pods.await.unwrap()[0].name_any(), "b");
+    let requests = format!("{:?}", mock.requests());
+    assert!(requests.contains("limit=") && !requests.contains("resourceVersion"));
 }
 
 /// A name that shows which resolver is in use. convene's resolver maps every name below `localhost`

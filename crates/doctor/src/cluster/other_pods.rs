@@ -1,0 +1,37 @@
+//! Selects the Pods that the checks read from all the Pods of a Kubernetes cluster.
+
+use convene_kubernetes::pod::annotation;
+use convene_pod::containers::long_running_containers;
+use convene_pod::{joined_command, runs_consul};
+use k8s_openapi::api::core::v1::Pod;
+
+/// Returns the Pod, without its bulky `managedFields`, if any check reads it.
+pub fn keep_if_relevant(mut pod: Pod) -> Option<Pod> {
+    pod.metadata.managed_fields = None;
+    (has_consul_container(&pod) || has_service_annotation(&pod) || runs_sync(&pod)).then_some(pod)
+}
+
+pub fn has_consul_container(pod: &Pod) -> bool {
+    pod.spec
+        .iter()
+        .flat_map(long_running_containers)
+        .any(runs_consul)
+}
+
+/// Whether a Pod asks to be registered in Consul.
+pub fn has_service_annotation(pod: &Pod) -> bool {
+    let mut domains = ["convene.dev", "katalog-sync.wish.com"].into_iter();
+    domains.any(|domain| annotation(pod, &format!("{domain}/service-names")).is_some())
+}
+
+/// Whether a Pod runs `convene sync` or katalog-sync.
+pub fn runs_sync(pod: &Pod) -> bool {
+    pod.spec
+        .iter()
+        .flat_map(long_running_containers)
+        .any(|container| {
+            joined_command(container)
+                .split_whitespace()
+                .any(|word| word == "sync" || word.ends_with("katalog-sync-daemon"))
+        })
+}
