@@ -84,7 +84,8 @@ pub fn diagnose_discovery(
         return Some(failure);
     }
     match expected {
-        Some(expected) if !has_enough => {
+        // `--expect` only matters for a new cluster. Lowering it cannot restore a lost quorum.
+        Some(expected) if !has_enough && !was_in_cluster => {
             Some(too_few_servers(config, discovery, found_count, expected))
         }
         None if !was_in_cluster => Some(Failure::new(

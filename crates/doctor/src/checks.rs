@@ -24,6 +24,7 @@ mod liveness;
 mod log_search;
 mod logs;
 mod manifests;
+mod mesh;
 mod name_collision;
 mod pods;
 mod problem;
@@ -43,7 +44,7 @@ pub use crashes::known_cause;
 pub use disks::servers_with_sealed_log;
 pub use gossip_keys::KeySplit;
 pub use log_search::last_errors;
-pub use pods::SIDECARS;
+pub use mesh::MESHES;
 pub use problem::Problem;
 pub use table::{CHECKS, DoctorReport, causes, examine, is_found};
 

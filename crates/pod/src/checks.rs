@@ -3,15 +3,21 @@
 //!
 //! A check must not fire if its outcome depends on something that the manifest does not show.
 
+mod dns;
 mod init;
 mod probes;
+mod token;
 
+pub use dns::{discovers_by_api, may_wait_for_dns};
 pub use init::{bootstrap_forced, config_not_loaded, hides_config_from_init, init_mismatch};
 pub use probes::{checks_voter, convene_probe_port, liveness_probe, needs_leader, probe_port};
+pub use token::may_get_token_from_script;
 
 use crate::agent::Agent;
 use crate::discovery::{DiscoveryService, is_headless, publishes_not_ready};
-use crate::volumes::{is_templated, is_temporary, mount_at, mounts, volume_of};
+use crate::image::Image;
+use crate::volumes::{is_templated, is_temporary, locate, mount_at, mounts, volume_of};
+use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::quorum::is_majority;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec, Service, VolumeMount};
@@ -72,9 +78,10 @@ pub fn data_outside_volume(agent: &Agent, stateful_set: &StatefulSetSpec) -> Opt
 
 /// Finds servers without a persistent volume for their data.
 pub fn data_not_persistent(agent: &Agent, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
-    if has_persistent_data(agent, stateful_set)
-        || data_outside_volume(agent, stateful_set).is_some()
-    {
+    if has_persistent_data(agent, stateful_set) {
+        return data_in_image_volume(agent);
+    }
+    if data_outside_volume(agent, stateful_set).is_some() {
         return None;
     }
     let data_dir = (agent.data_dir.as_deref()).unwrap_or("the data directory of Consul");
@@ -84,6 +91,36 @@ pub fn data_not_persistent(agent: &Agent, stateful_set: &StatefulSetSpec) -> Opt
         &format!(
             "mount a persistent volume at {data_dir}. If you have none, recreate the StatefulSet \
              with volumeClaimTemplates, as in deploy/server/statefulset.yaml"
+        ),
+    ))
+}
+
+/// Finds a volume that is mounted above the `VOLUME` of Consul's image. containerd and Docker mount
+/// a temporary directory there, unless the Pod has a mount at exactly that path. CRI-O does not by
+/// default, so the fix keeps the data at the same place on the volume.
+pub fn data_in_image_volume(agent: &Agent) -> Option<Mistake> {
+    let raft_dir = Path::new(agent.data_dir.as_ref()?).join("raft");
+    let mount = mount_at(agent.container, &raft_dir)?;
+    let declares_volume = Image::of(agent.container).is_named_consul() && !agent.is_bitnami();
+    if !declares_volume
+        || !raft_dir.starts_with(DEFAULT_DATA_DIR)
+        || Path::new(&mount.mount_path).starts_with(DEFAULT_DATA_DIR)
+    {
+        return None;
+    }
+    let (volume, path) = (&mount.name, &mount.mount_path);
+    let sub_path = locate(agent.container, Path::new(DEFAULT_DATA_DIR))
+        .map(|(_, path)| format!(", with subPath: {}", path.display()))
+        .unwrap_or_default();
+    Some(Mistake::new(
+        "DataNotPersistent",
+        &format!(
+            "the volume {volume} is mounted at {path}, but Consul's image declares VOLUME \
+             {DEFAULT_DATA_DIR}, so containerd and Docker discard the data with the container"
+        ),
+        &format!(
+            "take a snapshot before any server restarts. Then mount the volume {volume} at \
+             {DEFAULT_DATA_DIR} too{sub_path}"
         ),
     ))
 }
@@ -133,6 +170,7 @@ pub fn variable_ignored(agent: &Agent, hidden_variables: &[String]) -> Option<Mi
     })
 }
 
+/// Finds servers that cannot resolve Services. Call it only if they depend on such a name.
 pub fn host_network_dns(pod: &PodSpec) -> Option<Mistake> {
     let has_default_policy = (pod.dns_policy.as_ref()).is_none_or(|it| it == "ClusterFirst");
     (pod.host_network == Some(true) && has_default_policy).then(|| {
@@ -154,13 +192,14 @@ pub fn even_servers(replicas: usize) -> Option<Mistake> {
     })
 }
 
-pub fn cpu_limit(container: &Container) -> Option<Mistake> {
+/// Finds a low CPU limit. A single server has no follower that could depose it.
+pub fn cpu_limit(container: &Container, servers: usize) -> Option<Mistake> {
     let limit = &container.resources.as_ref()?.limits.as_ref()?.get("cpu")?.0;
     let cores = match limit.strip_suffix('m') {
         Some(millicores) => millicores.parse::<f64>().ok()? / 1000.0,
         None => limit.parse().ok()?,
     };
-    (cores < MIN_CPU_LIMIT).then(|| {
+    (servers > 1 && cores < MIN_CPU_LIMIT).then(|| {
         Mistake::new(
             "CpuLimit",
             "a CPU limit below one core can throttle the leader until it loses leadership",
@@ -186,7 +225,7 @@ pub fn disruption_budget(servers: usize, required_healthy: usize) -> Option<Mist
 }
 
 /// Finds a discovery Service that hides the servers until they are ready, although they need each
-/// other to become ready.
+/// other to become ready. Call it only if they depend on DNS: see [`discovers_by_api`].
 pub fn headless_service(
     agent: &Agent,
     discovery: &DiscoveryService,

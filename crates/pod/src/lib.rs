@@ -8,7 +8,6 @@
 mod agent;
 pub mod checks;
 mod command;
-pub mod containers;
 pub mod discovery;
 mod environment;
 mod files;

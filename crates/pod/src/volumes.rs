@@ -39,10 +39,12 @@ pub fn is_templated(stateful_set: &StatefulSetSpec, mount: &VolumeMount) -> bool
     templates.any(|template| template.metadata.name.as_ref() == Some(&mount.name))
 }
 
-/// Whether a volume is deleted with its Pod.
+/// Whether a volume is deleted with its Pod. A volume without a source is an `emptyDir`.
 pub fn is_temporary(volume: &Volume) -> bool {
     let volume = json!(volume);
-    EPHEMERAL_VOLUME_TYPES
-        .iter()
-        .any(|kind| volume.get(kind).is_some())
+    let has_only_name = volume.as_object().is_some_and(|fields| fields.len() == 1);
+    has_only_name
+        || EPHEMERAL_VOLUME_TYPES
+            .iter()
+            .any(|kind| volume.get(kind).is_some())
 }

@@ -6,7 +6,7 @@ use super::history::{RescueHistory, RescueRequest};
 use super::rules::template_with_corrected_expect;
 use convene_consul::percent_encoded;
 use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
-use convene_doctor::checks::SIDECARS;
+use convene_doctor::checks::MESHES;
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::cluster::{Server, View};
 use convene_doctor::collect::convene_program;
@@ -607,10 +607,7 @@ impl CommandBuilder<'_> {
             Some(true) | None => json!(container.resources),
         };
         // An injected sidecar would keep this Pod from completing.
-        let no_sidecars: BTreeMap<_, _> = SIDECARS
-            .iter()
-            .map(|(_, annotation, value)| (annotation, value))
-            .collect();
+        let no_sidecars: BTreeMap<_, _> = MESHES.iter().map(|mesh| mesh.opt_out).collect();
         Some(json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": name, "ownerReferences": [owner], "annotations": no_sidecars},

@@ -17,7 +17,10 @@ const COMMENT_PREFIX: &str = "   # ";
 
 /// Appends the causes that `doctor` would report to the cluster overview.
 pub fn with_causes(overview: String, view: &View) -> String {
-    let causes: Vec<_> = causes(view).iter().map(show::finding).collect();
+    let mut causes: Vec<_> = causes(view).iter().map(show::finding).collect();
+    // A plan that restarts a container assumes that its data survives.
+    let warning = view.objects.image_volume_warning();
+    causes.extend(warning.map(|text| wrapped(&format!("Warning: {text}."), "    ")));
     format!("{overview}\n\n{}", causes.join("\n"))
         .trim_end()
         .to_owned()
@@ -267,7 +270,7 @@ pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> O
         ),
         (
             !view.objects.keeps_data(),
-            "add volumeClaimTemplates: without them, the data is lost with the Pod".into(),
+            "mount a PVC at the data directory: otherwise the data is lost with the Pod".into(),
         ),
         (
             history.has_milestone(Milestone::Start) && !is_parallel,

@@ -2,7 +2,10 @@
 
 use super::Context;
 use convene_kubernetes::{Error, pod};
+use convene_pod::checks::{self, Mistake};
+use convene_pod::{Agent, agent_container};
 use convene_report::Reason;
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource as _;
@@ -23,7 +26,7 @@ impl Context {
     }
 
     /// Looks up the PVC that is mounted at the data directory. Warns if the StatefulSet has a
-    /// volume claim template but mounts it elsewhere.
+    /// volume claim template but mounts it elsewhere, or where the image's own volume hides it.
     async fn find_pvc(&self) -> Result<Option<OwnerReference>, Error> {
         if self.kube_and_stateful_set_name().is_err() {
             return Ok(None);
@@ -35,7 +38,13 @@ impl Context {
         if let Some(name) = pod::pvc_for_directory(&spec, &self.config.pod_name, &self.data.path) {
             let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
-            return owner.map(Some).ok_or(Error::Missing { name });
+            let owner = owner.ok_or(Error::Missing { name })?;
+            if let Some(mistake) = self.data_in_image_volume(&spec) {
+                self.events
+                    .warn(Reason::DataNotPersistent, &mistake.to_string())
+                    .await;
+            }
+            return Ok(Some(owner));
         }
         if let Some((template, path)) = pod::first_templated_volume(&spec) {
             let directory = self.data.path.display();
@@ -47,5 +56,12 @@ impl Context {
             self.events.warn(Reason::DataNotPersistent, &message).await;
         }
         Ok(None)
+    }
+
+    fn data_in_image_volume(&self, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
+        let pod = stateful_set.template.spec.as_ref()?;
+        let mut agent = Agent::read(pod, agent_container(pod, &[])?, &[]);
+        agent.data_dir = Some(self.data.path.to_str()?.to_owned());
+        checks::data_in_image_volume(&agent)
     }
 }

@@ -134,6 +134,12 @@ fn each_mistake_has_its_reason_and_names_the_setting() {
 }
 
 #[test]
+fn lost_quorum_is_not_a_wiring_mistake() {
+    let diagnosis = diagnose_discovery(&config("statefulset"), &discovery_with(&[]), true);
+    assert_eq!(diagnosis, None);
+}
+
+#[test]
 fn correct_wiring_has_no_diagnosis() {
     for discovery in [
         discovery_with(&[NEW; 2]),

@@ -143,7 +143,7 @@ fn service_publishes_unready_pods_only_if_a_script_may_wait_for_it() {
             let manifest = format!("{headless}\n---\n{set}");
             let spec = find(&objects(&manifest), "Service", "consul")["spec"].clone();
             assert_eq!(spec["publishNotReadyAddresses"] == true, may_wait, "{set}");
-            assert_eq!(checks(&manifest) == ["HeadlessService"], !may_wait, "{set}");
+            assert_eq!(checks(&manifest), [""; 0], "{set}");
             // `inject` cannot change a Service that is elsewhere, or one that routes requests.
             for manifest in [
                 set.to_string(),

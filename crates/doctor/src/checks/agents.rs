@@ -3,6 +3,7 @@
 use super::check::Finding;
 use super::identity::waits_with_new_id;
 use super::log_search::last_errors;
+use super::manifests::cluster_size;
 use super::pods::{marker_refused, volumes_empty};
 use super::setup::has_stable_addresses;
 use super::wiring::has_not_formed;
@@ -324,7 +325,7 @@ pub fn locks_with_clients(view: &View) -> Option<Finding> {
         .filter_map(|runtime_config| {
             runtime_config
                 .alive_members?
-                .checked_sub(view.servers.len())
+                .checked_sub(cluster_size(view))
         })
         .find(|count| *count > 0)?;
     let fix = "create the sessions of these locks without a node check: \"NodeChecks\": []. Then \

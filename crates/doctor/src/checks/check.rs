@@ -2,6 +2,8 @@
 
 use super::Problem;
 use crate::cluster::{PodState, Server, View};
+use convene_pod::checks::may_get_token_from_script;
+use convene_report::Reason;
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -75,6 +77,10 @@ pub(super) enum CheckInput {
     AllPods,
     /// CronJobs, which may take backups.
     CronJobs,
+    /// Whether the cluster marker exists.
+    Marker,
+    /// convene's own ACL token, which `kubectl exec` does not inherit from a start script.
+    ConveneToken,
 }
 
 /// One row of the table in `table.rs`.
@@ -130,7 +136,10 @@ impl CheckInput {
                 let why = running_servers.find_map(|server| server.disk.why_unknown())?;
                 return Some(format!("the files in the servers' containers: {why}"));
             }
-            Self::Token => view.most_current_server()?.1.why_incomplete.as_deref(),
+            Self::Token => match view.most_current_server() {
+                Some((_, agent)) => agent.why_incomplete.as_deref(),
+                None => return Self::Agents.why_unavailable(view),
+            },
             Self::Logs => running_servers.find_map(|server| server.log.why_unknown()),
             Self::Events => objects.warning_events.why_unknown(),
             Self::Services => objects
@@ -151,9 +160,25 @@ impl CheckInput {
             Self::Nodes => objects.nodes.why_unknown(),
             Self::AllPods => objects.all_pods.why_unknown(),
             Self::CronJobs => objects.backups.why_unknown(),
+            Self::Marker => view
+                .has_marker
+                .is_none()
+                .then_some("the cluster marker: its ConfigMap cannot be read"),
+            Self::ConveneToken => why_convene_token_unknown(view),
         };
         why.map(str::to_owned)
     }
+}
+
+fn why_convene_token_unknown(view: &View) -> Option<&str> {
+    let mut diagnoses = view
+        .servers
+        .iter()
+        .flat_map(|server| server.diagnoses.iter().flatten());
+    let is_denied = diagnoses.any(|diagnosis| diagnosis.reason == Reason::TokenMissing.to_string());
+    (is_denied && may_get_token_from_script(&view.objects.agent())).then_some(
+        "convene's ACL token, which a script may set: look for TokenMissing in the servers' logs",
+    )
 }
 
 /// Returns why the node affinity of an unscheduled Pod's volume is unknown.

@@ -15,8 +15,12 @@ pub fn clients_crash(view: &View) -> Option<Finding> {
         .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
             let container = client_container_name(view, pod)?;
-            let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
-            statuses
+            let status = pod.status.as_ref()?;
+            status
+                .container_statuses
+                .iter()
+                .chain(&status.init_container_statuses)
+                .flatten()
                 .any(|status| status.name == container && is_in_crash_loop(status))
                 .then_some((pod, container))
         })
@@ -98,7 +102,22 @@ pub(super) mod tests {
             |view| add_client(view, "default", "a", json!({"terminated": {"exitCode": 1}})),
             |view| add_client(view, "default", "a", json!({"terminated": {"exitCode": 0}})),
         ),
+        (
+            "ClientsCrash",
+            |view| add_crashing_init_container(view, Some("Always")),
+            |view| add_crashing_init_container(view, None),
+        ),
     ];
+
+    fn add_crashing_init_container(view: &mut View, restart_policy: Option<&str>) {
+        let container =
+            json!({"name": "consul", "image": "consul", "restartPolicy": restart_policy});
+        known(&mut view.objects.all_pods).push(typed(json!({
+            "metadata": {"name": "app", "namespace": "default"},
+            "spec": {"initContainers": [container], "containers": [{"name": "app"}]},
+            "status": {"initContainerStatuses": [{"name": "consul", "state": crash_loop()}]},
+        })));
+    }
 
     /// Adds a client that joins `join_target`, and whose container has restarted and is now in
     /// `state`.

@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out, quoted_json};
-use super::setup::{has_stable_addresses, lacks_token};
+use super::setup::{has_stable_addresses, lacks_token, required_dns_service};
 use crate::cluster::View;
 use crate::kubectl::quoted;
 use convene_pod::Form;
@@ -17,6 +17,22 @@ use serde_json::json;
 /// The `minReadySeconds` after which a server that has joined is certainly a voter. Promotion takes
 /// 10 to 25 s.
 const MIN_READY_SECONDS: i32 = 30;
+
+/// The number of servers in the Consul cluster, which can span several StatefulSets.
+pub fn cluster_size(view: &View) -> usize {
+    let members = view
+        .most_current_server()
+        .and_then(|(_, agent)| agent.members.as_ref());
+    let external_peers = view.external_peers();
+    let live_external_servers = members.into_iter().flatten().filter(|member| {
+        member.is_alive()
+            && member
+                .addr
+                .parse()
+                .is_ok_and(|ip| external_peers.contains(&ip))
+    });
+    view.servers.len() + live_external_servers.count()
+}
 
 /// Whether there is more than one server. Quorum checks do not apply to a single server.
 pub fn has_multiple_servers(view: &View) -> bool {
@@ -58,6 +74,10 @@ pub fn ordered_start(view: &View) -> Option<Finding> {
 
 /// Finds a readiness probe that lets a rollout continue before the restarted server is a voter.
 pub fn readiness_probe(view: &View) -> Option<Finding> {
+    // With `OnDelete`, Kubernetes never restarts a server for a rollout.
+    if view.rollout.is_on_delete {
+        return None;
+    }
     let checks_voter = checks::checks_voter(&view.objects.container.readiness_probe);
     let has_min_ready_delay = view
         .objects
@@ -106,7 +126,8 @@ pub fn probe_port(view: &View) -> Option<Finding> {
 
 pub fn liveness_probe(view: &View) -> Option<Finding> {
     let fix = view.patch_container_commands("livenessProbe", &json!(null));
-    checks::liveness_probe(&view.objects.container).map(|_| view.finding("", fix))
+    checks::liveness_probe(&view.objects.container, cluster_size(view))
+        .map(|_| view.finding("", fix))
 }
 
 pub fn cpu_limit(view: &View) -> Option<Finding> {
@@ -117,13 +138,14 @@ pub fn cpu_limit(view: &View) -> Option<Finding> {
         .filter_map(|server| server.pod.as_ref()?.spec.as_ref())
         .flat_map(|pod| &pod.containers);
     let mut consul = containers.filter(|container| container.name == view.objects.container.name);
-    consul.find_map(checks::cpu_limit)?;
+    consul.find_map(|container| checks::cpu_limit(container, cluster_size(view)))?;
     let patch = view.patch_container_commands("resources", &json!({"limits": {"cpu": "2"}}));
     let fix = view.helm_fix_or("server.resources.limits.cpu: null", patch);
     Some(view.finding("", fix))
 }
 
 pub fn host_network_dns(view: &View) -> Option<Finding> {
+    required_dns_service(view)?;
     let fix =
         view.patch_template_commands(&json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}));
     checks::host_network_dns(&view.objects.pod_spec).map(|_| view.finding("", fix))
@@ -146,7 +168,9 @@ pub fn even_servers(view: &View) -> Option<Finding> {
         view.scale_command(odd_replicas)
     );
     let fix = view.helm_fix_or(&format!("server.replicas: {odd_replicas}"), scale);
-    checks::even_servers(replicas).map(|_| view.finding("", fix))
+    checks::even_servers(replicas)?;
+    // Servers elsewhere may make the total odd.
+    checks::even_servers(cluster_size(view)).map(|_| view.finding("", fix))
 }
 
 /// Finds servers that have a PVC but write their data elsewhere, so that the data only appears to

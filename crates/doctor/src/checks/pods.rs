@@ -66,17 +66,6 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
 const UNBOUND_CLAIM_MESSAGE: &str = "unbound immediate PersistentVolumeClaims";
 /// The annotation that marks the default StorageClass.
 const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
-/// For each service mesh: its sidecar container's name, and the annotation and value that disable
-/// injection.
-pub const SIDECARS: [(&str, &str, &str); 3] = [
-    ("istio-proxy", "sidecar.istio.io/inject", "false"),
-    ("linkerd-proxy", "linkerd.io/inject", "disabled"),
-    (
-        "consul-dataplane",
-        "consul.hashicorp.com/connect-inject",
-        "false",
-    ),
-];
 
 pub fn not_running(view: &View) -> Option<Finding> {
     view.per_server_finding("pod", |server| {
@@ -495,6 +484,10 @@ pub fn marker_refused(view: &View) -> Option<Finding> {
 }
 
 pub fn same_node(view: &View) -> Option<Finding> {
+    // In a single-node cluster, such as kind's, the servers have nowhere else to run.
+    if view.objects.nodes.items_or_empty().len() == 1 {
+        return None;
+    }
     let (node, servers) = zones::single_point_of_failure(view, |server| server.node.as_ref())?;
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
         move_server_command(view, &servers)
@@ -549,28 +542,6 @@ fn move_server_command(view: &View, servers: &[&str]) -> String {
          volume can move there\n\
          {delete}"
     )
-}
-
-pub fn sidecar(view: &View) -> Option<Finding> {
-    // Search the init containers too, because native sidecars are declared there.
-    let pods = view
-        .servers
-        .iter()
-        .filter_map(|server| server.pod.as_ref()?.spec.as_ref());
-    let mut containers = pods.flat_map(|pod| {
-        pod.containers
-            .iter()
-            .chain(pod.init_containers.iter().flatten())
-    });
-    let (name, annotation, value) = containers
-        .find_map(|container| SIDECARS.iter().find(|(name, ..)| container.name == *name))?;
-    let patch =
-        view.patch_template_commands(&json!({"metadata": {"annotations": {*annotation: value}}}));
-    let fix = view.helm_fix_or(
-        &format!("server.annotations: '{annotation}: \"{value}\"'"),
-        patch,
-    );
-    Some(view.finding(format!("the sidecar container is {name}"), fix))
 }
 
 #[cfg(test)]

@@ -62,6 +62,7 @@ pub enum Problem {
     ProbePort,
     QuorumLost,
     ReadinessProbe,
+    RoleIncomplete,
     SameNode,
     SameNodeId,
     SameNodeName,

@@ -45,6 +45,14 @@ pub fn server_not_in_role(view: &View) -> Option<Finding> {
     ))
 }
 
+/// Whether the servers may have convene's Role: they have created a cluster marker, or a Role names
+/// that marker.
+pub fn may_have_role(view: &View) -> bool {
+    let mut roles = view.objects.roles.items_or_empty().iter();
+    view.has_marker != Some(false)
+        || roles.any(|role| lists_resource(role, "configmaps", &marker_name(&view.name)))
+}
+
 /// Whether a rule of the Role lists this object in its `resourceNames`.
 fn lists_resource(role: &Role, resource: &str, name: &str) -> bool {
     role.rules.iter().flatten().any(|rule| {
@@ -66,6 +74,12 @@ pub(super) mod tests {
     use std::ops::Range;
 
     pub const CASES: &[CheckCase] = &[
+        (
+            "RoleIncomplete",
+            |view| set_diagnosis(view, "RoleIncomplete"),
+            // Running without any Role is supported.
+            |view| set_roles(view, []),
+        ),
         (
             "ServerNotInRole",
             |view| set_roles(view, [role("consul-server", 0..2)]),

@@ -133,7 +133,7 @@ pub(super) mod tests {
 
     /// Returns a cluster whose servers have these keyrings, and are configured with the gossip key
     /// `"new"` from the Secret.
-    fn cluster_with_keyrings(keyrings: [&[&str]; 3]) -> View {
+    pub fn cluster_with_keyrings(keyrings: [&[&str]; 3]) -> View {
         let mut view = example_cluster(3);
         add_consul_secure(&mut view);
         let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});

@@ -89,12 +89,12 @@ fn allow_servers_command(view: &View, policy: &NetworkPolicy) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use crate::checks::fixtures::*;
 
     /// Makes the cluster lose its leader, and logs a vote request for server 2 that timed out while
     /// dialing `dialed_ip`. All servers started long ago.
-    fn log_failed_vote_request(view: &mut View, dialed_ip: &str) {
+    pub fn log_failed_vote_request(view: &mut View, dialed_ip: &str) {
         lose_leader(view);
         view.servers
             .iter_mut()

@@ -7,8 +7,8 @@ use super::setup::{self, has_stable_addresses, per_pod_service};
 use crate::cluster::View;
 use crate::collect::pod::cluster_ips;
 use convene_kubernetes::pod::{addresses, is_terminating};
-use convene_pod::discovery::{DiscoveryService, is_headless, publishes_not_ready, service_selects};
-use convene_pod::{Form, checks, joined_command};
+use convene_pod::discovery::{is_headless, publishes_not_ready, service_selects};
+use convene_pod::{Form, checks, joined_command, running_containers};
 use kube::ResourceExt;
 use serde_json::json;
 use std::net::IpAddr;
@@ -17,8 +17,7 @@ use std::net::IpAddr;
 pub fn headless_service(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     let (agent, services) = (objects.agent(), objects.services.items_or_empty());
-    let discovery = DiscoveryService::find(&agent, &view.name, &objects.stateful_set, services)
-        .filter(|_| has_multiple_servers(view))?;
+    let discovery = setup::required_dns_service(view)?;
     let name = &discovery.name;
     let service = if objects.stateful_set.service_name.as_ref() == Some(name) {
         objects.headless.get()?.as_ref()
@@ -82,7 +81,7 @@ pub fn moved_port(view: &View) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     let overridden_ports = &server.settings.overridden_ports;
     // Skip Pods with a sidecar, which may be a proxy that listens on the default port.
-    if view.objects.pod_spec.containers.len() > 1 {
+    if running_containers(&view.objects.pod_spec).count() > 1 {
         return None;
     }
     view.objects

@@ -2,8 +2,10 @@
 
 use super::check::Finding;
 use super::fixes::commented_out;
+use super::role_coverage::may_have_role;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{REACHABLE, addresses};
+use convene_pod::discovery::DiscoveryService;
 use convene_pod::{Agent, Form, checks};
 use k8s_openapi::api::core::v1::{Container, Service};
 use kube::ResourceExt;
@@ -61,6 +63,16 @@ pub fn has_stable_addresses(view: &View) -> bool {
     view.servers
         .iter()
         .all(|server| per_pod_service(view, server).is_some())
+}
+
+/// Returns the Service whose DNS records the servers need in order to start or find each other.
+pub fn required_dns_service(view: &View) -> Option<DiscoveryService> {
+    let objects = &view.objects;
+    let (agent, services) = (objects.agent(), objects.services.items_or_empty());
+    let service = DiscoveryService::find(&agent, &view.name, &objects.stateful_set, services)?;
+    let uses_api = checks::discovers_by_api(&agent) && may_have_role(view);
+    let needs_dns = !uses_api || checks::may_wait_for_dns(&agent, &service.name);
+    (needs_dns && view.servers.len() > 1).then_some(service)
 }
 
 /// Finds environment variables that have no effect, because the container bypasses the image's
@@ -150,7 +162,9 @@ pub fn lacks_token(view: &View) -> bool {
     let Some(env_from_names) = env_from_variable_names(view) else {
         return false;
     };
-    needs_token && !manifest.has_token(env_from_names)
+    needs_token
+        && !manifest.has_token(env_from_names)
+        && !checks::may_get_token_from_script(&manifest)
 }
 
 pub fn token_missing(view: &View) -> Option<Finding> {

@@ -4,8 +4,8 @@ use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Se
 use super::log_search::SETTLE_TIME;
 use super::{
     Problem, agents, applications, auto_repair, backups, certificates, clients, crashes, disks,
-    exposure, foreign, identity, liveness, logs, manifests, name_collision, pods, role_coverage,
-    secrets, server_port, services, setup, tokens, wiring, zones,
+    exposure, foreign, identity, liveness, logs, manifests, mesh, name_collision, pods,
+    role_coverage, secrets, server_port, services, setup, tokens, wiring, zones,
 };
 use crate::cluster::{View, WriteAvailability};
 
@@ -161,7 +161,7 @@ checks! {
         "The Pods' termination grace period is shorter than `--grace-period`, which convene uses \
          if it cannot read the Pod. Kubernetes can then kill a server while it is leaving, so a \
          scale-down can leave the cluster without a leader.";
-    TokenMissing Warning NotUrgent [Token, Variables] tokens::token_missing,
+    TokenMissing Warning NotUrgent [Token, Variables, ConveneToken] tokens::token_missing,
         "ACLs are enabled, but convene has no token, or one that lacks its permissions. Servers \
          still start and leave, but with less protection.";
     TokenUnknown Warning NotUrgent [ContainerFiles] tokens::token_unknown,
@@ -188,9 +188,9 @@ checks! {
     LivenessProbe Warning Related [] manifests::liveness_probe,
         "The liveness probe fails without a leader, so Kubernetes restarts the servers before \
          they can elect one.";
-    Sidecar Warning Related [] pods::sidecar,
-        "A service mesh sidecar accepts connections for a server even while that server is down, \
-         so its peers wait for a response that never comes.";
+    Sidecar Warning Related [] mesh::sidecar,
+        "A service mesh sidecar intercepts the servers' traffic. It accepts connections for a \
+         server that is down, and can cut a server off from its peers or the Kubernetes API.";
     DeadVoter Warning NotUrgent [Token] agents::dead_voter,
         "A server is permanently lost, but still counts as a voter.";
     DeadNonVoter Warning NotUrgent [Token] agents::dead_non_voter,
@@ -219,6 +219,9 @@ checks! {
          the cluster loses quorum.";
     NameCollision Warning NotUrgent [] name_collision::name_collision,
         "One of your objects has the name of convene's cluster marker or restart lock.";
+    RoleIncomplete Warning NotUrgent [ContainerFiles] wiring::role_incomplete,
+        "The servers have a Role, but cannot read their StatefulSet. They do not leave the cluster \
+         in a scale-down, which can cost the quorum.";
     ServerNotInRole Warning NotUrgent [Roles] role_coverage::server_not_in_role,
         "The StatefulSet has more replicas than convene's Role covers. The additional servers \
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";

@@ -1,5 +1,7 @@
 //! Runs the cases defined next to each check, and tests the properties that all checks share.
 
+mod hidden_inputs;
+
 use super::fixtures::*;
 use super::*;
 use crate::cluster::other_pods;
@@ -276,41 +278,6 @@ fn the_output_in_the_runbook_is_up_to_date() {
     let mut view = example_cluster(3);
     enable_autopilot_cleanup(&mut view, true);
     assert_matches_runbook("convene doctor", &show::report(&view, &examine(&view)));
-}
-
-#[test]
-fn check_with_missing_inputs_is_unknown() {
-    let run_check = |view: &View, reason: &str| {
-        CHECKS
-            .iter()
-            .find(|check| check.reason == reason)
-            .unwrap()
-            .run(view)
-    };
-    let cases: [(&str, ViewMutation); 4] = [
-        ("DisruptionBudget", |view| {
-            view.objects.budgets = Known::Unknown("why".into())
-        }),
-        ("DiskNearlyFull", |view| {
-            view.servers[1].disk = Known::Unknown("why".into())
-        }),
-        ("ServerPortClosed", |view| {
-            view.servers[1].log = Known::Unknown("why".into())
-        }),
-        ("AutopilotCleanup", |view| {
-            agent(view, 0).why_incomplete = Some("why".into())
-        }),
-    ];
-    for (reason, hide_input) in cases {
-        let mut view = example_cluster(3);
-        assert!(matches!(run_check(&view, reason), CheckOutcome::No));
-        hide_input(&mut view);
-        assert!(
-            matches!(run_check(&view, reason), CheckOutcome::Unknown(_)),
-            "{reason}"
-        );
-        assert_eq!(examine(&view).not_checked.len(), 1, "{reason}");
-    }
 }
 
 #[test]

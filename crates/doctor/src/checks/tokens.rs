@@ -5,6 +5,7 @@ use super::check::Finding;
 use super::wiring::diagnosed_by_servers;
 use super::{logs, setup};
 use crate::cluster::View;
+use convene_pod::checks::may_get_token_from_script;
 use convene_pod::joined_command;
 use convene_report::Reason;
 
@@ -25,10 +26,11 @@ pub fn token_unknown(view: &View) -> Option<Finding> {
     reported(view, Reason::TokenUnknown)
 }
 
-/// Reports nothing if a start script sets the token, because `kubectl exec` does not inherit the
-/// script's variables, or if a new installation may still be creating the token.
+/// Reports nothing if a start script may set the token, because `kubectl exec` does not inherit
+/// the script's variables, or if a new installation may still be creating the token.
 fn reported(view: &View, reason: Reason) -> Option<Finding> {
-    let is_set_by_script = joined_command(&view.objects.container).contains("CONSUL_HTTP_TOKEN");
+    let is_set_by_script = joined_command(&view.objects.container).contains("CONSUL_HTTP_TOKEN")
+        || may_get_token_from_script(&view.objects.agent());
     let is_created_later = view.objects.consul_secure_pod.is_some() || view.is_hashicorps_chart();
     let is_new = view
         .servers
@@ -92,6 +94,30 @@ mod tests {
             assert_eq!(reported_checks(&view), later);
             set_just_ready(&mut view);
             assert_eq!(reported_checks(&view), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn script_that_imports_variables_may_supply_the_token() {
+        for (start, is_unknown) in [
+            (". /vault/secrets/env", true),
+            ("set -a; source /secrets/env", true),
+            ("export $(cat /secrets/env)", true),
+            ("export IP=$(hostname -i)", false),
+            ("# source /secrets/env", false),
+        ] {
+            let mut view = example_cluster(3);
+            enable_acls(&mut view);
+            set_diagnosis(&mut view, "TokenMissing");
+            let script = format!("{start}\nexec /convene/convene run -- consul agent -server");
+            set_args(&mut view, &["sh", "-c", &script]);
+            let is_reported = reported_checks(&view).contains(&"TokenMissing");
+            assert_eq!(is_reported, !is_unknown, "{start}");
+            assert_eq!(
+                examine(&view).not_checked.is_empty(),
+                !is_unknown,
+                "{start}"
+            );
         }
     }
 

@@ -93,6 +93,19 @@ pub fn discovery_failed_while_healthy(view: &View) -> Option<Finding> {
         .filter(|_| all_report_leader(view) && api_unavailable_while_healthy(view).is_none())
 }
 
+/// Reports a Role that does not let the servers read their StatefulSet. Only a server can test
+/// that, because other Roles and authorizers may grant the permission.
+pub fn role_incomplete(view: &View) -> Option<Finding> {
+    let (_, details) = diagnosed_by_servers(view, Reason::RoleIncomplete)?;
+    let fix = format!(
+        "# add this rule to the Role of the servers, and check that kustomize does not rename it\n\
+         # {{apiGroups: [apps], resources: [statefulsets], resourceNames: [{}], verbs: [get]}}\n{}",
+        view.name,
+        view.kubectl("describe role")
+    );
+    Some(view.finding(details, fix))
+}
+
 pub fn gossip_unreachable(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::GossipUnreachable)
 }
@@ -103,8 +116,10 @@ pub fn peer_unreachable(view: &View) -> Option<Finding> {
         .filter(|_| server_port_closed(view).is_none())
 }
 
+/// Applies only to a new cluster. Earlier versions of convene also report this after a lost quorum.
 pub fn too_few_servers(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::TooFewServers)
+        .filter(|_| view.most_current_server().is_none())
 }
 
 pub fn expect_unknown(view: &View) -> Option<Finding> {

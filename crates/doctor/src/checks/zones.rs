@@ -1,6 +1,7 @@
 //! Checks whether a zone failure would lose quorum, and inspects the rules that spread the servers.
 
 use super::check::Finding;
+use super::manifests::cluster_size;
 use crate::cluster::{Server, View};
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::zones::{ZONE, constraint};
@@ -54,7 +55,7 @@ pub fn single_point_of_failure(
     view: &View,
     place_of: fn(&Server) -> Option<&String>,
 ) -> Option<(&String, Vec<&str>)> {
-    let replicas = view.servers.len();
+    let replicas = cluster_size(view);
     view.servers.iter().filter_map(place_of).find_map(|place| {
         let servers = view.server_names_where(|server| place_of(server) == Some(place));
         let count = servers.len();

@@ -5,6 +5,7 @@ use super::known::Known;
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_kubernetes::LogLine;
 use convene_kubernetes::ownership::MarkerOwnership;
+use convene_pod::checks::data_in_image_volume;
 use convene_pod::discovery::{Labels, pod_labels};
 use convene_pod::volumes::{is_temporary, mount_at, mounts, volume_of};
 use convene_pod::{Agent, Image, agent_container, arguments, init_container};
@@ -173,9 +174,19 @@ impl Objects {
             .unwrap_or(DEFAULT_DATA_DIR.to_owned())
     }
 
-    /// Whether the servers' data is known to outlive their Pods. An image's default command may
-    /// be `agent -dev`, which writes nothing to disk.
+    /// Whether the servers' data is known to outlive their Pods.
     pub fn keeps_data(&self) -> bool {
+        self.has_persistent_volume() && self.image_volume_warning().is_none()
+    }
+
+    /// Warns if the data is on its volume only with some container runtimes.
+    pub fn image_volume_warning(&self) -> Option<String> {
+        Some(data_in_image_volume(&self.agent())?.to_string())
+    }
+
+    /// Whether the servers write to a path below a persistent volume. An image's default command
+    /// may be `agent -dev`, which writes nothing to disk.
+    pub fn has_persistent_volume(&self) -> bool {
         let volume = self.data_volume(&self.pod_spec_of(""));
         let agent = self.agent();
         !agent.is_dev()

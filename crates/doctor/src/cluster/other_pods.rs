@@ -1,8 +1,7 @@
 //! Selects the Pods that the checks read from all the Pods of a Kubernetes cluster.
 
 use convene_kubernetes::pod::annotation;
-use convene_pod::containers::long_running_containers;
-use convene_pod::{joined_command, runs_consul};
+use convene_pod::{joined_command, running_containers, runs_consul};
 use k8s_openapi::api::core::v1::Pod;
 
 /// Returns the Pod, without its bulky `managedFields`, if any check reads it.
@@ -14,7 +13,7 @@ pub fn keep_if_relevant(mut pod: Pod) -> Option<Pod> {
 pub fn has_consul_container(pod: &Pod) -> bool {
     pod.spec
         .iter()
-        .flat_map(long_running_containers)
+        .flat_map(running_containers)
         .any(runs_consul)
 }
 
@@ -28,7 +27,7 @@ pub fn has_service_annotation(pod: &Pod) -> bool {
 pub fn runs_sync(pod: &Pod) -> bool {
     pod.spec
         .iter()
-        .flat_map(long_running_containers)
+        .flat_map(running_containers)
         .any(|container| {
             joined_command(container)
                 .split_whitespace()

@@ -6,14 +6,9 @@
 use super::ServerSet;
 use crate::typed::TypedObjects;
 use crate::values::{may_share_namespace, name};
+use convene_pod::checks::may_wait_for_dns;
 use convene_pod::discovery::publishes_not_ready;
-use convene_pod::{CommandLine, joined_command};
 use serde_json::{Value, json};
-
-/// The programs with which a script can wait for a DNS name.
-const LOOKUP_PROGRAMS: [&str; 9] = [
-    "curl", "dig", "drill", "getent", "host", "nc", "nslookup", "ping", "wget",
-];
 
 impl ServerSet<'_> {
     /// Sets `publishNotReadyAddresses` if `object` is the StatefulSet's headless Service, and a
@@ -45,29 +40,9 @@ impl ServerSet<'_> {
         })
     }
 
-    /// Returns the StatefulSet's `serviceName` if something that runs before the agent may look it
-    /// up: a script that the manifest does not show, or a lookup of that name or of a variable.
+    /// Returns the StatefulSet's `serviceName` if a start script may wait for it.
     fn awaited_service(&self) -> Option<&str> {
         let service = self.objects.spec.service_name.as_deref()?;
-        // The scripts of Bitnami's image look nothing up.
-        let agent_container = Some(self.agent.container).filter(|_| !self.agent.is_bitnami());
-        let init_containers = self.agent.pod.init_containers.iter().flatten();
-        let may_wait = self.agent.uses_default_command()
-            || init_containers.chain(agent_container).any(|container| {
-                CommandLine::of(container).script_file().is_some()
-                    || (joined_command(container)
-                        .replace("\\\n", " ")
-                        .replace(" #", "\n#")
-                        .lines())
-                    .any(|line| may_look_up(line, service))
-            });
-        may_wait.then_some(service)
+        may_wait_for_dns(&self.agent, service).then_some(service)
     }
-}
-
-fn may_look_up(line: &str, service: &str) -> bool {
-    let mut words = line.split(|next: char| next.is_whitespace() || "/;&|(`".contains(next));
-    !line.starts_with('#')
-        && words.any(|word| LOOKUP_PROGRAMS.contains(&word))
-        && (line.contains(service) || line.contains(['$', '`']))
 }

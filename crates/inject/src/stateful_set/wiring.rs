@@ -16,10 +16,11 @@ impl ServerSet<'_> {
             return Vec::new();
         };
         let (spec, replicas) = (&output.spec, self.replicas());
-        let headless_service =
-            DiscoveryService::find(agent, name(self.set), spec, &output.services)
-                .filter(|_| replicas > 1)
-                .and_then(|it| checks::headless_service(agent, &it, output.service(&it.name)?));
+        let discovery = DiscoveryService::find(agent, name(self.set), spec, &output.services)
+            .filter(|_| replicas > 1 && !checks::discovers_by_api(agent));
+        let headless_service = discovery
+            .as_ref()
+            .and_then(|it| checks::headless_service(agent, it, output.service(&it.name)?));
         [
             checks::config_not_loaded(agent),
             checks::init_mismatch(agent),
@@ -29,14 +30,14 @@ impl ServerSet<'_> {
             checks::data_not_persistent(agent, spec),
             checks::variable_ignored(agent, &[]),
             headless_service,
-            checks::host_network_dns(agent.pod),
-            checks::liveness_probe(agent.container),
+            discovery.and(checks::host_network_dns(agent.pod)),
+            checks::liveness_probe(agent.container, replicas),
             checks::even_servers(replicas),
             checks::claims_deleted(spec),
             (self.own_budget())
                 .and_then(|budget| required_healthy(&budget["spec"], replicas))
                 .and_then(|count| checks::disruption_budget(replicas, count)),
-            checks::cpu_limit(agent.container),
+            checks::cpu_limit(agent.container, replicas),
         ]
         .into_iter()
         .flatten()

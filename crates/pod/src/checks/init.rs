@@ -4,7 +4,7 @@
 //! and their own volume mounts, so the two can diverge.
 
 use super::Mistake;
-use crate::agent::{Agent, Form, Role, runs_consul};
+use crate::agent::{Agent, Form, Role, running_containers, runs_consul};
 use crate::command::{CommandLine, arguments};
 use crate::volumes::{locate, mount_at, mounts};
 use convene_consul::config::DEFAULT_DATA_DIR;
@@ -100,10 +100,13 @@ pub fn hides_config_from_init(pod: &PodSpec) -> bool {
     let Some(init_containers) = &pod.init_containers else {
         return false;
     };
-    let visible: Vec<_> = init_containers.iter().flat_map(config_sources).collect();
-    let is_agent_known = pod.containers.iter().any(starts_agent);
-    pod.containers
+    let visible: Vec<_> = init_containers
         .iter()
+        .filter(|container| container.restart_policy.as_deref() != Some("Always"))
+        .flat_map(config_sources)
+        .collect();
+    let is_agent_known = running_containers(pod).any(starts_agent);
+    running_containers(pod)
         .filter(|container| !is_agent_known || starts_agent(container))
         .flat_map(config_sources)
         .any(|source| !visible.contains(&source))

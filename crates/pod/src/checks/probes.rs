@@ -36,8 +36,9 @@ pub fn needs_leader(probe: &Option<Probe>) -> bool {
         || target == "/joined"
 }
 
-pub fn liveness_probe(container: &Container) -> Option<Mistake> {
-    needs_leader(&container.liveness_probe).then(|| {
+/// Finds a liveness probe that needs a leader. A single server elects itself, so it passes.
+pub fn liveness_probe(container: &Container, servers: usize) -> Option<Mistake> {
+    (servers > 1 && needs_leader(&container.liveness_probe)).then(|| {
         Mistake::new(
             "LivenessProbe",
             "the liveness probe fails without a leader, so Kubernetes restarts the servers before \

@@ -306,7 +306,7 @@ fn scale_from_zero(situation: &Situation) -> RuleResult {
     let (view, problem) = (situation.view, "the StatefulSet was scaled to 0");
     // Finding no PVC does not prove that there is no data: the volumes may not come from claim
     // templates, or listing the PVCs may have failed.
-    let may_have_unlisted_volumes = view.objects.keeps_data()
+    let may_have_unlisted_volumes = view.objects.has_persistent_volume()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
     match view.outside_replica_range.first() {
         Some(lowest_server) if lowest_server.ordinal != view.first_ordinal => {

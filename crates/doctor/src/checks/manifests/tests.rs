@@ -67,7 +67,12 @@ pub const CASES: &[CheckCase] = &[
     (
         "DataNotPersistent",
         |view| use_image(view, "consul:1.15.4", "/data"),
-        |view| use_image(view, "consul:1.15.4", "/consul"),
+        |view| use_image(view, "consul:1.15.4", "/consul/data"),
+    ),
+    (
+        "DataNotPersistent",
+        |view| replace_pvc_with(view, json!({"name": "data", "emptyDir": null})),
+        |view| replace_pvc_with(view, json!({"name": "data", "nfs": {}})),
     ),
     (
         "DataNotPersistent",
@@ -308,4 +313,102 @@ fn data_outside_the_persistent_volume_is_an_error() {
     let mut view = example_cluster(3);
     replace_pvc_with(&mut view, json!({"name": "data", "emptyDir": {}}));
     assert_eq!(severities(&view, "DataNotPersistent"), [Warning]);
+}
+
+#[test]
+fn volume_of_the_image_hides_a_pvc_above_it() {
+    for (image, mount_path, data_dir, is_hidden) in [
+        ("hashicorp/consul", "/consul", "/consul/data", true),
+        ("example.org/consul", "/consul/", "/consul/data/dc1", true),
+        ("hashicorp/consul", "/consul/data/", "/consul/data", false),
+        ("hashicorp/consul", "/consul", "/consul/data2", false),
+        ("hashicorp/consul", "/consul", "/consul", false),
+        ("bitnami/consul", "/consul", "/consul/data", false),
+        ("example.org/custom", "/consul", "/consul/data", false),
+    ] {
+        let mut view = example_cluster(3);
+        use_image(&mut view, image, mount_path);
+        view.objects.data_dir = Some(data_dir.to_owned());
+        assert_eq!(
+            severities(&view, "DataNotPersistent"),
+            is_hidden.then_some(Warning).as_slice(),
+            "{image} {mount_path} {data_dir}"
+        );
+        assert_eq!(view.objects.keeps_data(), !is_hidden);
+    }
+}
+
+#[test]
+fn single_server_cannot_lose_its_leader_or_peers() {
+    let mut view = example_cluster(1);
+    let container = json!({"name": "consul", "resources": {"limits": {"cpu": "100m"}}});
+    patch_pod(&mut view, 0, json!({"spec": {"containers": [container]}}));
+    set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
+    view.objects.pod_spec.host_network = Some(true);
+    assert_eq!(reported_checks(&view), [""; 0]);
+}
+
+#[test]
+fn servers_of_other_stateful_sets_count_toward_the_quorum() {
+    let mut view = example_cluster(5);
+    view.servers.truncate(2);
+    patch_pod(&mut view, 1, json!({"spec": {"nodeName": "node0"}}));
+    assert_eq!(reported_checks(&view), [""; 0]);
+}
+
+#[test]
+fn servers_may_share_the_only_node() {
+    let mut view = example_cluster(3);
+    for server in &mut view.servers {
+        server.node = Some("node0".to_owned());
+    }
+    for expected in [&[][..], &["SameNode"]] {
+        known(&mut view.objects.nodes).push(typed(json!({})));
+        assert_eq!(reported_checks(&view), expected);
+    }
+}
+
+#[test]
+fn readiness_probe_is_irrelevant_without_rollouts() {
+    let mut view = example_cluster(3);
+    view.objects.container.readiness_probe = None;
+    view.rollout.is_on_delete = true;
+    assert_eq!(reported_checks(&view), [""; 0]);
+}
+
+#[test]
+fn dns_matters_only_if_discovery_or_a_script_depends_on_it() {
+    let cases: [(ViewMutation, bool); 5] = [
+        (|_| (), false),
+        (|view| view.has_marker = Some(false), true),
+        (
+            |view| add_env_var(view, "CONVENE_DISCOVER", "dns:consul-server"),
+            true,
+        ),
+        (|view| set_args(view, &["agent", "-server"]), true),
+        (
+            |view| {
+                let wait = json!({"name": "wait", "command": ["nslookup", "consul-server"]});
+                view.objects.pod_spec.init_containers = Some(vec![typed(wait)]);
+            },
+            true,
+        ),
+    ];
+    for (number, (change, needs_dns)) in cases.into_iter().enumerate() {
+        let mut view = example_cluster(3);
+        view.has_marker = Some(true);
+        view.objects.pod_spec.host_network = Some(true);
+        patch_service(
+            &mut view.objects.headless,
+            json!({"spec": {"publishNotReadyAddresses": false}}),
+        );
+        change(&mut view);
+        for check in ["HeadlessService", "HostNetworkDns"] {
+            assert_eq!(
+                reported_checks(&view).contains(&check),
+                needs_dns,
+                "case {number}"
+            );
+        }
+    }
 }

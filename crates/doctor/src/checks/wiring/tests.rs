@@ -22,7 +22,7 @@ const HALF_A_MINUTE_AGO: &str = "2026-01-01T11:59:30Z";
 
 /// Turns a healthy cluster into one whose Pods were created at `created`, and whose agents are
 /// running but have never bootstrapped.
-fn never_bootstrapped(mut view: View, created: &str) -> View {
+pub fn never_bootstrapped(mut view: View, created: &str) -> View {
     let not_ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     for number in 0..view.servers.len() {
         let change = json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [not_ready]}});
@@ -110,6 +110,16 @@ fn starting_or_missing_pods_are_not_wiring_mistakes() {
             assert!(!reported_checks(&view).contains(&reason), "{reason}");
         }
     }
+}
+
+#[test]
+fn lost_quorum_is_not_reported_as_too_few_servers() {
+    let mut view = example(RUN, &[]);
+    view.servers.truncate(1);
+    view.servers[0].created = LONG_AGO.parse().ok();
+    lose_leader(&mut view);
+    set_diagnosis(&mut view, "TooFewServers");
+    assert_eq!(reported_checks(&view), ["QuorumLost"]);
 }
 
 #[test]

@@ -1,0 +1,45 @@
+//! Determines whether the servers depend on DNS in order to start and find each other.
+
+use crate::agent::{Agent, Form};
+use crate::command::{CommandLine, joined_command};
+use convene_consul::config::source::Source;
+
+/// The programs with which a script can wait for a DNS name.
+const LOOKUP_PROGRAMS: [&str; 9] = [
+    "curl", "dig", "drill", "getent", "host", "nc", "nslookup", "ping", "wget",
+];
+
+/// Whether convene looks the servers up in the Kubernetes API, provided that it has its Role. DNS is
+/// then only the fallback during an API outage. Without `--discover`, convene always uses the
+/// StatefulSet in addition to the agent's join addresses.
+pub fn discovers_by_api(agent: &Agent) -> bool {
+    let sources = agent.option("discover");
+    let names_api = sources
+        .iter()
+        .any(|source| matches!(source.parse(), Ok(Source::StatefulSet | Source::Pods(_))));
+    agent.form != Form::Plain && (sources.is_empty() || names_api)
+}
+
+/// Whether something that runs before the agent may look up `service`: a script that the manifest
+/// does not show, or a lookup of that name or of a variable.
+pub fn may_wait_for_dns(agent: &Agent, service: &str) -> bool {
+    // The scripts of Bitnami's image look nothing up.
+    let agent_container = Some(agent.container).filter(|_| !agent.is_bitnami());
+    let init_containers = agent.pod.init_containers.iter().flatten();
+    agent.uses_default_command()
+        || init_containers.chain(agent_container).any(|container| {
+            CommandLine::of(container).script_file().is_some()
+                || (joined_command(container)
+                    .replace("\\\n", " ")
+                    .replace(" #", "\n#")
+                    .lines())
+                .any(|line| may_look_up(line, service))
+        })
+}
+
+fn may_look_up(line: &str, service: &str) -> bool {
+    let mut words = line.split(|next: char| next.is_whitespace() || "/;&|(`".contains(next));
+    !line.starts_with('#')
+        && words.any(|word| LOOKUP_PROGRAMS.contains(&word))
+        && (line.contains(service) || line.contains(['$', '`']))
+}
