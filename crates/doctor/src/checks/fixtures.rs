@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 
 /// A change that a test applies to a healthy cluster.
 pub type ViewMutation = fn(&mut View);
@@ -147,6 +148,15 @@ pub fn manifests<T: DeserializeOwned>(text: &str) -> Vec<T> {
 
 /// A healthy cluster built from the manifests in `deploy/server`.
 pub fn example_cluster(replicas: u32) -> View {
+    // Hundreds of cases start from this cluster, and parsing YAML is slow in a debug build.
+    static THREE_SERVERS: LazyLock<View> = LazyLock::new(|| read_example_cluster(3));
+    match replicas {
+        3 => THREE_SERVERS.clone(),
+        _ => read_example_cluster(replicas),
+    }
+}
+
+fn read_example_cluster(replicas: u32) -> View {
     let mut stateful_set: Value =
         manifests(include_str!("../../../../deploy/server/statefulset.yaml")).remove(0);
     stateful_set["spec"]["replicas"] = json!(replicas);

@@ -26,6 +26,9 @@ pub fn cluster_size(view: &View) -> usize {
     let external_peers = view.external_peers();
     let live_external_servers = members.into_iter().flatten().filter(|member| {
         member.is_alive()
+            && view
+                .all_servers()
+                .all(|server| server.node_name != member.name)
             && member
                 .addr
                 .parse()

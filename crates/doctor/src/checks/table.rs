@@ -32,27 +32,27 @@ checks! {
     ForeignServers Error Related [Agents, AllPods] foreign::foreign_servers,
         "Servers of another cluster are Raft peers of this one, so either cluster can overwrite \
          the other's data.";
-    DiskFull Error Cause [ContainerFiles, Logs] disks::disk_full,
+    DiskFull Error Cause [ContainerFiles, Logs, Agents] disks::disk_full,
         "A server's disk is full, so it can neither vote nor persist writes.";
-    LogSealed Error Cause [Logs] disks::log_sealed,
+    LogSealed Error Cause [Logs, Agents] disks::log_sealed,
         "A server's disk was full, and its Raft log rejects all writes until the agent restarts.";
     NotStoring Error Related [Agents] disks::log_stalled,
         "A server is not persisting writes, so it does not count toward the quorum. If it is the \
          leader, Consul accepts no writes.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "A server ran out of memory and was killed by the kernel.";
-    CertificateRejected Error Cause [Logs] certificates::certificate_rejected,
+    CertificateRejected Error Cause [Logs, ContainerFiles] certificates::certificate_rejected,
         "The servers reject each other's TLS certificates.";
-    ServerPortClosed Error Cause [Logs] server_port::server_port_closed,
+    ServerPortClosed Error Cause [Logs, Agents] server_port::server_port_closed,
         "The servers are running, but cannot connect to each other's RPC port.";
     DataNotReadable Error Cause [Logs] disks::data_not_readable,
         "The agent cannot start, because it lacks permission to open its data directory.";
-    ProbeKillsServers Error Cause [Events] liveness::probe_kills_servers,
+    ProbeKillsServers Error Cause [Events, Agents] liveness::probe_kills_servers,
         "Kubernetes restarts healthy servers, because their liveness probe fails.";
-    VolumesOnOneNode Error Cause [VolumeNodeAffinity] disks::volumes_on_one_node,
+    VolumesOnOneNode Error Cause [VolumeNodeAffinity, Claims] disks::volumes_on_one_node,
         "The volumes of several servers are bound to the same node, but Pod anti-affinity \
          forbids the servers from sharing it.";
-    DataDiverged Error Cause [Agents] disks::data_diverged,
+    DataDiverged Error Cause [Agents, Token] disks::data_diverged,
         "A server has data that the leader lacks. This happens when a stale disk returns after a \
          recovery.";
     LeaderNotTracked Error Cause [Agents] agents::leader_not_tracked,
@@ -66,26 +66,26 @@ checks! {
          marker.";
     NotAServer Error Related [ContainerFiles] wiring::not_a_server,
         "The agents run as clients, because their command lacks `-server`.";
-    ConfigNotLoaded Error Related [] wiring::config_not_loaded,
+    ConfigNotLoaded Error Related [ContainerFiles] wiring::config_not_loaded,
         "The agents do not load the config file that `convene init` writes.";
-    InitMismatch Error Related [] wiring::init_mismatch,
+    InitMismatch Error Related [ContainerFiles] wiring::init_mismatch,
         "The init container and the agent disagree on `-server` or on the data directory.";
-    KubernetesUnavailable Error Related [Logs] wiring::api_unavailable,
+    KubernetesUnavailable Error Related [Logs, ContainerFiles] wiring::api_unavailable,
         "The servers cannot reach the Kubernetes API, which delays or blocks their start.";
     OrderedStart Error Related [] wiring::ordered_start,
         "With `podManagementPolicy: OrderedReady`, Kubernetes waits for the first server to be \
          ready, but that server needs the others.";
-    DiscoveryFailed Error Related [Logs] wiring::discovery_failed,
+    DiscoveryFailed Error Related [Logs, ContainerFiles] wiring::discovery_failed,
         "The servers cannot look each other up, because DNS or the Kubernetes API returns an error.";
-    NoServerFound Error Related [Logs] wiring::no_server_found,
+    NoServerFound Error Related [Logs, ContainerFiles] wiring::no_server_found,
         "The DNS name or selector for discovery matches none of the servers.";
-    GossipUnreachable Error Related [Logs] wiring::gossip_unreachable,
+    GossipUnreachable Error Related [Logs, ContainerFiles] wiring::gossip_unreachable,
         "The servers cannot reach each other's gossip port, so they cannot join.";
-    PeerUnreachable Error Related [Logs] wiring::peer_unreachable,
+    PeerUnreachable Error Related [Logs, ContainerFiles] wiring::peer_unreachable,
         "The servers discover each other, but get no response on the server RPC port.";
-    TooFewServers Error Related [Logs] wiring::too_few_servers,
+    TooFewServers Error Related [Logs, ContainerFiles] wiring::too_few_servers,
         "Discovery returns fewer servers than a new cluster needs.";
-    ExpectUnknown Error Related [Logs] wiring::expect_unknown,
+    ExpectUnknown Error Related [Logs, ContainerFiles] wiring::expect_unknown,
         "No server has `--expect` or `bootstrap_expect`, so no cluster forms.";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
         "Too few voters are reachable to elect a leader.";
@@ -102,16 +102,16 @@ checks! {
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
         "The servers have different gossip keys, or only some have one, so they cannot join each \
          other.";
-    SameNodeId Error Cause [Logs] identity::same_node_id,
+    SameNodeId Error Cause [Logs, ContainerFiles] identity::same_node_id,
         "Two servers have the same node ID, so they cannot join each other.";
     SameNodeName Error Cause [ContainerFiles] identity::same_node_name,
         "Two servers have the same node name, so they cannot join each other.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
         "The servers use an ACL token that does not exist in Consul.";
-    SecretUnusable Error Related [] secrets::unusable_secret,
+    SecretUnusable Error Related [Logs] secrets::unusable_secret,
         "The `consul-secure` Deployment, which manages the cluster's credentials, cannot use a \
          Secret or a certificate.";
-    SecretUnusable Error NotUrgent [ContainerFiles] secrets::gossip_not_encrypted,
+    SecretUnusable Error NotUrgent [ContainerFiles, Agents] secrets::gossip_not_encrypted,
         "Gossip is not encrypted, because the servers' Secret contains no usable key.";
     VolumesEmpty Error Outage [Events] pods::volumes_empty,
         "All volumes are empty, although a cluster existed before. The servers are waiting \
@@ -130,7 +130,7 @@ checks! {
         "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
          override. A server with an empty disk would bootstrap a second cluster, so it cannot \
          start.";
-    DataNotPersistent Error Related [] manifests::data_outside_volume,
+    DataNotPersistent Error Related [ContainerFiles] manifests::data_outside_volume,
         "The servers have persistent volumes, but store their data elsewhere. The data is lost \
          when their Pods are deleted.";
     OpenApi Error NotUrgent [Token, Services, Ingresses] exposure::open_api,
@@ -142,7 +142,7 @@ checks! {
          connections.";
     CertificateEnds Warning NotUrgent [ContainerFiles] certificates::certificate_expiring,
         "A server's certificate expires soon and has not been renewed.";
-    NodeIdChanged Warning Related [Logs] identity::started_with_new_id,
+    NodeIdChanged Warning Related [Logs, Agents] identity::started_with_new_id,
         "`-node-id` has changed. If all node IDs change at the same time, the cluster may be \
          unable to elect a leader.";
     UpdatesPaused Warning NotUrgent [] manifests::updates_paused,
@@ -161,26 +161,28 @@ checks! {
         "The Pods' termination grace period is shorter than `--grace-period`, which convene uses \
          if it cannot read the Pod. Kubernetes can then kill a server while it is leaving, so a \
          scale-down can leave the cluster without a leader.";
-    TokenMissing Warning NotUrgent [Token, Variables, ConveneToken] tokens::token_missing,
+    TokenMissing Warning NotUrgent [Token, Variables, ConveneToken, ContainerFiles]
+        tokens::token_missing,
         "ACLs are enabled, but convene has no token, or one that lacks its permissions. Servers \
          still start and leave, but with less protection.";
     TokenUnknown Warning NotUrgent [ContainerFiles] tokens::token_unknown,
         "convene's ACL token does not exist in Consul. Servers still start and leave, but with \
          less protection.";
-    NoServerFound Warning Related [ContainerFiles] wiring::no_server_found_while_healthy,
+    NoServerFound Warning Related [ContainerFiles, Agents] wiring::no_server_found_while_healthy,
         "Discovery matches none of the servers, so a server that loses its disk cannot find its \
          cluster again.";
-    DiscoveryFailed Warning Related [ContainerFiles] wiring::discovery_failed_while_healthy,
+    DiscoveryFailed Warning Related [ContainerFiles, Agents] wiring::discovery_failed_while_healthy,
         "Discovery fails, so a server that loses its disk cannot find its cluster again.";
-    KubernetesUnavailable Warning Related [ContainerFiles] wiring::api_unavailable_while_healthy,
+    KubernetesUnavailable Warning Related [ContainerFiles, Agents]
+        wiring::api_unavailable_while_healthy,
         "The servers cannot reach the Kubernetes API, so they restart slowly, and without the \
          restart lock.";
-    HeadlessService Warning Related [Services] services::headless_service,
+    HeadlessService Warning Related [Services, Marker] services::headless_service,
         "The servers cannot discover each other through their Service until they are ready.";
-    ReadinessProbe Warning NotUrgent [] manifests::readiness_probe,
+    ReadinessProbe Warning NotUrgent [Marker] manifests::readiness_probe,
         "During a rollout, Kubernetes can restart a server before the previous one is a voter \
          again.";
-    HostNetworkDns Warning Related [] manifests::host_network_dns,
+    HostNetworkDns Warning Related [Marker] manifests::host_network_dns,
         "Servers with `hostNetwork` cannot resolve Service names.";
     OrderedStart Warning Related [] wiring::ordered_start_risk,
         "Kubernetes starts the servers one at a time, but the first one cannot become ready \
@@ -202,7 +204,7 @@ checks! {
     EvenServers Warning NotUrgent [] manifests::even_servers,
         "An even number of servers adds no fault tolerance: four servers tolerate one failure, \
          just like three.";
-    DataNotPersistent Warning Related [] manifests::data_not_persistent,
+    DataNotPersistent Warning Related [ContainerFiles] manifests::data_not_persistent,
         "The servers lose their data when their Pods are deleted.";
     ClaimsDeleted Warning NotUrgent [] manifests::claims_deleted,
         "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted.";
@@ -217,7 +219,7 @@ checks! {
     SameZone Warning Related [Nodes] zones::same_zone,
         "Most servers run in one zone, although other zones are available. If that zone fails, \
          the cluster loses quorum.";
-    NameCollision Warning NotUrgent [] name_collision::name_collision,
+    NameCollision Warning NotUrgent [Marker] name_collision::name_collision,
         "One of your objects has the name of convene's cluster marker or restart lock.";
     RoleIncomplete Warning NotUrgent [ContainerFiles] wiring::role_incomplete,
         "The servers have a Role, but cannot read their StatefulSet. They do not leave the cluster \
@@ -227,13 +229,13 @@ checks! {
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";
     ServerAddress Warning NotUrgent [Services] services::server_address,
         "A server gets a new IP address on every restart, which changes the Raft configuration.";
-    ServiceNotAdvertised Warning NotUrgent [Services] services::service_not_advertised,
+    ServiceNotAdvertised Warning NotUrgent [Services, Agents] services::service_not_advertised,
         "A server has a per-Pod Service but advertises its Pod IP, so it leaves the cluster on \
          every restart.";
-    ServerService Warning Related [Services] services::moved_port,
+    ServerService Warning Related [Services, ContainerFiles, Agents] services::moved_port,
         "A Service targets one of Consul's default ports, but the servers listen on a different \
          port.";
-    AutopilotCleanup Warning NotUrgent [Token] agents::autopilot_cleanup,
+    AutopilotCleanup Warning NotUrgent [Token, Services] agents::autopilot_cleanup,
         "Consul's autopilot can remove a server from the cluster while that server is restarting.";
     GossipKeyDiffers Warning NotUrgent [Logs] logs::clients_gossip_key,
         "Clients cannot join, because their gossip key differs from the servers' key.";
@@ -248,7 +250,7 @@ checks! {
     LocksWithClients Warning NotUrgent [Token] agents::locks_with_clients,
         "The servers raise `suspicion_mult` so that applications keep their locks during a slow \
          server restart, but the setting has no effect while clients are in the gossip pool.";
-    PreStopLeave Warning NotUrgent [] services::pre_stop_leave,
+    PreStopLeave Warning NotUrgent [Services] services::pre_stop_leave,
         "A server leaves the cluster on every restart, although its address is stable.";
     DisruptionBudget Warning NotUrgent [DisruptionBudgets] manifests::disruption_budget,
         "During a node drain, either too many servers can be evicted at the same time, or none \

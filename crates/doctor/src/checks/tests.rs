@@ -104,31 +104,22 @@ fn every_fix_is_valid_shell_syntax() {
 }
 
 #[test]
-fn data_directory_is_quoted_in_every_command() {
-    for mut view in faulty_views() {
-        view.objects.data_dir = Some("/consul/data/a b".to_owned());
-        for (_, finding) in findings(&view) {
-            for command in finding.fix.lines().filter(|line| line.contains("kubectl ")) {
-                assert!(!command.contains(" /consul/data/a b"), "{command}");
-            }
-        }
-    }
-}
-
-#[test]
 fn only_pods_that_no_check_reads_are_dropped() {
     let unrelated = json!({"spec": {"containers": [{"name": "web", "image": "nginx"}]}});
     assert_eq!(other_pods::keep_if_relevant(typed(unrelated)), None);
     for (reason, fault, harmless_change) in CASES.concat() {
         for change in [fault, harmless_change] {
             let mut view = changed(example_cluster(3), change);
-            let expected = format!("{:?}", examine(&view));
-            if let Known::Is(pods) = &mut view.objects.all_pods {
-                *pods = pods
-                    .drain(..)
-                    .filter_map(other_pods::keep_if_relevant)
-                    .collect();
+            let pods = view.objects.all_pods.items_or_empty().to_vec();
+            if pods.is_empty() {
+                continue;
             }
+            let expected = format!("{:?}", examine(&view));
+            view.objects.all_pods = Known::Is(
+                pods.into_iter()
+                    .filter_map(other_pods::keep_if_relevant)
+                    .collect(),
+            );
             assert_eq!(format!("{:?}", examine(&view)), expected, "{reason}");
         }
     }

@@ -10,10 +10,16 @@ pub fn keep_if_relevant(mut pod: Pod) -> Option<Pod> {
     (has_consul_container(&pod) || has_service_annotation(&pod) || runs_sync(&pod)).then_some(pod)
 }
 
+/// Whether any container runs Consul. That includes init containers, such as a native sidecar.
 pub fn has_consul_container(pod: &Pod) -> bool {
     pod.spec
         .iter()
-        .flat_map(running_containers)
+        .flat_map(|spec| {
+            spec.init_containers
+                .iter()
+                .flatten()
+                .chain(&spec.containers)
+        })
         .any(runs_consul)
 }
 

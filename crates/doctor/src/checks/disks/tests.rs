@@ -89,6 +89,13 @@ pub const CASES: &[CheckCase] = &[
 
 pub const FIXES: &[FixCase] = &[
     (
+        |view| {
+            view.objects.data_dir = Some("/consul/data/a b".to_owned());
+            disk(view, 0).used_percent = Some(95);
+        },
+        "-C '/consul/data/a b' raft",
+    ),
+    (
         |view| crash(view, "open /consul/data/node-id: permission denied"),
         r#"["chown","-R","100","/consul/data"]"#,
     ),

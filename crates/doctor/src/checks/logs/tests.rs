@@ -99,7 +99,7 @@ pub const FIXES: &[FixCase] = &[
             view.objects.container.env = Some(vec![typed(variable)]);
             log(view, UNKNOWN_TOKEN_LINE);
         },
-        r#"-secret="$(cat /consul/config/token)""#,
+        r#"-secret="$(cat "$file")""#,
     ),
     (
         |view| {

@@ -97,6 +97,15 @@ fn further_faults() -> Vec<View> {
         changed(example_cluster(3), |view| {
             log_failed_vote_request(view, "10.244.0.2")
         }),
+        changed(example_cluster(3), |view| {
+            let spec = json!({"persistentVolumeReclaimPolicy": "Delete"});
+            view.objects.prunable_volume = typed(json!({ "spec": spec }));
+            let spec = json!({
+                "type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"],
+                "ports": [{"port": 8500}],
+            });
+            known(&mut view.objects.services).push(typed(json!({ "spec": spec })));
+        }),
         cluster_with_keyrings([&["old"]; 3]),
         changed(
             cluster_with_keyrings([&["old"], &["old"], &["new"]]),
