@@ -81,7 +81,7 @@ impl Settings {
             node_id: config.node_id(),
             advertise: config.text("advertise_addr").and_then(|ip| ip.parse().ok()),
             bootstraps_alone: config.bootstraps_alone(),
-            has_default_token: config.text("acl.tokens.default").is_some(),
+            has_default_token: config.has_default_token(),
             gossip_key: config.text("encrypt").map(KeyId::of),
             overridden_ports: DEFAULT_PORTS
                 .into_iter()

@@ -328,8 +328,9 @@ pub fn locks_with_clients(view: &View) -> Option<Finding> {
                 .checked_sub(cluster_size(view))
         })
         .find(|count| *count > 0)?;
-    let fix = "create the sessions of these locks without a node check: \"NodeChecks\": []. Then \
-               remove suspicion_mult, or components/locks";
+    let fix = "connect the applications that hold locks to a client agent, or create their \
+               sessions with \"NodeChecks\": []. Then remove suspicion_mult, or components/locks: \
+               docs/applications.md#locks";
     Some(view.finding(format!("clients: {client_count}"), fix))
 }
 
