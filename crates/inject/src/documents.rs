@@ -31,6 +31,10 @@ impl Manifest {
     pub fn read(text: &str) -> Result<Self, Failure> {
         let has_byte_order_mark = text.starts_with(BYTE_ORDER_MARK);
         let text = text.trim_start_matches(BYTE_ORDER_MARK);
+        // YAML also allows a lone CR as the line ending.
+        if text.contains('\r') && !text.contains('\n') {
+            return Self::read(&text.replace('\r', "\n"));
+        }
         if let Ok(value) = serde_json::from_str::<Value>(text) {
             let documents = vec![Document::new(text, value)];
             return Ok(Self {
@@ -169,15 +173,8 @@ impl Manifest {
             }
             preceding_lines += document.text.lines().count();
         }
-        // Keep CRLF line endings if the input used them throughout.
-        let input_lines = || {
-            self.documents
-                .iter()
-                .flat_map(|document| document.text.split_inclusive('\n'))
-        };
-        if input_lines().any(|line| line.ends_with("\r\n"))
-            && !input_lines().any(|line| line.ends_with('\n') && !line.ends_with("\r\n"))
-        {
+        let input: String = self.documents.iter().map(|it| it.text.as_str()).collect();
+        if uses_crlf(&input) {
             text = text.replace("\r\n", "\n").replace('\n', "\r\n");
         }
         if self.has_byte_order_mark {
@@ -215,6 +212,7 @@ impl Document {
     fn edited_text(&self) -> Result<String, Failure> {
         let text = self.text.replace("\r\n", "\n");
         match edit(&text, &self.original, &self.value) {
+            Some(edited) if uses_crlf(&self.text) => Ok(edited.replace('\n', "\r\n")),
             Some(edited) => Ok(edited),
             None => Ok(self.header().to_owned() + &Layout::of(&text).render(&self.value)?),
         }
@@ -225,6 +223,11 @@ impl Document {
 fn is_list(value: &Value) -> bool {
     let kind = value.get("kind").and_then(Value::as_str);
     kind.is_some_and(|kind| kind.ends_with("List")) && value["items"].is_array()
+}
+
+/// Whether a text has CRLF line endings throughout.
+fn uses_crlf(text: &str) -> bool {
+    text.contains('\n') && text.matches('\n').count() == text.matches("\r\n").count()
 }
 
 /// Appends a document, after the newline and the separator that it needs.

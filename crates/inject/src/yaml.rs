@@ -103,22 +103,39 @@ fn quote_string_at(text: &str, line: u64, column: u64) -> Option<String> {
 
 /// Returns the line numbers of the comments in `before` that are missing from `after`.
 pub fn dropped_comment_lines(before: &str, after: &str) -> Vec<usize> {
-    let mut dropped = comments(before);
-    for (_, kept) in comments(after) {
-        if let Some(index) = dropped.iter().position(|(_, text)| *text == kept) {
-            dropped.remove(index);
-        }
+    let (mut dropped, mut kept) = (comments(before), comments(after));
+    // Match whole lines first, since several comments may have the same text.
+    for match_line in [true, false] {
+        kept.retain(|comment| {
+            let index = dropped.iter().position(|other| {
+                other.text == comment.text && (!match_line || other.line == comment.line)
+            });
+            index.map(|index| dropped.remove(index)).is_none()
+        });
     }
-    dropped.into_iter().map(|(line, _)| line).collect()
+    dropped.iter().map(|comment| comment.line_number).collect()
 }
 
-/// Returns the line number and the text of each comment.
-fn comments(text: &str) -> Vec<(usize, String)> {
+struct Comment<'a> {
+    text: String,
+    line: &'a str,
+    line_number: usize,
+}
+
+fn comments(text: &str) -> Vec<Comment<'_>> {
+    let lines: Vec<_> = text.lines().collect();
     let options = granit_parser::options! { max_buffered_comment_events: usize::MAX };
     Parser::new_from_str_with_options(text, options)
         .map_while(Result::ok)
         .filter_map(|(event, span)| match event {
-            Event::Comment(text, ..) => Some((span.start.line(), text.trim().to_owned())),
+            Event::Comment(text, ..) => Some(Comment {
+                text: text.trim().to_owned(),
+                line: lines
+                    .get(span.start.line() - 1)
+                    .copied()
+                    .unwrap_or_default(),
+                line_number: span.start.line(),
+            }),
             _ => None,
         })
         .collect()

@@ -89,7 +89,7 @@ fn scripts_keep_their_style() {
 
 #[test]
 fn only_the_comments_of_removed_fields_are_reported() {
-    let probe = "startupProbe:\n            tcpSocket: {port: 8500} # gone\n          command:";
+    let probe = "startupProbe:\n            tcpSocket: {port: 8500} # not the entrypoint\n          command:";
     let report = inject(&SERVERS.replace("command:", probe)).report;
     assert!(report[0].ends_with("lines 23"), "{report:?}");
 }
@@ -102,4 +102,13 @@ fn byte_order_mark_stays_at_the_start() {
             format!("\u{feff}{}", inject(&manifest).manifest)
         );
     }
+}
+
+#[test]
+fn unusual_line_endings_are_understood() {
+    let output = inject(&SERVERS.replace('\n', "\r")).manifest;
+    assert_eq!(output, inject(SERVERS).manifest);
+    // Two files from different editors were concatenated.
+    let mixed = format!("{}---\nkind: Secret\n", SERVERS.replace('\n', "\r\n"));
+    assert!(inject(&mixed).manifest.contains("# an odd number\r\n"));
 }
