@@ -67,6 +67,9 @@ pub fn inject_with_options(
         let before = set.clone();
         let objects = TypedObjects::read(&before, &input);
         let Some(servers) = ServerSet::find(&before, &input, &objects)? else {
+            if !objects.may_run_consul() {
+                continue;
+            }
             report.push(format!(
                 "{title}: skipped, since neither its commands nor the ConfigMaps in this manifest \
                  configure a Consul server. If it may run servers, add their ConfigMap to the \
@@ -123,7 +126,7 @@ pub fn inject_with_options(
             .filter_map(|object| deployment_note(object, &input)),
     );
     if report.is_empty() && summaries.is_empty() {
-        report.push("unchanged, since the manifest has no StatefulSet".to_owned());
+        report.push("unchanged, since the manifest has no StatefulSet that runs Consul".to_owned());
     }
     if manifest.remove_api_server_fields() {
         report.push("removed server-generated fields, such as `uid` and `status`".to_owned());

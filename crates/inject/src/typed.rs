@@ -2,7 +2,7 @@
 
 use crate::values::{items, may_share_namespace, name, refers_to_config_map};
 use convene_kubernetes::parse;
-use convene_pod::Agent;
+use convene_pod::{Agent, CommandLine, runs_consul, runs_other_agent};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde::de::DeserializeOwned;
@@ -25,7 +25,7 @@ impl TypedObjects {
             services: Vec::new(),
         };
         let pod = &set["spec"]["template"]["spec"];
-        if !items(&pod["containers"]).any(may_run_agent) {
+        if !items(&pod["containers"]).any(has_sign_of_consul) {
             return objects;
         }
         for object in manifest.iter().filter(|it| may_share_namespace(it, set)) {
@@ -44,6 +44,15 @@ impl TypedObjects {
         Some(Agent::read(pod, container, &self.config_maps))
     }
 
+    /// Whether a container runs Consul, or an agent from an unknown image.
+    pub fn may_run_consul(&self) -> bool {
+        let pods = self.spec.template.spec.iter();
+        pods.flat_map(|pod| &pod.containers).any(|container| {
+            runs_consul(container)
+                || CommandLine::of(container).has_word("agent") && !runs_other_agent(container)
+        })
+    }
+
     pub fn service(&self, name: &str) -> Option<&Service> {
         let mut services = self.services.iter();
         services.find(|service| service.metadata.name.as_deref() == Some(name))
@@ -52,7 +61,7 @@ impl TypedObjects {
 
 /// A quick test that errs towards yes. A container with a renamed image and a start script still
 /// has convene's environment variables or its hook.
-fn may_run_agent(container: &Value) -> bool {
+fn has_sign_of_consul(container: &Value) -> bool {
     let text = |field: &str| container[field].to_string().to_lowercase();
     let command = ["name", "image", "command", "args"].map(text).concat();
     command.contains("consul")

@@ -45,3 +45,21 @@ fn sidecar_script_in_consuls_image_is_not_a_second_server() {
         assert_eq!(container(&set), sidecar);
     }
 }
+
+#[test]
+fn skipped_stateful_set_is_reported_only_if_it_may_run_consul() {
+    for (image, argument, is_reported) in [
+        ("redis", "redis-server", false),
+        ("hashicorp/nomad", "agent", false),
+        ("hashicorp/consul", "agent", true),
+        ("a.example/discovery", "agent", true),
+    ] {
+        let set = stateful_set(&json!({"image": image, "args": [argument]}));
+        let report = inject(&set.to_string()).report.concat();
+        assert_eq!(
+            report.contains("statefulset/consul"),
+            is_reported,
+            "{image}"
+        );
+    }
+}
