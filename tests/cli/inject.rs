@@ -57,7 +57,7 @@ fn nulls(documents: &[Value]) -> usize {
 #[track_caller]
 fn objects(manifest: &str) -> Vec<Value> {
     let first = inject(manifest);
-    let second = inject(&first.manifest);
+    let second = convene_inject::inject(&first.manifest, IMAGE).unwrap();
     assert_eq!(second.manifest, first.manifest, "{:?}", second.report);
     let documents: Vec<Value> = serde_saphyr::from_multiple(&first.manifest).unwrap();
     let given: Vec<Value> = serde_saphyr::from_multiple(manifest).unwrap();

@@ -31,7 +31,7 @@ fn pod_services(is_on: bool) -> Options {
 fn output(manifest: &str, options: &Options) -> Result<String, Reason> {
     let first = try_inject(manifest, IMAGE, options).map_err(|failure| failure.reason)?;
     for options in [options, &Options::default()] {
-        let second = try_inject(&first.manifest, IMAGE, options).unwrap();
+        let second = inject_with_options(&first.manifest, IMAGE, options).unwrap();
         assert_eq!(second.manifest, first.manifest);
     }
     Ok(first.manifest)
@@ -40,7 +40,8 @@ fn output(manifest: &str, options: &Options) -> Result<String, Reason> {
 /// Returns the first init container and the agent's container.
 #[track_caller]
 fn containers(manifest: &str, options: &Options) -> (Value, Value) {
-    let objects = objects(&output(manifest, options).unwrap());
+    let objects =
+        without_lists(serde_saphyr::from_multiple(&output(manifest, options).unwrap()).unwrap());
     let pod = &find(&objects, "StatefulSet", "consul")["spec"]["template"]["spec"];
     (
         pod["initContainers"][0].clone(),

@@ -2,6 +2,7 @@
 
 use convene_inject::{Options, inject_with_options};
 use serde_json::{Value, json};
+use support::manifests::without_lists;
 
 const SECRET: &str = "planted-secret";
 
@@ -11,7 +12,7 @@ pub fn assert_no_leak(manifest: &str, image: &str, options: &Options) {
     let planted = match serde_saphyr::from_multiple::<Value>(manifest) {
         Ok(mut documents) => {
             documents.iter_mut().for_each(plant);
-            Vec::from_iter(documents.iter().map(Value::to_string)).join("\n---\n")
+            json!({"kind": "List", "items": without_lists(documents)}).to_string()
         }
         Err(_) => format!("token: {SECRET}\n{} # {SECRET}", manifest.trim_end()),
     };
