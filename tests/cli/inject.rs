@@ -357,6 +357,8 @@ fn report_mentions_assumed_role_and_missing_token() {
     let with = |env: Value| json!({"args": ["agent", "-server", acls], "env": env});
     assert!(report(&with(json!([]))).contains(token));
     assert!(!report(&with(json!([{"name": token, "value": "/token"}]))).contains(token));
+    let script = format!(". /vault/secrets/env; exec consul agent -server '{acls}'");
+    assert!(!report(&json!({"command": ["sh", "-c", script]})).contains(token));
     let server = with_config_map(plain(), "acls", "/consul/config");
     for (policy, lacks_token) in [("deny", true), ("allow", false)] {
         let data = json!({"a.json": format!(r#"{{"acl": {{"default_policy": "{policy}"}}}}"#)});

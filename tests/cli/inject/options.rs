@@ -153,6 +153,7 @@ fn init_container_runs_as_the_agents_user() {
         let (init, _) = containers(&manifest, &init_container());
         assert_eq!(init["securityContext"]["runAsUser"], user, "{manifest}");
         let warnings = warnings(&output(&manifest, &init_container()).unwrap());
+        assert_eq!(warnings.len(), usize::from(warns), "{warnings:?}");
         assert_eq!(
             warnings.concat().contains("DataDirUnusable"),
             warns,

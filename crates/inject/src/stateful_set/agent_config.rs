@@ -80,7 +80,11 @@ impl ServerSet<'_> {
 
     /// Whether the way in which the servers find each other is configured outside the manifest.
     pub fn has_unknown_discovery(&self) -> bool {
-        let init = self.agent.init();
+        // A generated init container has the agent's config, even if a mount makes it look unknown.
+        let init = self
+            .agent
+            .init()
+            .filter(|_| !self.generates_init_container());
         let agent = init.as_ref().unwrap_or(&self.agent);
         !agent.has_all_config && self.agent.sources().is_empty() && !agent.may_contain("retry_join")
     }
@@ -88,12 +92,9 @@ impl ServerSet<'_> {
     /// Whether ACLs deny requests without a token, or may do so.
     pub fn may_need_token(&self) -> bool {
         let config = &self.agent.config;
-        let policy = config
-            .text("acl.default_policy")
-            .or(config.text("acl_default_policy"));
-        (policy == Some("deny") || self.agent.may_contain("default_policy=deny"))
-            && config.boolean("acl.enabled") != Some(false)
-            && config.text("acl.tokens.default").is_none()
+        (config.denies_by_default() || self.agent.may_contain("default_policy=deny"))
+            && config.acls_enabled() != Some(false)
+            && !config.has_default_token()
     }
 
     /// Whether the servers may join the WAN pool and advertise their LAN address there.
@@ -101,7 +102,6 @@ impl ServerSet<'_> {
         let agent = &self.agent;
         let is_set = |key: &str| agent.config.get(key).is_some_and(|it| *it != json!([]));
         let joins_wan = is_set("retry_join_wan")
-            || is_set("start_join_wan")
             || agent.may_contain("join_wan") && !agent.may_contain("join_wan=[]");
         joins_wan
             && !is_set("advertise_addr_wan")

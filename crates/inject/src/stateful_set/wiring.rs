@@ -124,7 +124,9 @@ impl ServerSet<'_> {
         // `convene init` and the preStop hook run in different containers, and both need the token.
         let init = self.agent.init();
         let mut callers = init.iter().chain([&self.agent]);
-        let caller = callers.find(|it| self.may_need_token() && !it.has_token(&[]))?;
+        let caller = callers.find(|it| {
+            self.may_need_token() && !it.has_token(&[]) && !checks::may_get_token_from_script(it)
+        })?;
         let verb = if caller.has_hidden_variables() {
             "may have"
         } else {
