@@ -10,7 +10,7 @@ const PAGE: &str = "statefulset.md";
 fn assert_discovery_commands_find_the_servers(servers: &TestNamespace) {
     let addresses = servers.addresses();
     let lists_all = |table: &str, addresses: &[IpAddr]| {
-        let is_listed = |ip: &IpAddr| table.split_whitespace().any(|cell| cell == ip.to_string());
+        let is_listed = |ip: &IpAddr| table.split([' ', ',']).any(|cell| cell == ip.to_string());
         addresses.iter().all(is_listed)
     };
     let table = servers.sh(&block(PAGE, "Discovery", "--discover=k8s:"));
