@@ -1,4 +1,4 @@
-//! Executes the tasks that the [`rules`] have found to be due.
+//! Executes the tasks that the [rules](convene_rules::monitor) have found to be due.
 
 use super::Monitor;
 use crate::lifecycle::cluster::confirm::{confirm_ready, disable_autopilot_cleanup, save_cluster};
@@ -9,7 +9,6 @@ use crate::lifecycle::observe::{port, replicas, temp_snapshot};
 use crate::lifecycle::own_pod::PodStatus;
 use crate::lifecycle::peers::service_by_api;
 use crate::lifecycle::rejoin::join_running_servers;
-use crate::lifecycle::stop::leadership::{NextLeader, transfer};
 use crate::lifecycle::wiring;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
@@ -19,19 +18,12 @@ use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, pod};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, error_chain};
-use convene_rules::monitor as rules;
 use convene_rules::monitor::failover::{CONNECT_INTERVAL, Failover};
-use convene_rules::monitor::restart_cause::RestartCause;
 use convene_rules::monitor::schedule::Task;
-use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use kube::ResourceExt;
 use std::net::IpAddr;
 use tracing::{debug, info, warn};
-
-/// How many times to try a leadership transfer that times out. A struggling leader responds slowly,
-/// and the rules schedule the next transfer only after minutes.
-const MAX_TRANSFER_ATTEMPTS: usize = 3;
 
 impl Monitor {
     /// Runs a task. Tasks that touch the volume get their own thread, because the disk may hang.
@@ -256,63 +248,6 @@ impl Monitor {
             info!(reason = %failure.reason, "could not save the cluster state: {failure}");
         }
     }
-
-    /// Transfers leadership to a voter with a fast disk.
-    async fn replace_slow_leader(&self) {
-        let message = "transferring leadership: fsync on this server's volume was pending for most \
-                       of the last 10 s, and a majority has fast disks";
-        self.warn(Failure::new(Reason::DiskSlow, message));
-        let fast_voters = rules::fast_voters(&self.state());
-        let slow_voters = self.state().replication.peers() - &fast_voters;
-        self.transfer_leadership(&slow_voters).await;
-    }
-
-    /// Forces an election if this leader has stopped replicating to a follower whose volume was
-    /// full (hashicorp/raft#612). A leadership transfer is preferred because it does not pause
-    /// writes, but it needs `operator:write` and a caught-up follower. The fallback is a restart.
-    async fn replace_stuck_leader(&self) {
-        let Some(follower) = rules::starved_follower(&self.state()) else {
-            return;
-        };
-        let message = format!(
-            "giving up leadership: Consul has replicated nothing to the server at {follower} since \
-             that server's volume was full"
-        );
-        self.warn(Failure::new(Reason::ReplicationStuck, message));
-        let view_before = self.state().replication.view().clone();
-        self.transfer_leadership(&view_before.lagging_voters())
-            .await;
-        // Any election helps, even one that this server wins, so restart only if the term is
-        // unchanged.
-        let view_after = self.observer.local_agent().own_view().await;
-        if view_after.is_leader() && view_after.term() == view_before.term() {
-            self.state().request_restart(RestartCause::ReplicationStuck);
-        }
-    }
-
-    /// Transfers leadership, avoiding the servers in `avoid` as the new leader.
-    async fn transfer_leadership(&self, avoid: &ServerAddrs) {
-        let mut local = self.observer.local_agent();
-        // Reload the token: HashiCorp's chart creates it only after the first start.
-        local.agent = self.context.agent_client().await;
-        retry_transfer(|| transfer(None, &local, NextLeader::FirstOrdinal, avoid)).await;
-    }
-}
-
-/// Runs a leadership transfer, and repeats it if it times out.
-async fn retry_transfer<T, Transfer>(start: impl Fn() -> Transfer)
-where
-    Transfer: Future<Output = Result<T, convene_consul::Error>>,
-{
-    for _ in 0..MAX_TRANSFER_ATTEMPTS {
-        let Err(error) = start().await else {
-            return;
-        };
-        warn!(%error, "leadership transfer failed or is still in progress");
-        if !matches!(error, convene_consul::Error::Timeout { .. }) {
-            return;
-        }
-    }
 }
 
 /// Returns the per-Pod Service's address if the server advertises a different one. A missing
@@ -332,32 +267,4 @@ async fn new_service_address(context: &Context) -> Option<IpAddr> {
         return None;
     }
     service.addresses.first().copied()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use convene_consul::Error::{Refused, Timeout};
-    use std::cell::Cell;
-    use std::time::Duration;
-
-    #[tokio::test]
-    async fn transfer_is_repeated_only_after_a_timeout() {
-        // The number of timeouts, whether the next attempt succeeds, and the expected attempts.
-        for (timeouts, succeeds, expected) in
-            [(0, true, 1), (0, false, 1), (1, true, 2), (9, true, 3)]
-        {
-            let attempts = Cell::new(0);
-            retry_transfer(|| async {
-                let (url, waited) = (String::new(), Duration::ZERO);
-                match attempts.replace(attempts.get() + 1) {
-                    earlier if earlier < timeouts => Err(Timeout { url, waited }),
-                    _ if succeeds => Ok(()),
-                    _ => Err(Refused { url }),
-                }
-            })
-            .await;
-            assert_eq!(attempts.get(), expected, "{timeouts} {succeeds}");
-        }
-    }
 }
