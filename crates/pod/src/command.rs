@@ -39,6 +39,10 @@ impl CommandLine {
         Self { commands }
     }
 
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.commands.iter()
+    }
+
     pub fn words(&self) -> impl Iterator<Item = &str> {
         self.commands
             .iter()

@@ -129,7 +129,11 @@ fn service_publishes_unready_pods_only_if_a_script_may_wait_for_it() {
     for (start, may_wait) in [
         ("until ping -c1 consul-0.consul; do sleep 1; done", true),
         ("IP=$(getent hosts \\\n $PEER)", true),
+        ("IP=`dig +short consul`", true),
+        ("echo ' # waiting'; /bin/nslookup consul", true),
+        ("echo consul-0.consul | xargs nslookup", true),
         ("/scripts/wait.sh", true),
+        ("nc -z vault 8200 && echo $host", false),
         ("until [ -f $CERTIFICATE ]; do sleep 1; done", false),
         ("# ping consul\nhost=$(hostname)", false),
         ("until nc -z vault 8200; do sleep 1; done", false),

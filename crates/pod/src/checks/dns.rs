@@ -1,7 +1,8 @@
 //! Determines whether the servers depend on DNS in order to start and find each other.
 
 use crate::agent::{Agent, Form};
-use crate::command::{CommandLine, joined_command};
+use crate::command::CommandLine;
+use crate::shell::Command;
 use convene_consul::config::source::Source;
 
 /// The programs with which a script can wait for a DNS name.
@@ -28,18 +29,18 @@ pub fn may_wait_for_dns(agent: &Agent, service: &str) -> bool {
     let init_containers = agent.pod.init_containers.iter().flatten();
     agent.uses_default_command()
         || init_containers.chain(agent_container).any(|container| {
-            CommandLine::of(container).script_file().is_some()
-                || (joined_command(container)
-                    .replace("\\\n", " ")
-                    .replace(" #", "\n#")
-                    .lines())
-                .any(|line| may_look_up(line, service))
+            let line = CommandLine::of(container);
+            line.script_file().is_some()
+                || line.commands().any(|command| may_look_up(command, service))
         })
 }
 
-fn may_look_up(line: &str, service: &str) -> bool {
-    let mut words = line.split(|next: char| next.is_whitespace() || "/;&|(`".contains(next));
-    !line.starts_with('#')
-        && words.any(|word| LOOKUP_PROGRAMS.contains(&word))
-        && (line.contains(service) || line.contains(['$', '`']))
+fn may_look_up(command: &Command, service: &str) -> bool {
+    let words = || command.words.iter();
+    // The program can be part of a word, as in a path or a command substitution.
+    let has_program = words()
+        .flat_map(|word| word.split(|next: char| next.is_whitespace() || "/;&|(`".contains(next)))
+        .any(|name| LOOKUP_PROGRAMS.contains(&name));
+    has_program
+        && words().any(|word| word.contains(service) || word.contains('$') || word == "xargs")
 }

@@ -162,7 +162,7 @@ impl<'a> Scanner<'a> {
                 (Some('\''), _) => text.push(next),
                 (None, '"' | '\'') => quote = Some(next),
                 (_, '\\') => text.extend(self.next_if(|_| true).filter(|next| *next != '\n')),
-                (_, '`') => text.extend(["$", self.skip_substitution("`")]),
+                (_, '`') => text.extend(["$`", self.skip_substitution("`")]),
                 (_, '$') => {
                     text.push(next);
                     if let Some(opener) = self.eat(&["(", "{"]) {
