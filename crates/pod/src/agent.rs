@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Container, PodSpec};
 use std::cmp::Reverse;
 
 /// The user `consul` in Consul's image, and the user of convene's image.
-const IMAGE_USER: i64 = 100;
+pub const IMAGE_USER: i64 = 100;
 /// The environment variables from which convene reads its ACL token.
 const TOKEN_VARIABLES: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
 

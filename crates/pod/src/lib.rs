@@ -16,8 +16,8 @@ pub mod shell;
 pub mod volumes;
 
 pub use agent::{
-    Agent, Form, Role, agent_container, init_container, running_containers, runs_consul,
-    runs_other_agent,
+    Agent, Form, IMAGE_USER, Role, agent_container, init_container, running_containers,
+    runs_consul, runs_other_agent,
 };
 pub use command::{CommandLine, arguments, is_convene, joined_command};
 pub use image::Image;

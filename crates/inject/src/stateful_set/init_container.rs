@@ -10,15 +10,13 @@ use crate::values::{command_line, items, items_mut, object_at, push, remove, str
 use convene_consul::config::command::RENDERED_CONFIG;
 use convene_consul::config::entrypoint::{CONFIG_DIR, ENTRYPOINT};
 use convene_pod::volumes::{mount_at, mounts};
-use convene_pod::{Form, Image, arguments};
+use convene_pod::{Form, IMAGE_USER, Image, arguments};
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
 use std::path::Path;
 
 /// Where the init container mounts the binary's volume. None of the agent's mounts may be there.
 const INSTALL_DIR: &str = "/convene-install";
-/// The user of convene's image, and the one that the entrypoint of Consul's image switches to.
-const IMAGE_USER: i64 = 100;
 
 impl ServerSet<'_> {
     /// Adds or updates the init container, and makes the agent load the file that it writes.

@@ -4,23 +4,13 @@ use super::Agent;
 use crate::command::arguments;
 use crate::files::Listing;
 use crate::volumes::{mount_at, mounts};
-use convene_consul::config::command::{RENDERED_CONFIG, entrypoint_flags, parse_flags, with_flags};
+use convene_consul::config::command::{
+    RENDERED_CONFIG, entrypoint_flags, parse_flags, takes_value, with_flags,
+};
 use convene_consul::config::entrypoint::{CONFIG_DIR, LOCAL_CONFIG, is_entrypoint};
 use convene_consul::config::{AgentConfig, Format};
 use std::path::{Path, PathBuf};
 
-/// Consul's flags that take no value, apart from those that start with `enable-` or `disable-`.
-const BOOLEAN_FLAGS: [&str; 9] = [
-    "bootstrap",
-    "dev",
-    "log-json",
-    "non-voting-server",
-    "read-replica",
-    "rejoin",
-    "server",
-    "syslog",
-    "ui",
-];
 /// The environment variables that Bitnami's scripts turn into ports.
 const BITNAMI_PORTS: [(&str, &str); 2] = [
     ("CONSUL_HTTP_PORT_NUMBER", "ports.http"),
@@ -84,7 +74,7 @@ impl Agent<'_> {
                 // A variable in the place of a flag may expand to any flags.
                 has_all_flags = false;
             }
-            expects_value = is_flag && is_shared && takes_next_word(word);
+            expects_value = is_flag && is_shared && takes_value(word.trim_start_matches('-'));
         }
         if program.is_none_or(is_entrypoint) && !self.is_bitnami() {
             let mut added = entrypoint_flags(&|name| self.variable(name));
@@ -172,12 +162,4 @@ impl Agent<'_> {
         self.possible_sources
             .extend(sources.into_iter().map(str::to_owned));
     }
-}
-
-fn takes_next_word(flag: &str) -> bool {
-    let name = flag.trim_start_matches('-');
-    !(name.contains('=')
-        || BOOLEAN_FLAGS.contains(&name)
-        || name.starts_with("enable-")
-        || name.starts_with("disable-"))
 }
