@@ -28,6 +28,14 @@ fn init_container() -> Value {
     pod
 }
 
+fn native_sidecar() -> Value {
+    let mut pod = running("exporter", "exporter");
+    pod["spec"]["containers"][0]["name"] = json!("exporter");
+    pod["spec"]["initContainers"] = entrypoint()["spec"]["containers"].take();
+    pod["spec"]["initContainers"][0]["restartPolicy"] = json!("Always");
+    pod
+}
+
 /// Returns a server whose Pod has `convene run`, and whose StatefulSet was just reverted.
 fn reverted() -> TerminatingLeader {
     let leader = TerminatingLeader::new(&SIBLINGS, 9);
@@ -49,6 +57,7 @@ fn server_leaves_only_if_its_pod_visibly_uses_convene() {
     for (change, expected) in [
         (entrypoint(), LEAVES),
         (init_container(), LEAVES),
+        (native_sidecar(), LEAVES),
         (
             running("consul-convene", "docker-entrypoint.sh agent"),
             RESTARTS,
@@ -83,6 +92,7 @@ fn server_leaves_only_if_its_next_pod_lacks_convene() {
             template(running("consul-convene", "docker-entrypoint.sh agent")),
             RESTARTS,
         ),
+        (template(native_sidecar()), RESTARTS),
         (template(labeled), RESTARTS),
         (template(json!({"spec": null})), RESTARTS),
         (partition(2), LEAVES),

@@ -14,7 +14,7 @@
 
 use convene_kubernetes::pod::{REACHABLE, revision};
 use convene_kubernetes::stateful_set::start_and_replicas;
-use convene_pod::{Agent, Form, Image};
+use convene_pod::{Agent, Form, Image, running_containers};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec};
 
@@ -30,9 +30,7 @@ pub(super) fn is_convene_removed(pod: &Pod, ordinal: u32, set: &StatefulSet) -> 
 }
 
 fn containers_with_convene(pod: &PodSpec) -> impl Iterator<Item = &Container> {
-    pod.containers
-        .iter()
-        .filter(|container| Agent::read(pod, container, &[]).form != Form::Plain)
+    running_containers(pod).filter(|container| Agent::read(pod, container, &[]).form != Form::Plain)
 }
 
 fn is_plain(template: &PodTemplateSpec) -> bool {
