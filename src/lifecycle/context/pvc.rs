@@ -9,6 +9,7 @@ use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource as _;
+use std::path::Path;
 
 impl Context {
     /// Returns the PVC that holds this server's data. `None` if there is none or it is unreadable.
@@ -39,7 +40,7 @@ impl Context {
             let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
             let owner = owner.ok_or(Error::Missing { name })?;
-            if let Some(mistake) = self.data_in_image_volume(&spec) {
+            if let Some(mistake) = data_in_image_volume(&spec, &self.data.path) {
                 self.events
                     .warn(Reason::DataNotPersistent, &mistake.to_string())
                     .await;
@@ -57,11 +58,36 @@ impl Context {
         }
         Ok(None)
     }
+}
 
-    fn data_in_image_volume(&self, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
-        let pod = stateful_set.template.spec.as_ref()?;
-        let mut agent = Agent::read(pod, agent_container(pod, &[])?, &[]);
-        agent.data_dir = Some(self.data.path.to_str()?.to_owned());
-        checks::data_in_image_volume(&agent)
+/// Checks the agent's actual `data_dir`, which the StatefulSet may not show.
+fn data_in_image_volume(stateful_set: &StatefulSetSpec, data_dir: &Path) -> Option<Mistake> {
+    let pod = stateful_set.template.spec.as_ref()?;
+    let mut agent = Agent::read(pod, agent_container(pod, &[])?, &[]);
+    agent.data_dir = Some(data_dir.to_str()?.to_owned());
+    checks::data_in_image_volume(&agent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn image_volume_hides_only_a_mount_above_the_default_data_directory() {
+        for (mount, data_dir, expected) in [
+            ("/consul", "/consul/data", Some("DataNotPersistent")),
+            ("/consul", "/consul/state", None),
+            ("/consul/data", "/consul/data", None),
+        ] {
+            let container = json!({
+                "name": "consul", "image": "hashicorp/consul", "command": ["/start.sh"],
+                "volumeMounts": [{"name": "data", "mountPath": mount}],
+            });
+            let spec = json!({"template": {"spec": {"containers": [container]}}});
+            let spec = serde_json::from_value(spec).unwrap();
+            let check = data_in_image_volume(&spec, Path::new(data_dir)).map(|it| it.check);
+            assert_eq!(check, expected, "{mount} {data_dir}");
+        }
     }
 }
