@@ -5,10 +5,13 @@ use crate::cluster::View;
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use convene_pod::{Agent, agent_container, runs_consul};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 /// The labels that Helm charts use to identify a release.
 const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
+/// How long an agent must run before its start counts as successful.
+const STARTUP_TIME: SignedDuration = SignedDuration::from_secs(30);
 
 pub fn clients_crash(view: &View) -> Option<Finding> {
     let crashing_clients: Vec<_> = (view.objects.all_pods.items_or_empty().iter())
@@ -21,7 +24,7 @@ pub fn clients_crash(view: &View) -> Option<Finding> {
                 .iter()
                 .chain(&status.init_container_statuses)
                 .flatten()
-                .any(|status| status.name == container && is_in_crash_loop(status))
+                .any(|status| status.name == container && is_in_crash_loop(status, view.now))
                 .then_some((pod, container))
         })
         .collect();
@@ -67,9 +70,9 @@ fn client_container_name(view: &View, pod: &Pod) -> Option<String> {
     is_our_client.then(|| container.name.clone())
 }
 
-/// Whether a container is crash-looping. Between backoff periods, Kubernetes reports it as
-/// terminated, so a failed exit after a restart counts too.
-fn is_in_crash_loop(status: &ContainerStatus) -> bool {
+/// Whether a container is crash-looping. Between backoff periods, Kubernetes reports it as running
+/// and then as terminated, so these states can count too.
+fn is_in_crash_loop(status: &ContainerStatus, now: Timestamp) -> bool {
     status.state.as_ref().is_some_and(|state| {
         let is_in_backoff = (state.waiting.iter())
             .any(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"));
@@ -77,8 +80,21 @@ fn is_in_crash_loop(status: &ContainerStatus) -> bool {
             .terminated
             .iter()
             .any(|terminated| terminated.exit_code != 0);
-        is_in_backoff || has_failed && status.restart_count > 0
+        let is_starting = (state.running.iter().flat_map(|running| &running.started_at))
+            .any(|started| now.duration_since(started.0) < STARTUP_TIME);
+        is_in_backoff
+            || has_failed && status.restart_count > 0
+            || is_starting
+                && status.restart_count > 1
+                && previous_start_failed(status) == Some(true)
     })
+}
+
+/// Whether the container's previous run failed within [`STARTUP_TIME`]. `None` if that is unknown.
+fn previous_start_failed(status: &ContainerStatus) -> Option<bool> {
+    let run = status.last_state.as_ref()?.terminated.as_ref()?;
+    let (started, finished) = (run.started_at.as_ref()?, run.finished_at.as_ref()?);
+    Some(run.exit_code != 0 && finished.0.duration_since(started.0) < STARTUP_TIME)
 }
 
 #[cfg(test)]
@@ -108,6 +124,32 @@ pub(super) mod tests {
             |view| add_crashing_init_container(view, None),
         ),
     ];
+
+    #[test]
+    fn running_client_is_reported_only_between_quick_crashes() {
+        // The previous run ended at 11:59:00, and it is now 12:00:00.
+        for (case, restarts, previous_start, exit_code, start, is_reported) in [
+            ("crash loop", 3, "11:58:59", 1, "11:59:58", true),
+            ("recovered", 3, "11:58:59", 1, "11:59:10", false),
+            ("only one crash", 1, "11:58:59", 1, "11:59:58", false),
+            ("rare crashes", 3, "09:00:00", 137, "11:59:58", false),
+            ("clean exit", 3, "11:58:59", 0, "11:59:58", false),
+        ] {
+            let at = |time: &str| format!("2026-01-01T{time}Z");
+            let status = typed(json!({
+                "name": "consul",
+                "restartCount": restarts,
+                "state": {"running": {"startedAt": at(start)}},
+                "lastState": {"terminated": {
+                    "exitCode": exit_code,
+                    "startedAt": at(previous_start),
+                    "finishedAt": at("11:59:00"),
+                }},
+            }));
+            let is_crashing = super::is_in_crash_loop(&status, NOW.parse().unwrap());
+            assert_eq!(is_crashing, is_reported, "{case}");
+        }
+    }
 
     fn add_crashing_init_container(view: &mut View, restart_policy: Option<&str>) {
         let container =
