@@ -1,5 +1,5 @@
-# Run `make` to list the targets. `make test` and `make demo` download Consul if it is not installed;
-# see tests/support/find-consul.
+# Run `make` to list the targets. `make test` and `make demo` download Consul while cargo compiles,
+# unless it is installed; see tests/support/find-consul.
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 
@@ -16,7 +16,9 @@ help: ## list these targets
 
 # With SVG=FILE, the demo also saves its chart. `make demo SVG=docs/demo.svg` updates the README's.
 demo: ## restart Consul servers on this machine, with and without convene, while clients write
-	consul=$$(tests/support/find-consul); cargo build --locked --bin convene --example demo; $(TARGET)/debug/examples/demo $(TARGET)/debug/convene "$$consul" $(SVG)
+	cargo build --locked --bin convene --example demo & build=$$!; trap 'kill $$build 2>/dev/null || true' EXIT; \
+	consul=$$(tests/support/find-consul); wait $$build; trap - EXIT; \
+	$(TARGET)/debug/examples/demo $(TARGET)/debug/convene "$$consul" $(SVG)
 
 test: ## run every test that this machine can run without Kubernetes, and list the rest
 	@tests/run
