@@ -4,6 +4,7 @@
 use super::{Disruption, Lifecycle};
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::iter::repeat_with;
 use std::thread::sleep;
 use std::time::Duration;
 use support::namespace::doc_commands::block;
@@ -14,6 +15,8 @@ use support::whole_state::Acls;
 const POLL: Duration = Duration::from_secs(5);
 /// The maximum number of operations in a Consul transaction.
 const MAX_TRANSACTION_OPS: usize = 64;
+/// The limit on the size of a request in Consul 2.1, in bytes. Real snapshots are larger.
+const REQUEST_LIMIT: u64 = 512 * 1024;
 /// The Secrets whose tokens must be valid in Consul.
 const TOKENS: [&str; 5] = ["management", "server", "client", "sync", "probe"];
 
@@ -168,12 +171,15 @@ fn extra_key_count() -> usize {
 /// it.
 fn back_up(life: &Lifecycle) {
     let servers = &life.servers;
-    let value = "A".repeat(200);
-    let set =
-        |number| json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}});
+    // Random values keep the compressed snapshot above `REQUEST_LIMIT`.
+    let mut random = fastrand::Rng::with_seed(0);
+    let mut set = |number| {
+        let value: String = repeat_with(|| random.alphanumeric()).take(200).collect();
+        json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}})
+    };
     for first in (0..extra_key_count()).step_by(MAX_TRANSACTION_OPS) {
         let operations: Value = (first..extra_key_count().min(first + MAX_TRANSACTION_OPS))
-            .map(set)
+            .map(&mut set)
             .collect();
         servers.request_any(Method::PUT, "/v1/txn", &operations.to_string());
     }
@@ -220,6 +226,8 @@ fn lose_secrets(life: &Lifecycle) {
         )
     };
     run_manual_step("snapshot save");
+    let size: u64 = servers.sh("wc -c <backup.snap").trim().parse().unwrap();
+    assert!(size > REQUEST_LIMIT, "{size}");
     servers.sh("helm uninstall consul --wait");
     servers.kubectl(&format!(
         "delete pvc -l app.kubernetes.io/name=consul,{SERVERS}"
