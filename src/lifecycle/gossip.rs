@@ -4,7 +4,7 @@
 pub mod suspect;
 
 use crate::lifecycle::context::Context;
-use convene_consul::gossip::{self, Encryption, GossipMember};
+use convene_consul::gossip::{self, Encryption, GossipMember, KEYRING};
 use k8s_openapi::ByteString;
 use serde_json::json;
 use std::io;
@@ -15,8 +15,6 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The file in which Consul keeps the gossip keys, relative to the data directory.
-pub const KEYRING: &str = "serf/local.keyring";
 
 /// Returns the member list of the agent at this gossip address, in the format of Consul's HTTP API.
 /// `None` on any error.

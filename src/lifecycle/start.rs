@@ -164,7 +164,7 @@ async fn wait_for_start<'a>(
         // Announcing in gossip that the predecessor (this server's previous Raft peer) has left can
         // put it back into the Raft configuration, so observe again before acting on a decision.
         if !has_announced_predecessor
-            && replaces_predecessor(&decide(&facts))
+            && decide(&facts).replaces_predecessor()
             && let Some(advertise) = address.ip
             && old_address::announce_dead_predecessor(context, &facts, advertise, own_ips).await
         {
@@ -191,16 +191,6 @@ async fn wait_for_start<'a>(
             start_now: should_suggest_start_now(&facts, &blocker),
         };
         progress.wait_with(blocker, last_resorts).await;
-    }
-}
-
-/// Whether the decision replaces this server's previous Raft peer, either by removing that peer or
-/// by joining the cluster as an empty server.
-fn replaces_predecessor(decision: &Decision) -> bool {
-    match decision {
-        Decision::RemovePredecessor { .. } => true,
-        Decision::Start(start) => start.rule == Rule::Join || start.archive,
-        Decision::Wait(_) | Decision::Refuse(_) => false,
     }
 }
 

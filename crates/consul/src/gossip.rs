@@ -16,6 +16,8 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use weezl::{BitOrder, LzwStatus};
 
+/// The file in which Consul keeps the gossip keys, relative to the data directory.
+pub const KEYRING: &str = "serf/local.keyring";
 /// memberlist's message types.
 const PUSH_PULL: u8 = 6;
 const COMPRESSED: u8 = 9;

@@ -8,4 +8,5 @@
 pub mod committed;
 pub mod ledger;
 pub mod marker;
+pub mod peers;
 pub mod pending_recovery;

@@ -20,9 +20,11 @@
 pub mod cluster;
 pub mod discovery;
 mod formats;
+pub mod gossip;
 pub mod monitor;
 pub mod quorum;
 pub mod recover;
+mod rollout;
 pub mod start;
 pub mod stop;
 pub mod view;

@@ -24,9 +24,11 @@
 //! address.
 
 pub mod auto_repair;
+pub mod certificate;
 pub mod check_error;
 pub mod failover;
 pub mod polling;
+pub mod readiness;
 pub mod restart_cause;
 pub mod schedule;
 pub mod state;

@@ -37,7 +37,10 @@
 //! - The servers have no TLS, and most return empty at new addresses with a fixed `-node-id`.
 //!   `convene rescue` repairs this.
 
+pub mod commit;
 mod join;
+pub mod old_address;
+pub mod state_file;
 mod vote;
 
 use crate::cluster::ledger::VolumeRecord;
@@ -179,6 +182,18 @@ impl StartFacts<'_> {
     /// Whether a Raft peer has one of this server's addresses.
     fn is_own_address(&self, peer: &SocketAddr) -> bool {
         self.own_addresses.contains(&peer.ip())
+    }
+}
+
+impl Decision {
+    /// Whether the decision replaces this server's previous Raft peer, either by removing that peer
+    /// or by joining the cluster as an empty server.
+    pub fn replaces_predecessor(&self) -> bool {
+        match self {
+            Self::RemovePredecessor { .. } => true,
+            Self::Start(start) => start.rule == Rule::Join || start.archive,
+            Self::Wait(_) | Self::Refuse(_) => false,
+        }
     }
 }
 

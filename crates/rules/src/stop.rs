@@ -76,15 +76,18 @@
 //!   notice that server's leave. The cluster then has no quorum until the first ordinal returns.
 
 pub mod cause;
+pub mod next_leader;
 pub mod observation;
 pub mod progress;
 pub mod restore;
+mod revert;
 pub mod stall;
 pub mod timing;
 mod unchanged;
 
 use crate::view::{LeaderStatus, ServerAddrs};
 use cause::ShutdownMode;
+pub use next_leader::NextLeader;
 use observation::{PendingLeave, Siblings};
 use progress::{KeepVoteReason, LockPhase, ShutdownProgress};
 use std::time::Duration;
@@ -121,21 +124,6 @@ pub enum ShutdownStep {
     /// Abandon the leave, and continue as in a restart.
     KeepVote(KeepVoteReason),
     Finish(Verdict),
-}
-
-/// Which server to prefer in a leadership transfer. Ordinals are those of the StatefulSet's Pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NextLeader {
-    /// The server whose next restart is furthest away. A rollout restarts Pods from the highest
-    /// ordinal down, so this is the highest ordinal above the leader's, which has already
-    /// restarted, or else the first ordinal. A rollout then moves leadership once, or twice if the
-    /// highest ordinal was the leader.
-    FurthestFromRestart,
-    /// The lowest ordinal, which a scale-down keeps.
-    FirstOrdinal,
-    /// Like `FirstOrdinal`, but limited to ordinals below the leader's, so that servers that shut
-    /// down together never pass leadership back and forth.
-    LowerOrdinal,
 }
 
 /// How the server stops once the waiting is over.

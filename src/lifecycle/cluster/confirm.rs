@@ -6,7 +6,7 @@
 
 use super::marker::new_id;
 use super::record::{Error, record, record_from_marker};
-use super::remove::{can_remove_peers, remove_scaled_down_peers};
+use super::remove::remove_scaled_down_peers;
 use super::{pending_recovery, restart_lock};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
@@ -16,6 +16,7 @@ use convene_report::Reason;
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
 use convene_rules::cluster::ledger::ReadyView;
 use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::cluster::peers::can_remove_peers;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;

@@ -12,11 +12,10 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip::suspect;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::port;
-use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
-use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
+use convene_consul::{AgentClient, Error, RaftServer};
+use convene_kubernetes::stateful_set::start_and_replicas;
 use convene_report::{Failure, Reason};
-use convene_rules::cluster::marker::Marker;
-use convene_rules::quorum::leave_lowers_quorum;
+use convene_rules::cluster::peers::{PartitionedPeers, Sibling, find_predecessor, is_at};
 use convene_rules::start::StartFacts;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -27,17 +26,6 @@ use tracing::info;
 /// How long to wait for the leader to remove a server.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Whether convene can ask the leader to remove a Raft peer, as [`remove_predecessor`] does. With
-/// ACLs this requires a token, which is only sent to peers over verified TLS.
-pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -> bool {
-    let sends_token = agent_client.token.is_some()
-        && agent_client
-            .rpc_tls
-            .as_ref()
-            .is_some_and(|tls| !tls.unverified);
-    sends_token || agent.is_some_and(|agent| agent.debug_config.acls_enabled == Some(false))
-}
 
 /// Has the leader remove this server's *predecessor*: the Raft peer under which this server was a
 /// member before it lost its data. The server can then join with an empty volume. The peer is
@@ -81,87 +69,18 @@ async fn try_remove_predecessor(
     let Some(servers) = port::raft_peers_unless_alive(agent, leader, name).await? else {
         return Ok(false);
     };
-    let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own_ips.contains(&ip));
-    // If all peers have restarted since the old server stopped, they cannot resolve its name, so
-    // fall back to matching by address.
-    let peer_with_own_name = servers.iter().find(|server| server.node == *name);
-    let predecessor = peer_with_own_name.or_else(|| {
-        servers
-            .iter()
-            .find(|server| server.is_nameless() && has_own_address(server))
-    });
-    let Some(predecessor) = predecessor else {
+    let Some(predecessor) = find_predecessor(&servers, name, own_ips) else {
         return Ok(false);
     };
     // Consul may report this server's name for another server that now has the old peer's address.
     // Do not remove a peer that responds at that address and reports a leader.
-    if !has_own_address(predecessor) && reports_leader(agent, predecessor).await {
+    if !is_at(predecessor, own_ips) && reports_leader(agent, predecessor).await {
         return Ok(false);
     }
     let (pod_name, id) = (&context.config.pod_name, &predecessor.id);
     record_or_refuse(context, |ledger| ledger.begin_removal(pod_name, id)).await?;
     port::remove_peer(agent, leader, id).await?;
     Ok(true)
-}
-
-/// The Raft peers, partitioned into this StatefulSet's servers and external voters.
-struct PartitionedPeers {
-    siblings: Vec<Sibling>,
-    external_voters: Vec<RaftServer>,
-}
-
-/// A Raft peer that belongs to this StatefulSet.
-#[derive(Debug)]
-pub struct Sibling {
-    /// The peer's Pod, whose name may differ from the node name.
-    pod: Ordinal,
-    peer: RaftServer,
-}
-
-impl PartitionedPeers {
-    /// Partitions `peers` using the cluster marker, or by node name if there is no marker.
-    fn new(stateful_set: &str, marker: Option<&Marker>, peers: Vec<RaftServer>) -> Self {
-        let sibling_pod_of = |peer: &RaftServer| {
-            let pod = match marker {
-                Some(marker) => marker.pod_of(peer),
-                None => Some(peer.node.as_str()),
-            };
-            Ordinal::of_pod(pod?).filter(|pod| pod.stateful_set == stateful_set)
-        };
-        let (mut siblings, mut external_voters) = (Vec::new(), Vec::new());
-        for peer in peers {
-            match sibling_pod_of(&peer) {
-                Some(pod) => siblings.push(Sibling { pod, peer }),
-                // Consul reports no name for a peer that has been down since before the other
-                // servers restarted. Such a peer does not count as an external voter.
-                None if peer.is_nameless() || !peer.voter => {}
-                None => external_voters.push(peer),
-            }
-        }
-        Self {
-            siblings,
-            external_voters,
-        }
-    }
-
-    /// Whether the quorum shrinks if this StatefulSet's servers leave and external voters remain.
-    /// False, for example, with three zones that each have a single-server StatefulSet: those
-    /// servers stay voters, so that they can all stop at once and return together.
-    fn leaving_lowers_quorum(&self) -> bool {
-        let local_voters = self.siblings.iter().filter(|server| server.peer.voter);
-        leave_lowers_quorum(local_voters.count(), self.external_voters.len())
-    }
-
-    /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas,
-    /// returns none: all servers remain voters so that they can come back, unless their leaving
-    /// shrinks the quorum for the external voters.
-    fn scaled_down(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
-        let all_will_return = replicas == 0 && !self.leaving_lowers_quorum();
-        let remaining_ordinals = start..start + replicas;
-        self.siblings
-            .retain(|server| !all_will_return && !remaining_ordinals.contains(&server.pod.number));
-        self.siblings
-    }
 }
 
 /// Returns the Raft peers that were scaled out of the StatefulSet. Returns an empty list if convene
@@ -197,15 +116,8 @@ pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<Raft
     };
     // The marker may already be unreadable during an uninstall. Fall back to node names then.
     let marker = marker.ok().flatten();
-    let peers = PartitionedPeers::new(&ordinal.stateful_set, marker.as_ref(), servers);
-    let mut siblings = peers.siblings.iter();
-    // If this server was not recognized as a sibling, the real siblings were misclassified as
-    // external too, so the list cannot be trusted.
-    if !siblings.any(|server| server.pod.number == ordinal.number) || !peers.leaving_lowers_quorum()
-    {
-        return Vec::new();
-    }
-    peers.external_voters
+    PartitionedPeers::new(&ordinal.stateful_set, marker.as_ref(), servers)
+        .successors(ordinal.number)
 }
 
 /// Reads the agent's own Raft configuration, retrying the errors that are usually temporary.
@@ -288,77 +200,4 @@ async fn reports_leader(agent: &AgentClient, server: &RaftServer) -> bool {
     port::query_status(agent, address, port::RESPONSE_TIMEOUT)
         .await
         .is_some_and(|report| report.leader.is_some())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn peer(node: &str, id: &str) -> RaftServer {
-        RaftServer {
-            id: id.to_owned(),
-            node: node.to_owned(),
-            address: "10.0.0.1:8300".to_owned(),
-            leader: false,
-            voter: true,
-        }
-    }
-
-    fn scaled_down_names(
-        marker: Option<&Marker>,
-        peers: &[RaftServer],
-        replicas: u32,
-    ) -> Vec<String> {
-        let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
-        let siblings = peers.scaled_down((0, replicas)).into_iter();
-        siblings.map(|server| server.peer.node).collect()
-    }
-
-    #[test]
-    fn scale_down_only_removes_servers_of_this_stateful_set() {
-        let mut marker = Marker::default();
-        for number in [0, 1, 2, 3] {
-            let server = format!("consul-server-{number}");
-            marker.record_data(&server, Some(&number.to_string()), None);
-        }
-        let own_peers = [0, 1, 2, 3]
-            .map(|number| peer(&format!("consul-server-{number}"), &number.to_string()));
-        assert_eq!(
-            scaled_down_names(Some(&marker), &own_peers, 3),
-            ["consul-server-3"]
-        );
-        assert_eq!(scaled_down_names(None, &own_peers, 3), ["consul-server-3"]);
-        // At 0 replicas, all servers are expected to return.
-        assert!(scaled_down_names(Some(&marker), &own_peers, 0).is_empty());
-
-        // A VM, or a server in another namespace.
-        let external_peer = peer("consul-server-3", "other");
-        let peers = [&own_peers[..3], &[external_peer]].concat();
-        assert!(scaled_down_names(Some(&marker), &peers, 3).is_empty());
-        assert_eq!(scaled_down_names(Some(&marker), &peers, 0).len(), 3);
-        // Quorum is two for both three and two voters, so this server remains a voter.
-        let three_voters = [&own_peers[..1], &[peer("a", "a"), peer("b", "b")]].concat();
-        assert!(scaled_down_names(Some(&marker), &three_voters, 0).is_empty());
-        // Quorum drops from three to two when one of four voters leaves, so this server leaves.
-        let four_voters = [&three_voters[..], &[peer("c", "c")]].concat();
-        assert_eq!(scaled_down_names(Some(&marker), &four_voters, 0).len(), 1);
-
-        // A removal that was recorded but did not take place is retried.
-        marker.record_removal("consul-server-3");
-        assert_eq!(
-            scaled_down_names(Some(&marker), &own_peers, 3),
-            ["consul-server-3"]
-        );
-
-        // Gossip has no name for a server that has been down since the others restarted.
-        let nameless_peers = [peer("(unknown)", "2"), peer("(unknown)", "other")];
-        assert_eq!(
-            scaled_down_names(Some(&marker), &nameless_peers, 1),
-            ["(unknown)"]
-        );
-
-        // Node names may differ from Pod names.
-        let renamed_peers = [peer("a", "0"), peer("b", "2")];
-        assert_eq!(scaled_down_names(Some(&marker), &renamed_peers, 1), ["b"]);
-    }
 }

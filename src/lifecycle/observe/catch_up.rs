@@ -12,14 +12,12 @@ use convene_consul::AgentSelf;
 use convene_consul::sockets::socket_ids;
 use convene_report::Reason;
 use convene_rules::monitor::check_error::{VoterCheckError, failed};
+use convene_rules::monitor::readiness::FsmSample;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The maximum number of entries that Raft hands in one batch to the FSM, the state machine that
-/// applies the log (`MaxAppendEntries` in hashicorp/raft).
-const MAX_BATCH_SIZE: u64 = 64;
 /// The delay between two samples, long enough for the agent to apply one batch.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -40,36 +38,6 @@ struct CatchUp {
 impl CatchUp {
     fn read(data: &DataDir) -> Option<Self> {
         serde_json::from_str(&data.read(LOG_APPLIED).ok()??).ok()
-    }
-}
-
-/// A sample of how far the agent has applied its log.
-#[derive(Clone, Copy)]
-struct FsmSample {
-    /// The last index that was handed to the FSM. The entry may still be queued.
-    index: u64,
-    /// The number of batches in the FSM's queue.
-    pending: u64,
-}
-
-impl FsmSample {
-    fn of(agent: &AgentSelf) -> Option<Self> {
-        Some(Self {
-            index: agent.numeric_raft_stat("applied_index")?,
-            pending: agent.numeric_raft_stat("fsm_pending")?,
-        })
-    }
-
-    /// Whether the FSM has applied the entry at `target_index`, given a `later` second sample.
-    ///
-    /// A batch is dequeued before it is applied, so a single sample with an empty queue proves
-    /// nothing. Under constant load the queue may never be empty, so the check also passes once the
-    /// index is beyond `target_index` by more than the queued entries.
-    fn has_applied(self, later: Self, target_index: u64) -> bool {
-        let is_idle = self.index >= target_index && self.pending == 0 && later.pending == 0;
-        // Count the queued batches, plus the one that the FSM may be applying.
-        let max_unapplied = (later.pending + 1) * MAX_BATCH_SIZE;
-        is_idle || later.index.saturating_sub(max_unapplied) >= target_index
     }
 }
 
@@ -174,30 +142,4 @@ async fn leader_last_index(
     port::last_index(&local.agent, leader)
         .await
         .or_else(|| agent_self?.numeric_raft_stat("commit_index"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn entry_is_applied_once_it_has_left_the_fsm_queue() {
-        // Each sample is `(index, pending)`, and the target index is 100.
-        for (first, later, expected) in [
-            ((100, 0), (100, 0), true),
-            ((99, 0), (100, 0), false),
-            ((100, 1), (100, 0), false),
-            ((100, 0), (101, 1), false),
-            // Under constant load, the queue is never empty.
-            ((500, 3), (356, 3), true),
-            ((500, 3), (355, 3), false),
-        ] {
-            let sample = |(index, pending)| FsmSample { index, pending };
-            assert_eq!(
-                sample(first).has_applied(sample(later), 100),
-                expected,
-                "{first:?} {later:?}"
-            );
-        }
-    }
 }

@@ -7,6 +7,7 @@ use crate::volume::DataDir;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::check_error::{VoterCheckError, failed};
+use convene_rules::monitor::readiness::check_entry;
 use convene_rules::volume::PersistedState;
 use std::net::{IpAddr, SocketAddr};
 
@@ -135,28 +136,4 @@ async fn check_membership(
         "convene needs a token with operator:read to check whether this server votes"
     };
     Ok(format!("ready: a Raft peer ({hint})"))
-}
-
-/// Checks this server's entry in the leader's Raft configuration against its current address,
-/// `own_ip`.
-fn check_entry(
-    server: Option<&RaftServer>,
-    own_ip: Option<IpAddr>,
-) -> Result<String, VoterCheckError> {
-    let message = match server {
-        None => "this server is not in the leader's Raft configuration",
-        Some(server) if !server.voter => {
-            "this server is not a voter yet: autopilot promotes a server 10 to 25 s after it joins"
-        }
-        Some(server)
-            if server
-                .ip()
-                .zip(own_ip)
-                .is_some_and(|(listed_ip, own_ip)| listed_ip != own_ip) =>
-        {
-            "the leader still lists this server at its previous address"
-        }
-        Some(_) => return Ok("ready: a voter".to_owned()),
-    };
-    failed(Reason::NotAVoter, message)
 }

@@ -12,9 +12,8 @@ use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::{AgentStart, NodeIdSource};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::discovery::Discovery;
-use convene_rules::start::{
-    Decision, Rule, StartFacts, StartPlan, decide, inherited_node_id, inherits_vote, wait,
-};
+use convene_rules::start::commit::{recheck, requires_marker_write, votes};
+use convene_rules::start::{Decision, StartFacts, StartPlan, inherited_node_id, wait};
 use convene_rules::volume::PersistedState;
 use tracing::warn;
 
@@ -34,11 +33,7 @@ pub(super) async fn record_start(
     }
     let agent_start = AgentStart {
         archive: start.archive,
-        votes: match start.rule {
-            Rule::Vote | Rule::Bootstrap => true,
-            Rule::StartNow => inherits_vote(facts),
-            _ => false,
-        },
+        votes: votes(start, facts),
         node_id: node_id_source(context, start, &facts.discovery),
         cluster_id: new_id(),
         settings: state_to_persist(context, address, start.bootstrap_expect),
@@ -89,31 +84,6 @@ async fn try_record_start(
         if decision != Decision::Start(start) {
             return Ok(decision);
         }
-    }
-}
-
-/// Whether the marker must be written before the agent may start. False if the server keeps its
-/// data, or if the operator forced the start.
-fn requires_marker_write(start: StartPlan, facts: &StartFacts<'_>) -> bool {
-    (start.archive || !facts.volume.has_data) && start.rule != Rule::StartNow
-}
-
-/// Revalidates a start against a marker that changed after the decision. A different kind of start
-/// would need fresh responses from the peers, so it becomes a wait.
-fn recheck(start: StartPlan, facts: &StartFacts<'_>) -> Decision {
-    match &facts.marker {
-        MarkerStatus::Present(_) => match decide(facts) {
-            Decision::Start(other) if other != start => wait(
-                Reason::ClusterMarkerExists,
-                "a cluster has formed in the meantime",
-            ),
-            decision => decision,
-        },
-        MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
-        MarkerStatus::Unused => wait(
-            Reason::ClusterMarkerUnreadable,
-            "the cluster marker is no longer available to this server",
-        ),
     }
 }
 

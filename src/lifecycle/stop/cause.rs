@@ -1,13 +1,10 @@
 //! Queries Kubernetes for the [`Cause`] of a shutdown.
 
-mod revert;
-
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::port;
 use crate::lifecycle::own_pod::PodStatus;
 use crate::settings::Config;
 use clap::ValueEnum;
-use convene_kubernetes::stateful_set::start_and_replicas;
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::Reason;
 use convene_rules::stop::cause::{Cause, Leave};
@@ -120,26 +117,17 @@ async fn cause_of_deletion(context: &Context, pod: &Pod) -> Result<Cause, kubern
     let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
         return Ok(Cause::PodDeleted);
     };
-    let stateful_set = match context.stateful_set().await {
-        Ok(Some(stateful_set)) if stateful_set.metadata.deletion_timestamp.is_none() => {
-            stateful_set
-        }
-        Ok(_) | Err(kubernetes::Error::NamespaceTerminating) => return Ok(Cause::TornDown),
+    let cause = match context.stateful_set().await {
+        Ok(Some(stateful_set)) => Cause::of_deletion(pod, ordinal.number, &stateful_set),
+        Ok(None) | Err(kubernetes::Error::NamespaceTerminating) => return Ok(Cause::TornDown),
         Err(error) if error.is_forbidden() => return Ok(Cause::PodDeleted),
         Err(error) => return Err(error),
     };
+    // Kubernetes 1.33 deletes the Pods of a namespace before the StatefulSet, so check the
+    // namespace too.
     let pod_name = &context.config.pod_name;
-    Ok(match start_and_replicas(&stateful_set) {
-        (_, 0) => Cause::TornDown,
-        (start, replicas) if !(start..start + replicas).contains(&ordinal.number) => {
-            Cause::ScaledDown
-        }
-        // Kubernetes 1.33 deletes the Pods of a namespace before the StatefulSet, so check the
-        // namespace too.
-        _ if kube.namespace_is_terminating(pod_name).await => Cause::TornDown,
-        _ if revert::is_convene_removed(pod, ordinal.number, &stateful_set) => {
-            Cause::ConveneRemoved
-        }
-        _ => Cause::PodDeleted,
-    })
+    if !cause.is_permanent_removal() && kube.namespace_is_terminating(pod_name).await {
+        return Ok(Cause::TornDown);
+    }
+    Ok(cause)
 }

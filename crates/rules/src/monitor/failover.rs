@@ -9,10 +9,10 @@
 //!
 //! The feature is enabled by the RBAC permission to patch `pods/status`.
 
+use crate::rollout::{is_below_partition, is_up_to_date};
 use crate::view::Replicas;
 use convene_kubernetes::pod;
-use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
-use k8s_openapi::api::apps::v1::StatefulSet;
+use convene_kubernetes::stateful_set::Ordinal;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -102,30 +102,16 @@ impl Failover {
     /// (`stateful_set_control.go` in Kubernetes 1.37). Marking such a Pod by mistake would restart
     /// a server out of order.
     fn controller_would_delete(&self, pod: &Pod) -> bool {
-        let StatefulSet {
-            metadata,
-            spec,
-            status,
-        } = &self.replicas.stateful_set;
-        let (Some(spec), Some(status)) = (spec, status) else {
+        let set = &self.replicas.stateful_set;
+        let (Some(spec), Some(_)) = (&set.spec, &set.status) else {
             return true;
         };
         let strategy = spec.update_strategy.clone().unwrap_or_default();
-        let partition = strategy
-            .rolling_update
-            .and_then(|update| u32::try_from(update.partition?).ok())
-            .unwrap_or_default();
-        let (first_ordinal, _) = start_and_replicas(&self.replicas.stateful_set);
-        let first_updated_ordinal = first_ordinal.saturating_add(partition);
         let is_exempt_from_rollout = strategy.type_.as_deref() == Some("OnDelete")
             || Ordinal::of_pod(pod.metadata.name.as_deref().unwrap_or_default())
-                .is_some_and(|ordinal| ordinal.number < first_updated_ordinal);
-        // If the StatefulSet controller has not observed the latest generation yet, a rollout may
-        // be about to start, so treat the Pod as outdated.
-        let is_outdated = status.observed_generation != metadata.generation
-            || pod::revision(pod) != status.update_revision.as_deref();
+                .is_some_and(|ordinal| is_below_partition(ordinal.number, set));
         spec.pod_management_policy.as_deref() == Some("Parallel")
-            && is_outdated
+            && !is_up_to_date(pod, set)
             && !is_exempt_from_rollout
     }
 }

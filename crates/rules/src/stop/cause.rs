@@ -21,7 +21,11 @@
 //! Pod, and a server with a stable address keeps its vote. `--leave=always` selects Leave for every
 //! cause except a new Service address or a replaced Pod. `--leave=never` never selects Leave.
 
+use super::revert::is_convene_removed;
 use clap::ValueEnum;
+use convene_kubernetes::stateful_set::start_and_replicas;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
 use std::fmt;
 
 /// The value of `--leave` or of the annotation `convene.dev/leave`.
@@ -66,6 +70,20 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// Determines from its StatefulSet why the Pod with this ordinal is being deleted.
+    pub fn of_deletion(pod: &Pod, ordinal: u32, set: &StatefulSet) -> Self {
+        let (start, replicas) = start_and_replicas(set);
+        if set.metadata.deletion_timestamp.is_some() || replicas == 0 {
+            Self::TornDown
+        } else if !(start..start + replicas).contains(&ordinal) {
+            Self::ScaledDown
+        } else if is_convene_removed(pod, ordinal, set) {
+            Self::ConveneRemoved
+        } else {
+            Self::PodDeleted
+        }
+    }
+
     /// Whether the server will not return.
     pub fn is_permanent_removal(self) -> bool {
         matches!(self, Self::ScaledDown | Self::Replaced | Self::TornDown)
@@ -154,6 +172,7 @@ impl fmt::Display for Cause {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::{from_value, json};
 
     /// The `cause` and `plan` log fields use `Debug`, and users match on their values.
     #[test]
@@ -179,6 +198,84 @@ mod tests {
             ShutdownMode::Leave,
         ];
         assert_eq!(format!("{modes:?}"), "[Stop, Restart, Leave]");
+    }
+
+    /// The JSON pointers refer to an object with the keys `pod` and `set`. Before the changes, Pod 1
+    /// runs convene, and the rollout of a template without convene has started.
+    #[test]
+    fn deletion_is_a_revert_only_if_the_next_pod_lacks_convene() {
+        use Cause::{ConveneRemoved, PodDeleted, ScaledDown, TornDown};
+        let spec = |image: &str, command: &str| {
+            let command = Vec::from_iter(command.split(' '));
+            json!({"containers": [{"name": "consul", "image": image, "command": command}]})
+        };
+        let with_convene = spec("consul", "/convene/convene run -- consul agent -server");
+        let in_image = spec("consul-convene", "docker-entrypoint.sh agent -server");
+        let labels = json!({"convene.dev/reachable": "true"});
+        let (partition, revision) = (
+            "/set/spec/updateStrategy/rollingUpdate/partition",
+            "/set/status/updateRevision",
+        );
+        for (changes, expected) in [
+            (vec![], ConveneRemoved),
+            (vec![("/set/spec/replicas", json!(1))], ScaledDown),
+            (vec![("/set/spec/ordinals/start", json!(2))], ScaledDown),
+            (vec![("/set/spec/replicas", json!(0))], TornDown),
+            (
+                vec![(
+                    "/set/metadata/deletionTimestamp",
+                    json!("2026-01-01T00:00:00Z"),
+                )],
+                TornDown,
+            ),
+            (vec![("/pod/spec", json!(null))], PodDeleted),
+            (vec![("/pod/spec", in_image)], PodDeleted),
+            (vec![("/set/spec/template/spec", json!(null))], PodDeleted),
+            (
+                vec![("/set/spec/template/spec", with_convene.clone())],
+                PodDeleted,
+            ),
+            (
+                vec![("/set/spec/template/metadata/labels", labels)],
+                PodDeleted,
+            ),
+            (vec![(partition, json!(1))], ConveneRemoved),
+            (vec![(partition, json!(2))], PodDeleted),
+            (
+                vec![
+                    (partition, json!(1)),
+                    ("/set/spec/ordinals/start", json!(1)),
+                ],
+                PodDeleted,
+            ),
+            (vec![(revision, json!("old"))], PodDeleted),
+            (
+                vec![
+                    (revision, json!("old")),
+                    ("/set/metadata/generation", json!(3)),
+                ],
+                ConveneRemoved,
+            ),
+        ] {
+            let mut objects = json!({
+                "pod": {"metadata": {"labels": {"controller-revision-hash": "old"}}, "spec": with_convene},
+                "set": {
+                    "metadata": {"generation": 2, "deletionTimestamp": null},
+                    "spec": {
+                        "replicas": 3, "ordinals": {"start": 0},
+                        "updateStrategy": {"rollingUpdate": {"partition": 0}},
+                        "template": {"metadata": {"labels": {}}, "spec": spec("consul", "consul agent -server")},
+                    },
+                    "status": {"observedGeneration": 2, "updateRevision": "new"},
+                },
+            });
+            for (pointer, value) in &changes {
+                *objects.pointer_mut(pointer).unwrap() = value.clone();
+            }
+            let pod = from_value(objects["pod"].take()).unwrap();
+            let set = from_value(objects["set"].take()).unwrap();
+            assert_eq!(Cause::of_deletion(&pod, 1, &set), expected, "{changes:?}");
+        }
     }
 
     #[test]

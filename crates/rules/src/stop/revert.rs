@@ -12,8 +12,8 @@
 //! - if the next Pod will equal this one, because a partition holds the rollout back, or because
 //!   an admission webhook adds convene to the Pods.
 
-use convene_kubernetes::pod::{REACHABLE, revision};
-use convene_kubernetes::stateful_set::start_and_replicas;
+use crate::rollout::{is_below_partition, is_up_to_date};
+use convene_kubernetes::pod::REACHABLE;
 use convene_pod::{Agent, Form, Image, running_containers};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec};
@@ -43,27 +43,4 @@ fn is_plain(template: &PodTemplateSpec) -> bool {
             .spec
             .as_ref()
             .is_some_and(|pod| containers_with_convene(pod).next().is_none())
-}
-
-fn is_below_partition(ordinal: u32, set: &StatefulSet) -> bool {
-    let (start, _) = start_and_replicas(set);
-    set.spec
-        .as_ref()
-        .and_then(|spec| {
-            spec.update_strategy
-                .as_ref()?
-                .rolling_update
-                .as_ref()?
-                .partition
-        })
-        .is_some_and(|partition| i64::from(ordinal) < i64::from(start) + i64::from(partition))
-}
-
-/// Whether the Pod was created from the current template. The controller deletes the first Pod of a
-/// rollout before it updates the status, so a status of an earlier generation proves nothing.
-fn is_up_to_date(pod: &Pod, set: &StatefulSet) -> bool {
-    set.status.as_ref().is_some_and(|status| {
-        status.observed_generation == set.metadata.generation
-            && status.update_revision.as_deref() == revision(pod)
-    })
 }
