@@ -41,7 +41,7 @@ use convene_rules::stop::cause::{
 use convene_rules::stop::progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
 use convene_rules::stop::stall::StallDetector;
 use convene_rules::stop::timing::{self, KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIMEOUT};
-use convene_rules::stop::{StayReason, Verdict, verdict_at_deadline};
+use convene_rules::stop::{StayReason, Verdict};
 use convene_rules::view::ServerAddrs;
 use convene_rules::volume::PersistedState;
 use leave::LeaveStatus;
@@ -207,14 +207,13 @@ pub async fn shut_down(
         local,
         state,
         started,
-        progress: ShutdownProgress::new(params, started.elapsed()),
+        progress: ShutdownProgress::new(params, stall, started.elapsed()),
         first_ordinal: OnceCell::new(),
         may_break_quorum: false,
         leave_status: LeaveStatus::StillVoter,
         steps: Vec::new(),
         durations: BTreeMap::new(),
     };
-    shutdown.progress.stall = stall;
     let result = shutdown.execute(mode).await;
     if mode == ShutdownMode::Leave {
         shutdown.record_leave().await;
@@ -315,7 +314,7 @@ impl Shutdown<'_> {
             self.steps
                 .push("stopped waiting because the cluster cannot commit writes".to_owned());
         }
-        match verdict.unwrap_or(verdict_at_deadline(&self.progress)) {
+        match verdict.unwrap_or(self.progress.verdict_at_deadline()) {
             Verdict::Leave => self.leave().await,
             Verdict::Restart => self.restart().await,
             Verdict::RestartWithoutQuorum => {
@@ -327,7 +326,8 @@ impl Shutdown<'_> {
             Verdict::NoCluster => Ok(Reason::Restarting),
             Verdict::Stay(why) => Ok(self.stay(why).await),
             Verdict::GiveUp
-                if self.progress.observed.cluster.keeps_quorum_after_leave() && is_out_of_time =>
+                if self.progress.observed().cluster.keeps_quorum_after_leave()
+                    && is_out_of_time =>
             {
                 Err(leave_failure("the grace period ran out"))
             }
@@ -340,13 +340,14 @@ impl Shutdown<'_> {
 
     /// Finishes a shutdown in which the server keeps its vote and is expected to return.
     async fn restart(&mut self) -> Result<Reason, Failure> {
-        let lock_finished_at = self.started + self.progress.lock.finished_at().unwrap_or_default();
+        let lock_finished_at =
+            self.started + self.progress.lock().finished_at().unwrap_or_default();
         // Report the wait for the other voters only if it took noticeable time.
         if lock_finished_at.elapsed() >= POLL_INTERVAL * 2 {
             self.record_step("voters", &self.voter_summary(), lock_finished_at);
         }
         let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
-        match self.progress.keep_vote_reason {
+        match self.progress.keep_vote_reason() {
             Some(KeepVoteReason::LockHeld) => {
                 return Err(leave_failure("another server holds the lock"));
             }
@@ -372,12 +373,12 @@ impl Shutdown<'_> {
     }
 
     fn deadline(&self) -> Instant {
-        self.started + timing::deadline(self.progress.params.grace_period)
+        self.started + timing::deadline(self.progress.params().grace_period)
     }
 
     /// Summarizes the voters in the latest observation, for messages.
     fn voter_summary(&self) -> String {
-        let cluster = &self.progress.observed.cluster;
+        let cluster = &self.progress.observed().cluster;
         if cluster.peers.is_none() {
             return "neither the agent's API nor its RPC port responded".to_owned();
         }

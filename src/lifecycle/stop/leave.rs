@@ -52,7 +52,7 @@ impl Shutdown<'_> {
     /// Transfers leadership and leaves. This may use the whole remaining grace period, because the
     /// other voters could lose quorum if the agent stopped before its removal.
     pub(super) async fn leave(&mut self) -> Result<Reason, Failure> {
-        if let Some(since) = self.progress.waiting_for_leaves_since {
+        if let Some(since) = self.progress.waiting_for_leaves_since() {
             self.record_step(
                 "others",
                 "let other servers leave first",
@@ -80,7 +80,7 @@ impl Shutdown<'_> {
         let until = self.started
             + self
                 .progress
-                .params
+                .params()
                 .grace_period
                 .saturating_sub(REPORT_TIMEOUT);
         let node_id = agent_self.map(|agent_self| agent_self.config.node_id.as_str());
@@ -154,7 +154,7 @@ impl Shutdown<'_> {
         node_id: Option<&str>,
         until: Instant,
     ) {
-        let others = self.progress.observed.cluster.voters_with_leader();
+        let others = self.progress.observed().cluster.voters_with_leader();
         let excludes_self =
             |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own_addresses);
         let mut next_removal_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);

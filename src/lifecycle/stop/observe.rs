@@ -27,7 +27,7 @@ const SERF_WAN_PORT: u16 = 8302;
 
 impl Shutdown<'_> {
     pub(super) async fn observe(&self) -> Observation {
-        let (params, is_uninstalled) = (&self.progress.params, self.is_uninstalled().await);
+        let (params, is_uninstalled) = (self.progress.params(), self.is_uninstalled().await);
         if is_uninstalled && params.mode == ShutdownMode::Restart {
             return Observation {
                 is_uninstalled,
@@ -35,7 +35,7 @@ impl Shutdown<'_> {
             };
         }
         let probes_for_stall = !params.is_permanent && self.started.elapsed() >= QUICK_TIMEOUT;
-        let previous = &self.progress.observed;
+        let previous = self.progress.observed();
         let observed = observe_commits(self.context, &self.local, previous, probes_for_stall).await;
         let (siblings, pending_leave) = tokio::join!(
             self.siblings(&observed.cluster),
@@ -67,14 +67,14 @@ impl Shutdown<'_> {
     /// it was scaled down and is no longer a Raft peer. This happens if the holder lacked
     /// permission to read its Pod: it expected to return, and so kept the lock after leaving.
     pub(super) async fn departed_lock_holder(&self) -> Option<&str> {
-        let holder = self.progress.lock.holder()?;
+        let holder = self.progress.lock().holder()?;
         let config = &self.context.config;
         let ordinal = Ordinal::of_pod(holder)?.number;
         let (start, replicas) = start_and_replicas(&self.context.stateful_set().await.ok()??);
         if (start..start + replicas).contains(&ordinal) {
             return None;
         }
-        let peers = self.progress.observed.cluster.peers.as_ref()?;
+        let peers = self.progress.observed().cluster.peers.as_ref()?;
         let names = server_names(self).await;
         // Node names may add a prefix or suffix to the Pod name.
         let (prefix, suffix) = config.node_name.split_once(&config.pod_name)?;
@@ -85,7 +85,7 @@ impl Shutdown<'_> {
     /// Determines whether the other servers of this StatefulSet are shutting down too.
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
         let Context { config, kube, .. } = self.context;
-        let params = &self.progress.params;
+        let params = self.progress.params();
         if params.address_changed && !cluster.allows_restart() {
             let discovery = discover(config, kube, &self.context.own_addresses()).await;
             if discovery.peers_with_cluster().count() > cluster.voters_with_leader().len() {
@@ -100,7 +100,7 @@ impl Shutdown<'_> {
             // lock. The Pods matter only before that request, and a slow API server must not use up
             // the time for the leave.
             if !matches!(
-                self.progress.lock.result(),
+                self.progress.lock().result(),
                 None | Some(LockResult::Skipped)
             ) {
                 return Siblings::MayKeepRunning;
@@ -133,7 +133,7 @@ impl Shutdown<'_> {
 
     /// Determines whether another server is about to be removed from the Raft configuration.
     async fn pending_leave(&self, cluster: &ClusterView) -> PendingLeave {
-        if self.progress.params.mode == ShutdownMode::Leave {
+        if self.progress.params().mode == ShutdownMode::Leave {
             let (voters, wan_members) = (
                 cluster.voters_with_leader(),
                 self.local.agent.wan_members().await,
@@ -149,7 +149,7 @@ impl Shutdown<'_> {
         }
         // A restart waits for a scale-down only before taking the lock, and only if the Kubernetes
         // API is available.
-        if self.progress.lock.is_requested() || self.cause == Cause::Unknown {
+        if self.progress.lock().is_requested() || self.cause == Cause::Unknown {
             return PendingLeave::Absent;
         }
         match scaled_down_peers(self.context, &self.local.agent)

@@ -13,7 +13,7 @@ use convene_report::Reason;
 use convene_rules::stop::cause::{Cause, ShutdownMode};
 use convene_rules::stop::observation::LockResult;
 use convene_rules::stop::timing::QUICK_TIMEOUT;
-use convene_rules::stop::{ShutdownStep, Verdict, next_step};
+use convene_rules::stop::{ShutdownStep, Verdict};
 use convene_rules::view::ServerAddrs;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -27,8 +27,7 @@ impl Shutdown<'_> {
     pub(super) async fn run_rules(&mut self) -> Verdict {
         loop {
             let observed = self.observe().await;
-            self.progress.record(observed, self.started.elapsed());
-            match next_step(&self.progress) {
+            match self.progress.advance(observed, self.started.elapsed()) {
                 ShutdownStep::Wait => sleep(POLL_INTERVAL).await,
                 ShutdownStep::TransferLeadership(choice) => {
                     let succeeded = self.transfer_leadership(choice).await;
@@ -36,13 +35,6 @@ impl Shutdown<'_> {
                         .record_transfer(succeeded, self.started.elapsed());
                 }
                 ShutdownStep::TakeLock => self.take_lock().await,
-                ShutdownStep::WaitForOthersToLeave => {
-                    self.progress
-                        .waiting_for_leaves_since
-                        .get_or_insert(self.progress.now);
-                    sleep(POLL_INTERVAL).await;
-                }
-                ShutdownStep::KeepVote(why) => self.progress.keep_vote_reason = Some(why),
                 ShutdownStep::Finish(verdict) => return verdict,
             }
         }
@@ -53,7 +45,7 @@ impl Shutdown<'_> {
     async fn take_lock(&mut self) {
         // Before leaving for good, remove scaled-down servers that are not running, because they
         // would still count toward the quorum size.
-        if !self.progress.lock.is_requested() && self.cause.is_permanent_removal() {
+        if !self.progress.lock().is_requested() && self.cause.is_permanent_removal() {
             remove_scaled_down_peers(self.context, &self.local.agent).await;
         }
         // Allow at least one attempt, even if the grace period is very short.
@@ -65,7 +57,7 @@ impl Shutdown<'_> {
             .await
             .unwrap_or(LockResult::Unknown);
         if let LockResult::HeldBy(server) = &lock
-            && self.progress.lock.result() != Some(&lock)
+            && self.progress.lock().result() != Some(&lock)
         {
             info!(reason = %Reason::RestartLockHeld, server, "waiting for another server to release the restart lock");
         }
@@ -77,7 +69,7 @@ impl Shutdown<'_> {
                 self.update_state(|state| state.restarting = true);
             }
             LockResult::Skipped => {}
-            _ if self.progress.lock.finished_at().is_none() => sleep(POLL_INTERVAL).await,
+            _ if self.progress.lock().finished_at().is_none() => sleep(POLL_INTERVAL).await,
             _ => self.record_step("lock", "continued without the restart lock", self.started),
         }
     }
@@ -119,10 +111,11 @@ impl Shutdown<'_> {
     pub(super) async fn prepare_restart(&mut self) {
         // Skip these steps on a leader that cannot commit. It cannot transfer leadership either,
         // and writes are down until it exits.
-        if !(self.progress.is_waiting_futile() && self.progress.observed.cluster.is_leader()) {
+        if !(self.progress.is_waiting_futile() && self.progress.observed().cluster.is_leader()) {
             self.transfer_leadership(NextLeader::FurthestFromRestart)
                 .await;
-            if self.progress.params.mode == ShutdownMode::Restart && self.cause != Cause::Unknown {
+            if self.progress.params().mode == ShutdownMode::Restart && self.cause != Cause::Unknown
+            {
                 self.remove_from_service().await;
             }
         }
@@ -175,7 +168,7 @@ impl Shutdown<'_> {
     /// Removes this Pod from its per-Pod Service, so that connections from peers are refused
     /// immediately instead of hanging.
     async fn remove_from_service(&mut self) {
-        let has_service = self.state.has_stable_address && self.progress.params.is_in_pod;
+        let has_service = self.state.has_stable_address && self.progress.params().is_in_pod;
         let Some(address) = self.local.advertised.filter(|_| has_service) else {
             return;
         };

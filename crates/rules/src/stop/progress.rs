@@ -2,6 +2,8 @@
 //! taken. This is the only input of the [rules](super). All times are measured from the
 //! start of the shutdown.
 
+mod rules;
+
 use super::cause::ShutdownMode;
 use super::observation::{LockResult, Observation, PendingLeave, Siblings};
 use super::restore::RestoreDetector;
@@ -9,7 +11,9 @@ use super::stall::StallDetector;
 use super::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE, last_throttle_extension,
 };
+use super::{ShutdownStep, Verdict};
 use crate::view::{LeaderStatus, ServerAddrs};
+use rules::{Step, next_step};
 use std::time::Duration;
 
 /// The parameters that are fixed when a shutdown starts.
@@ -50,44 +54,45 @@ pub enum KeepVoteReason {
     LockHeld,
 }
 
-/// The state of one shutdown.
+/// The state of one shutdown. The caller passes each observation to [`Self::advance`], runs the step
+/// that it returns, and reports the result of a transfer or a lock request.
 #[derive(Debug, Clone, Default)]
 pub struct ShutdownProgress {
-    pub params: ShutdownParams,
+    params: ShutdownParams,
     /// The time of the latest observation or lock request.
-    pub now: Duration,
+    now: Duration,
     /// The latest observation.
-    pub observed: Observation,
+    observed: Observation,
     /// When the observations started, or when this server last tried to transfer leadership.
-    pub waiting_since: Duration,
+    waiting_since: Duration,
     /// When this server last had a leader. An inconclusive observation counts as having one.
     had_leader_at: Duration,
     /// When the agent last reported its Raft peers.
-    pub peers_known_at: Duration,
+    peers_known_at: Duration,
     /// When it was last known whether another server is leaving.
-    pub pending_leave_known_at: Duration,
+    pending_leave_known_at: Duration,
     /// When the cluster last had no voter to spare, or had a server that was not a voter yet.
-    pub last_degraded_at: Option<Duration>,
+    last_degraded_at: Option<Duration>,
     /// When the other voters were last short of a majority. `None` until a voter has lagged during
     /// such a shortfall. From then on, every shortfall updates this time.
-    pub last_lag_at: Option<Duration>,
-    pub stall: StallDetector,
-    pub restore: RestoreDetector,
+    last_lag_at: Option<Duration>,
+    stall: StallDetector,
+    restore: RestoreDetector,
     /// Whether any observation found the first ordinal down. It may have come back since.
-    pub first_ordinal_was_down: bool,
+    first_ordinal_was_down: bool,
     /// Whether another server has been the leader at any time during this shutdown.
-    pub has_seen_other_leader: bool,
+    has_seen_other_leader: bool,
     /// Whether this server has tried to transfer leadership since it last became the leader.
-    pub has_tried_transfer: bool,
-    pub lock: LockPhase,
+    has_tried_transfer: bool,
+    lock: LockPhase,
     /// When the result of the lock requests last changed, ignoring failures.
     lock_result_changed_at: Duration,
     /// When the current run of failed lock requests started.
     lock_failing_since: Option<Duration>,
     /// When this server started to wait for other servers to leave first.
-    pub waiting_for_leaves_since: Option<Duration>,
+    waiting_for_leaves_since: Option<Duration>,
     /// Set once the leave has been abandoned in favor of a restart.
-    pub keep_vote_reason: Option<KeepVoteReason>,
+    keep_vote_reason: Option<KeepVoteReason>,
 }
 
 impl LockPhase {
@@ -124,9 +129,11 @@ impl LockPhase {
 }
 
 impl ShutdownProgress {
-    pub fn new(params: ShutdownParams, now: Duration) -> Self {
+    /// `stall` has the observations that were made while the cause was still unknown.
+    pub fn new(params: ShutdownParams, stall: StallDetector, now: Duration) -> Self {
         Self {
             params,
+            stall,
             now,
             waiting_since: now,
             had_leader_at: now,
@@ -136,8 +143,58 @@ impl ShutdownProgress {
         }
     }
 
-    /// Records an observation.
-    pub fn record(&mut self, observed: Observation, now: Duration) {
+    /// Records an observation, and returns the next step.
+    pub fn advance(&mut self, observed: Observation, now: Duration) -> ShutdownStep {
+        self.record(observed, now);
+        loop {
+            match next_step(self) {
+                Step::KeepVote(why) => self.keep_vote_reason = Some(why),
+                Step::WaitForOthersToLeave => {
+                    self.waiting_for_leaves_since.get_or_insert(now);
+                    return ShutdownStep::Wait;
+                }
+                Step::Wait => return ShutdownStep::Wait,
+                Step::TransferLeadership(choice) => {
+                    return ShutdownStep::TransferLeadership(choice);
+                }
+                Step::TakeLock => return ShutdownStep::TakeLock,
+                Step::Finish(verdict) => return ShutdownStep::Finish(verdict),
+            }
+        }
+    }
+
+    /// The verdict if the [deadline](super::timing::deadline) passes before the rules reach one.
+    pub fn verdict_at_deadline(&self) -> Verdict {
+        if self.params.mode == ShutdownMode::Leave && self.keep_vote_reason.is_none() {
+            return Verdict::GiveUp;
+        }
+        Verdict::RestartWithoutQuorum
+    }
+
+    pub fn params(&self) -> &ShutdownParams {
+        &self.params
+    }
+
+    /// The latest observation.
+    pub fn observed(&self) -> &Observation {
+        &self.observed
+    }
+
+    pub fn lock(&self) -> &LockPhase {
+        &self.lock
+    }
+
+    /// When this server started to wait for other servers to leave first.
+    pub fn waiting_for_leaves_since(&self) -> Option<Duration> {
+        self.waiting_for_leaves_since
+    }
+
+    /// Why the leave was abandoned in favor of a restart.
+    pub fn keep_vote_reason(&self) -> Option<KeepVoteReason> {
+        self.keep_vote_reason
+    }
+
+    fn record(&mut self, observed: Observation, now: Duration) {
         let cluster = &observed.cluster;
         self.now = now;
         self.first_ordinal_was_down |= observed.siblings == Siblings::FirstDown;
@@ -242,19 +299,19 @@ impl ShutdownProgress {
 
     /// Whether the servers are being uninstalled, have been without a leader for too long, or
     /// cannot commit.
-    pub fn is_quorum_gone(&self) -> bool {
+    fn is_quorum_gone(&self) -> bool {
         self.observed.is_uninstalled
             || self.since(self.had_leader_at) >= LEADERLESS_TIMEOUT
             || self.is_waiting_futile()
     }
 
     /// The time that has passed since `time`.
-    pub fn since(&self, time: Duration) -> Duration {
+    fn since(&self, time: Duration) -> Duration {
         self.now.saturating_sub(time)
     }
 
     /// Whether no more than `reserve` is left of the grace period.
-    pub fn remains_at_most(&self, reserve: Duration) -> bool {
+    fn remains_at_most(&self, reserve: Duration) -> bool {
         self.now + reserve >= self.params.grace_period
     }
 }

@@ -1,16 +1,19 @@
 //! Simulates shutdowns second by second, and checks the verdict and when it is reached.
 
-use super::ShutdownStep::{KeepVote, TakeLock, TransferLeadership, Wait, WaitForOthersToLeave};
-use super::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
+use super::ShutdownStep::{Finish, TakeLock, TransferLeadership, Wait};
 use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
-use super::observation::{LockResult, Observation};
-use super::progress::ShutdownParams;
+use super::cause::ShutdownMode;
+use super::observation::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
+use super::observation::{LockResult, Observation, PendingLeave, Siblings};
+use super::progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
+use super::stall::StallDetector;
 use super::timing::{KILL_AFTER, deadline};
 use super::*;
 use crate::quorum::tests as views;
 use crate::quorum::tests::{at, servers};
-use crate::view::{ClusterView, ServerStatus};
+use crate::view::{ClusterView, LeaderStatus, ServerStatus};
 use crate::volume::SnapshotFile;
+use std::time::Duration;
 
 /// Modifies the observation from a given second on.
 type ObservationChange = fn(&mut Observation);
@@ -41,6 +44,10 @@ fn leave_in_pod() -> ShutdownParams {
     }
 }
 
+fn begin(params: ShutdownParams) -> ShutdownProgress {
+    ShutdownProgress::new(params, StallDetector::default(), Duration::ZERO)
+}
+
 /// Simulates a shutdown with one observation per second, in which every lock request returns
 /// `lock`. Returns the verdict and the second in which it was reached.
 fn simulate(
@@ -48,7 +55,7 @@ fn simulate(
     lock: LockResult,
     changes: &[(u64, ObservationChange)],
 ) -> (Verdict, u64) {
-    let (mut progress, mut observed) = (ShutdownProgress::new(params, Duration::ZERO), healthy());
+    let (mut progress, mut observed) = (begin(params), healthy());
     for second in 0..200 {
         let now = Duration::from_secs(second);
         for (_, change) in changes
@@ -57,15 +64,10 @@ fn simulate(
         {
             change(&mut observed);
         }
-        progress.record(observed.clone(), now);
         loop {
-            match next_step(&progress) {
+            match progress.advance(observed.clone(), now) {
                 Wait => break,
-                WaitForOthersToLeave => {
-                    progress.waiting_for_leaves_since.get_or_insert(now);
-                    break;
-                }
-                TransferLeadership(_) => progress.record_transfer(false, progress.now),
+                TransferLeadership(_) => progress.record_transfer(false, now),
                 TakeLock => {
                     let can_take_over = progress.overdue_holder() == Some(STUCK_LOCK_HOLDER);
                     progress.record_lock(
@@ -76,12 +78,11 @@ fn simulate(
                         },
                         now,
                     );
-                    if progress.lock.finished_at().is_none() {
+                    if progress.lock().finished_at().is_none() {
                         break;
                     }
                 }
-                KeepVote(why) => progress.keep_vote_reason = Some(why),
-                ShutdownStep::Finish(verdict) => return (verdict, second),
+                Finish(verdict) => return (verdict, second),
             }
         }
     }
@@ -332,23 +333,23 @@ fn leader_without_the_lock_leaves_last() {
 
 #[test]
 fn transfer_is_tried_once_per_leadership() {
-    let mut progress = ShutdownProgress::new(leave_in_pod(), Duration::ZERO);
+    let mut progress = begin(leave_in_pod());
     for (leader, expected) in [
         (2, TransferLeadership(NextLeader::LowerOrdinal)),
         (2, Wait),
         (0, Wait),
         (2, TransferLeadership(NextLeader::LowerOrdinal)),
     ] {
-        progress.record(
+        let step = progress.advance(
             Observation {
                 cluster: views::healthy(3, 2, leader),
                 ..healthy()
             },
             Duration::ZERO,
         );
-        assert_eq!(next_step(&progress), expected);
+        assert_eq!(step, expected);
         if expected != Wait {
-            progress.record_transfer(false, progress.now);
+            progress.record_transfer(false, Duration::ZERO);
         }
     }
 }
@@ -932,16 +933,19 @@ fn shutdown_finishes_within_any_grace_period() {
 
 #[test]
 fn api_failures_do_not_delay_the_lock_takeover() {
-    let mut progress = ShutdownProgress::new(leave_in_pod(), Duration::ZERO);
+    let mut progress = begin(leave_in_pod());
     for (second, lock) in [
         (0, held_by_other()),
         (7, LockResult::Unknown),
         (8, held_by_other()),
         (15, LockResult::Unknown),
     ] {
-        progress.record(healthy(), Duration::from_secs(second));
-        progress.record_lock(lock, progress.now);
+        let now = Duration::from_secs(second);
+        progress.advance(healthy(), now);
+        progress.record_lock(lock, now);
     }
     assert_eq!(progress.overdue_holder(), Some(STUCK_LOCK_HOLDER));
-    assert_eq!(next_step(&progress), KeepVote(KeepVoteReason::LockHeld));
+    let step = progress.advance(healthy(), Duration::from_secs(15));
+    assert_eq!(step, Finish(Restart));
+    assert_eq!(progress.keep_vote_reason(), Some(KeepVoteReason::LockHeld));
 }

@@ -15,7 +15,8 @@ use convene_rules::start::{
 use convene_rules::stop::cause::ShutdownMode;
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
 use convene_rules::stop::progress::{ShutdownParams, ShutdownProgress};
-use convene_rules::stop::{NextLeader, ShutdownStep, StayReason, Verdict, next_step};
+use convene_rules::stop::stall::StallDetector;
+use convene_rules::stop::{NextLeader, ShutdownStep, StayReason, Verdict};
 use convene_rules::view::ServerStatus;
 use raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
 use std::time::Duration;
@@ -184,9 +185,10 @@ impl PodWorld {
             is_expected_back: true,
             ..ShutdownParams::default()
         };
+        let progress = ShutdownProgress::new(request, StallDetector::default(), Duration::ZERO);
         self.pods[server].stop = Some(PodShutdown {
             begun: self.now,
-            stage: ShutdownStage::Deciding(ShutdownProgress::new(request, Duration::ZERO).into()),
+            stage: ShutdownStage::Deciding(progress.into()),
         });
         self.continue_stop(server);
     }
@@ -219,8 +221,7 @@ impl PodWorld {
     ) -> Option<ShutdownStage> {
         let now = Duration::from_secs(waited);
         loop {
-            facts.record(self.observe(server), now);
-            match next_step(&facts) {
+            match facts.advance(self.observe(server), now) {
                 ShutdownStep::Wait => return Some(ShutdownStage::Deciding(facts)),
                 ShutdownStep::TransferLeadership(choice) => {
                     match choice {
@@ -232,21 +233,17 @@ impl PodWorld {
                 ShutdownStep::TakeLock => {
                     let lock = self.take_lock(server, facts.overdue_holder());
                     facts.record_lock(lock, now);
-                    if facts.lock.finished_at().is_none() {
+                    if facts.lock().finished_at().is_none() {
                         return Some(ShutdownStage::Deciding(facts));
                     }
-                }
-                ShutdownStep::KeepVote(why) => facts.keep_vote_reason = Some(why),
-                ShutdownStep::WaitForOthersToLeave => {
-                    facts.waiting_for_leaves_since.get_or_insert(now);
-                    return Some(ShutdownStage::Deciding(facts));
                 }
                 ShutdownStep::Finish(Verdict::Leave) => {
                     self.pods[server].is_lost = true;
                     return self.leave(server, self.now);
                 }
                 ShutdownStep::Finish(Verdict::Restart | Verdict::RestartWithoutQuorum) => {
-                    let has_turn = facts.lock.is_taken() && facts.observed.cluster.allows_restart();
+                    let has_turn =
+                        facts.lock().is_taken() && facts.observed().cluster.allows_restart();
                     self.has_restart_broken_quorum |= has_turn && !self.has_quorum_without(server);
                     self.transfer_with_token(server, (0..self.pods.len()).rev());
                     return has_turn.then_some(ShutdownStage::Exiting);

@@ -1,0 +1,371 @@
+//! The rules of a shutdown, as listed in [`crate::stop`].
+
+use super::{KeepVoteReason, LockPhase, ShutdownProgress};
+use crate::stop::cause::ShutdownMode;
+use crate::stop::observation::{PendingLeave, Siblings};
+use crate::stop::timing::{
+    KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REMOVAL_TIME,
+    STOP_RESERVE,
+};
+use crate::stop::{NextLeader, StayReason, Verdict};
+use crate::view::{LeaderStatus, ServerAddrs};
+use std::time::Duration;
+
+/// The shortest time in which a leave completes: [`REMOVAL_TIME`], plus recording the result.
+const MIN_LEAVE_TIME: Duration = Duration::from_secs(7);
+/// How long kube-proxy may keep routing requests to a deleted Pod.
+const ENDPOINT_REMOVAL_DELAY: Duration = Duration::from_secs(2);
+/// How far apart two shutdowns may start when Kubernetes deletes both Pods together.
+const TERMINATION_SKEW: Duration = Duration::from_secs(3);
+/// How long a majority must stay caught up after lagging. One good observation is not enough,
+/// because a failing disk works intermittently.
+const STABLE_AFTER_LAG: Duration = Duration::from_secs(3);
+/// How long a server watches the external voters before it leaves the cluster to them.
+const EXTERNAL_WATCH_TIME: Duration = Duration::from_secs(1);
+/// How long to wait for most external voters to report a leader before keeping the vote.
+const EXTERNAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The smallest cluster that keeps its quorum during a restart. In a smaller one, even the server
+/// with the first ordinal leaves.
+const MIN_VOTERS_FOR_RESTART: usize = 3;
+
+/// A [step for the caller](crate::stop::ShutdownStep), or one that changes the shutdown's own state.
+pub(super) enum Step {
+    Wait,
+    TransferLeadership(NextLeader),
+    TakeLock,
+    /// Stay the leader for now, so that other servers can be removed.
+    WaitForOthersToLeave,
+    /// Abandon the leave, and continue as in a restart.
+    KeepVote(KeepVoteReason),
+    Finish(Verdict),
+}
+
+impl ShutdownProgress {
+    /// Whether the rest of the grace period is needed for the leave itself.
+    fn must_leave_now(&self) -> bool {
+        self.remains_at_most(LEAVE_RESERVE + STOP_RESERVE)
+    }
+
+    /// Whether a concurrent shutdown of another server may not be visible yet, and there is still
+    /// time for a leave.
+    fn is_within_termination_skew(&self) -> bool {
+        self.now < ENDPOINT_REMOVAL_DELAY + TERMINATION_SKEW
+            && !self.remains_at_most(MIN_LEAVE_TIME)
+    }
+
+    /// Whether the other voters can regain a majority, and convene would notice. False if convene
+    /// has long been unable to query the agent, as with a frozen process or a bad certificate: the
+    /// restart may then be the fix.
+    fn can_others_recover(&self) -> bool {
+        !self.is_quorum_gone() && self.since(self.peers_known_at) < LEADERLESS_TIMEOUT
+    }
+
+    /// Whether waiting for the other servers can succeed, and there is still time for a leave
+    /// afterwards.
+    fn may_wait(&self) -> bool {
+        !self.must_leave_now() && self.can_others_recover()
+    }
+
+    fn has_lagged_recently(&self) -> bool {
+        self.last_lag_at
+            .is_some_and(|time| self.since(time) < STABLE_AFTER_LAG)
+    }
+
+    /// Whether the cluster keeps its quorum if this server restarts now.
+    fn is_restart_safe(&self) -> bool {
+        self.observed.cluster.allows_restart() && !self.has_lagged_recently()
+    }
+
+    /// Whether this server is the leader, and has time for a transfer that it has not tried yet.
+    fn should_transfer(&self) -> bool {
+        self.observed.cluster.is_leader()
+            && !self.has_tried_transfer
+            && !self.remains_at_most(STOP_RESERVE)
+    }
+
+    /// Whether to wait because a Service may still route requests to this Pod.
+    fn is_draining(&self) -> bool {
+        self.params.is_in_pod && self.now < ENDPOINT_REMOVAL_DELAY && !self.must_leave_now()
+    }
+}
+
+/// Applies the first matching rule from the tables in [`crate::stop`].
+pub(super) fn next_step(progress: &ShutdownProgress) -> Step {
+    let step = match progress.params.mode {
+        _ if progress.keep_vote_reason.is_some() => wait_for_majority(progress),
+        ShutdownMode::Leave => leave(progress),
+        ShutdownMode::Restart | ShutdownMode::Stop => restart(progress),
+    };
+    match step {
+        Step::TransferLeadership(_) | Step::Finish(_)
+            if progress.restore.is_in_progress() && progress.now < progress.lock_deadline() =>
+        {
+            Step::Wait
+        }
+        step => step,
+    }
+}
+
+/// The rules under "Restart" in [`crate::stop`].
+fn restart(progress: &ShutdownProgress) -> Step {
+    let cluster = &progress.observed.cluster;
+    if progress.observed.is_uninstalled {
+        return Step::Finish(Verdict::Stay(StayReason::AllTerminating));
+    }
+    if cluster.leader_status == LeaderStatus::Refused
+        || cluster.peers.as_ref().is_some_and(ServerAddrs::is_empty)
+    {
+        return Step::Finish(Verdict::NoCluster);
+    }
+    // After this long, another server may have taken the lock over and would now stop too, so the
+    // lock must be requested again.
+    let takeover_time = (progress.params.grace_period / 2).max(KUBERNETES_TIMEOUT);
+    match progress.lock {
+        LockPhase::NotRequested => before_restart_lock(progress),
+        LockPhase::Waiting(_) => Step::TakeLock,
+        LockPhase::Finished { at, .. }
+            if progress.is_restart_safe() && progress.since(at) >= takeover_time =>
+        {
+            Step::TakeLock
+        }
+        LockPhase::Finished { .. } => wait_for_majority(progress),
+    }
+}
+
+/// The steps of a restart before its first lock request.
+fn before_restart_lock(progress: &ShutdownProgress) -> Step {
+    let ShutdownProgress {
+        params, observed, ..
+    } = progress;
+    if progress.remains_at_most(STOP_RESERVE) || progress.is_waiting_futile() {
+        return Step::TakeLock;
+    }
+    // Transfer first, because the other servers cannot forward requests to a leader at its previous
+    // address.
+    if params.address_changed && progress.should_transfer() {
+        return Step::TransferLeadership(NextLeader::FurthestFromRestart);
+    }
+    if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allows_restart() {
+        // Wait briefly, because a leadership transfer can also look like a lost majority.
+        if progress.since(progress.waiting_since) < QUICK_TIMEOUT {
+            return Step::Wait;
+        }
+        return Step::Finish(Verdict::Restart);
+    }
+    // Let a scaled-down server leave first: one `kubectl apply` can both scale down and start a
+    // rollout.
+    if observed.pending_leave != PendingLeave::Absent
+        && progress.since(progress.pending_leave_known_at) < KUBERNETES_TIMEOUT
+        && progress.now < params.grace_period / 2
+    {
+        return Step::Wait;
+    }
+    Step::TakeLock
+}
+
+/// Waits until the cluster keeps its quorum without this server.
+fn wait_for_majority(progress: &ShutdownProgress) -> Step {
+    let cluster = &progress.observed.cluster;
+    if progress.is_restart_safe() {
+        return Step::Finish(Verdict::Restart);
+    }
+    // Outside Kubernetes, all servers may be shutting down together. Only a new server that is
+    // about to become a voter justifies a longer wait there.
+    let others_may_return = progress.params.is_in_pod
+        || cluster.has_non_voters() && !cluster.voters_with_leader().is_empty()
+        || progress.since(progress.waiting_since) < QUICK_TIMEOUT;
+    if others_may_return && progress.can_others_recover() && !progress.remains_at_most(STOP_RESERVE)
+    {
+        return Step::Wait;
+    }
+    Step::Finish(Verdict::RestartWithoutQuorum)
+}
+
+/// The rules under "Leave" in [`crate::stop`].
+fn leave(progress: &ShutdownProgress) -> Step {
+    let ShutdownProgress {
+        params,
+        observed,
+        lock,
+        ..
+    } = progress;
+    match &observed.cluster.peers {
+        None if progress.may_wait() => return Step::Wait,
+        // Servers that have left but still run need this server to replicate their removal.
+        Some(peers) if peers.len() < 2 => {
+            if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
+                return Step::WaitForOthersToLeave;
+            }
+            return Step::Finish(Verdict::Stay(StayReason::LastServer));
+        }
+        _ => {}
+    }
+    if progress.is_waiting_futile() {
+        return Step::Finish(Verdict::GiveUp);
+    }
+    if let Some(step) = check_first_ordinal(progress) {
+        return step;
+    }
+    if progress.should_transfer() {
+        return Step::TransferLeadership(NextLeader::LowerOrdinal);
+    }
+    if progress.is_draining() {
+        return Step::Wait;
+    }
+    let all_will_return = params.is_expected_back && observed.siblings == Siblings::AllTerminating;
+    let lock_finished_at = match lock {
+        LockPhase::NotRequested if all_will_return => {
+            return Step::Finish(Verdict::Stay(StayReason::AllTerminating));
+        }
+        LockPhase::NotRequested | LockPhase::Waiting(_) => return Step::TakeLock,
+        LockPhase::Finished { at, .. } => *at,
+    };
+    if params.is_expected_back && lock.holder().is_some() {
+        return Step::KeepVote(KeepVoteReason::LockHeld);
+    }
+    if let Some(step) = check_external_voters(progress, lock_finished_at) {
+        return step;
+    }
+    let leaves_last = observed.cluster.is_leader()
+        && !lock.is_taken()
+        && may_wait_for_other_leaves(progress)
+        && !is_leaving_alone(progress);
+    match check_remaining_quorum(progress) {
+        // A leaving server stops responding before it is removed. Quorum then briefly appears to be
+        // lost, which must not end the leader's wait.
+        _ if leaves_last && progress.waiting_for_leaves_since.is_some() => {
+            Step::WaitForOthersToLeave
+        }
+        Some(step) => step,
+        None if leaves_last => Step::WaitForOthersToLeave,
+        None => Step::Finish(Verdict::Leave),
+    }
+}
+
+/// Distinguishes a shutdown of all servers from a scale-down without reading the StatefulSet.
+/// `None` defers to the remaining rules.
+fn check_first_ordinal(progress: &ShutdownProgress) -> Option<Step> {
+    let observed = &progress.observed;
+    if !progress.params.is_expected_back || observed.cluster.voters().len() < MIN_VOTERS_FOR_RESTART
+    {
+        return None;
+    }
+    match observed.siblings {
+        Siblings::ThisIsFirst => Some(step_as_first_ordinal(progress)),
+        _ if progress.first_ordinal_was_down && progress.is_draining() => Some(Step::Wait),
+        _ if progress.first_ordinal_was_down => {
+            Some(Step::Finish(Verdict::Stay(StayReason::FirstOrdinalDown)))
+        }
+        Siblings::FirstRunning
+            if may_first_ordinal_be_terminating(progress) && !progress.should_transfer() =>
+        {
+            Some(Step::Wait)
+        }
+        _ => None,
+    }
+}
+
+/// Whether the first ordinal may be shutting down although it still responds. Its shutdown can
+/// start later than this one, and then waits for its Services to drain and for a healthy cluster.
+fn may_first_ordinal_be_terminating(progress: &ShutdownProgress) -> bool {
+    let was_just_degraded = progress
+        .last_degraded_at
+        .is_some_and(|time| progress.since(time) < TERMINATION_SKEW);
+    progress.is_within_termination_skew() || was_just_degraded && progress.may_wait()
+}
+
+/// The next step of the server with the first ordinal if it lacks permission to read its
+/// StatefulSet. That server always keeps its vote.
+fn step_as_first_ordinal(progress: &ShutdownProgress) -> Step {
+    let observed = &progress.observed;
+    // Leaving servers need this server's vote to commit their removal.
+    if observed.pending_leave == PendingLeave::InProgress && !progress.must_leave_now() {
+        return Step::Wait;
+    }
+    // If this server became the leader during its shutdown, the previous leader is shutting down
+    // too. If the voters other than these two are not a majority, waiting to restart is futile, and
+    // a new leader could acknowledge writes that this server lacks. So this server keeps leadership
+    // and stops immediately.
+    let keeps_leadership = observed.cluster.is_leader()
+        && progress.has_seen_other_leader
+        && !observed.cluster.can_spare_two();
+    if progress.should_transfer() && !progress.has_seen_other_leader {
+        Step::TransferLeadership(NextLeader::FurthestFromRestart)
+    } else if progress.is_draining() {
+        Step::Wait
+    } else if keeps_leadership {
+        Step::Finish(Verdict::Stay(StayReason::LeaderTerminating))
+    } else {
+        Step::KeepVote(KeepVoteReason::FirstOrdinal)
+    }
+}
+
+/// Watches the external voters briefly before leaving the cluster to them. If all StatefulSets of a
+/// cluster shut down together, every server must keep its vote.
+///
+/// Two StatefulSets may watch each other. To break the tie, the one with the lowest voter address
+/// watches for a shorter time and leaves first. The other one observes that leave, and stays.
+fn check_external_voters(progress: &ShutdownProgress, watch_started: Duration) -> Option<Step> {
+    let cluster = &progress.observed.cluster;
+    let external_voters = &progress.params.external_voters;
+    if external_voters.is_empty() {
+        return None;
+    }
+    let has_lowest_address = cluster.voters().first() < external_voters.first();
+    let watch_time = EXTERNAL_WATCH_TIME * if has_lowest_address { 1 } else { 2 };
+    let externals_have_quorum = cluster.external_voters_have_quorum(external_voters);
+    if externals_have_quorum && progress.since(watch_started) >= watch_time {
+        return None;
+    }
+    let was_external_voter_removed = !external_voters.is_subset(&cluster.voters());
+    let is_out_of_time = if externals_have_quorum {
+        progress.remains_at_most(MIN_LEAVE_TIME)
+    } else {
+        progress.must_leave_now()
+    };
+    if was_external_voter_removed
+        || is_out_of_time
+        || progress.since(watch_started) >= EXTERNAL_TIMEOUT
+    {
+        let reason = StayReason::ExternalVotersTerminating;
+        return Some(Step::Finish(Verdict::Stay(reason)));
+    }
+    Some(Step::Wait)
+}
+
+/// Waits until the remaining voters would keep a quorum, and until servers that have just joined
+/// are voters too. `None` if this server can leave.
+fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<Step> {
+    let cluster = &progress.observed.cluster;
+    let keeps_quorum = cluster.keeps_quorum_after_leave();
+    let is_unsettled = !keeps_quorum || cluster.has_non_voters() || progress.has_lagged_recently();
+    // If the quorum depends on a server that is not a voter yet, no leave is possible before its
+    // promotion. So that wait may also use the time reserved for the leave.
+    let needs_promotion = cluster.has_non_voters() && !keeps_quorum;
+    if is_unsettled && progress.may_wait()
+        || !keeps_quorum && progress.is_within_termination_skew() && progress.can_others_recover()
+        || needs_promotion
+            && progress.can_others_recover()
+            && !progress.remains_at_most(STOP_RESERVE)
+    {
+        return Some(Step::Wait);
+    }
+    (!keeps_quorum).then_some(Step::Finish(Verdict::GiveUp))
+}
+
+/// Whether a concurrently terminating server may still need this one to remove it, and there is
+/// time to wait for that.
+fn may_wait_for_other_leaves(progress: &ShutdownProgress) -> bool {
+    let waited = progress.since(progress.waiting_for_leaves_since.unwrap_or(progress.now));
+    waited < TERMINATION_SKEW + REMOVAL_TIME
+        && !progress.remains_at_most(REMOVAL_TIME + STOP_RESERVE)
+}
+
+/// Whether no other voter has started to leave, although this server has waited for
+/// [`TERMINATION_SKEW`].
+fn is_leaving_alone(progress: &ShutdownProgress) -> bool {
+    let has_waited = progress
+        .waiting_for_leaves_since
+        .is_some_and(|started| progress.since(started) >= TERMINATION_SKEW);
+    has_waited && progress.observed.pending_leave == PendingLeave::Absent
+}
