@@ -33,13 +33,13 @@ mod variables;
 mod version;
 
 use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};
-use crate::settings::Config;
+use crate::settings::{Environment, Resolved};
 use crate::volume::{self, DataDir};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::{AgentCommand, running_agent};
 use convene_report::{Failure, Reason};
 use convene_rules::volume::PersistedState;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tracing::warn;
 
@@ -92,22 +92,42 @@ pub fn logs_json(command: &Command) -> bool {
         .is_ok_and(|agent| agent.config.boolean("log_json") == Some(true))
 }
 
-fn log_config_warnings(config: &Config) {
-    for warning in &config.warnings {
+fn log_config_warnings(resolved: &Resolved) {
+    for warning in &resolved.warnings {
         warn!(reason = %Reason::ConfigurationUnclear, "{warning}");
     }
 }
 
-/// Loads the config and persisted state of an agent that another process started.
-fn load_started_agent(args: &DataDirArg) -> Result<(Config, Option<PersistedState>), Failure> {
+/// An agent that another process started.
+struct StartedAgent {
+    resolved: Resolved,
+    state: Option<PersistedState>,
+    /// The problem to report if the running agent does not use what `convene init` prepared.
+    init_mismatch: Option<Failure>,
+}
+
+fn load_started_agent(args: &DataDirArg) -> Result<StartedAgent, Failure> {
     let (data_dir, running_command) = find_agent(args);
     let data = DataDir::open(&data_dir).map_err(|error| match args.data_dir {
         Some(_) => error.into(),
         None => data_dir_not_found(running_command.as_ref(), error),
     })?;
     let state = data.state()?;
-    let config = Config::for_started_agent(running_command, state.as_ref(), &data_dir);
-    Ok((config, state))
+    let env = Environment::read(Some(&data_dir));
+    Ok(StartedAgent {
+        init_mismatch: init_mismatch(running_command.as_ref(), state.as_ref(), &data_dir),
+        resolved: Resolved::for_started_agent(running_command, state.as_ref(), &data_dir, &env),
+        state,
+    })
+}
+
+fn init_mismatch(
+    running_command: Option<&AgentCommand>,
+    state: Option<&PersistedState>,
+    data_dir: &Path,
+) -> Option<Failure> {
+    let is_prepared_by_init = state.is_some_and(|state| state.is_prepared_by_init);
+    running_command?.check_loads_rendered_config(data_dir, is_prepared_by_init)
 }
 
 /// Explains why no data directory was found. `error` is from opening the agent's `data_dir` or, if

@@ -7,17 +7,20 @@
 //! server reports no leader, the check joins that server to its peers (`lifecycle::rejoin`) and
 //! logs any misconfiguration that prevents the join (`lifecycle::wiring`).
 
-use super::load_started_agent;
+use super::{StartedAgent, load_started_agent};
 use crate::cli::CheckArgs;
+use crate::lifecycle::clients::Clients;
 use crate::lifecycle::cluster::confirm::confirm_ready;
 use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::monitor::queries::{AgentObserver, Probe};
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
 use crate::lifecycle::rejoin::join_running_servers;
 use crate::lifecycle::wiring;
-use crate::settings::{Config, Role};
+use crate::settings::{Config, Resolved, Role};
 use crate::volume::DataDir;
+use convene_consul::AgentClient;
 use convene_kubernetes::pod;
 use convene_report::{Code, Failure, Reason, error_chain};
 use convene_rules::monitor::state::{UNREADY_AFTER, log_stalled_failure};
@@ -43,16 +46,29 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let start_time = Instant::now();
-    let (mut config, state) = load_started_agent(&args.data_dir)?;
-    // With ACLs, Consul reports voter status only to requests that carry a token. `Context::new`
-    // loads the bootstrap token of HashiCorp's Helm chart from its Secret.
-    if args.what == Probe::Ready
-        && config.bootstrap_token_secret().is_some()
-        && let Ok(Ok(context)) = timeout(TOKEN_TIMEOUT, Context::new(config.clone())).await
-    {
-        config.agent_client = context.config.agent_client;
+    let StartedAgent {
+        resolved,
+        state,
+        init_mismatch,
+    } = load_started_agent(&args.data_dir)?;
+    let Resolved {
+        config, mut consul, ..
+    } = resolved;
+    // With ACLs, Consul reports voter status only to requests that carry a token.
+    if args.what == Probe::Ready && config.bootstrap_token_secret(&consul).is_some() {
+        let clients = async {
+            Clients::new(
+                &config,
+                KubeApi::new(config.namespace()).await,
+                consul.clone(),
+            )
+            .await
+        };
+        if let Ok(clients) = timeout(TOKEN_TIMEOUT, clients).await {
+            consul = clients.consul;
+        }
     }
-    let observer = AgentObserver::new(&config, DiskWatcher::default());
+    let observer = AgentObserver::new(&config, &consul, DiskWatcher::default());
     let advertise = state.as_ref().and_then(|state| state.advertise);
     observer.state().address.record_current(advertise);
     observer.refresh(args.what).await;
@@ -61,7 +77,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
             print_line!("{line}");
             if observer.state().voter.is_verified() {
                 // After a failure or timeout, the next probe retries.
-                record_readiness(config, state.unwrap_or_default(), start_time)
+                record_readiness(config, consul, state.unwrap_or_default(), start_time)
                     .await
                     .unwrap_or_else(|_| warn!("{CONFIRM_TIMED_OUT}"));
             }
@@ -70,14 +86,14 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         Err(failure) if failure.reason == Reason::AgentNotLocal => Err(failure),
         Err(failure) => {
             print_line!("{}: {failure}", failure.reason);
-            if let Some(mismatch) = &config.init_mismatch {
+            if let Some(mismatch) = init_mismatch {
                 warn!(reason = %mismatch.reason, "{mismatch}");
             }
             if args.what == Probe::Ready
                 && failure.reason == Reason::NoLeader
                 && state.is_some_and(|state| state.server && state.discovery.is_some())
             {
-                let _ = timeout_at(start_time + DEFAULT_TIME_BUDGET, rejoin(config)).await;
+                let _ = timeout_at(start_time + DEFAULT_TIME_BUDGET, rejoin(config, consul)).await;
             }
             Ok(Code::Negative.into())
         }
@@ -90,7 +106,7 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     if probe != Probe::Ready {
         return observer.evaluate(probe);
     }
-    let Ok(data) = DataDir::open(&observer.config.data_dir) else {
+    let Ok(data) = DataDir::open(observer.config.data_dir()) else {
         return observer.evaluate(probe);
     };
     let local_agent = observer.local_agent();
@@ -145,8 +161,8 @@ async fn is_log_stalled(local_agent: &LocalAgent, leader: SocketAddr, data: &Dat
 }
 
 /// Joins a server that has no leader to its running peers, and logs what may prevent the join.
-async fn rejoin(config: Config) {
-    let Ok(context) = Context::new(config).await else {
+async fn rejoin(config: Config, consul: AgentClient) {
+    let Ok(context) = Context::new(config, consul).await else {
         return;
     };
     // If `convene run` holds the data directory lock, leave discovery to it.
@@ -170,18 +186,23 @@ async fn rejoin(config: Config) {
 /// probe that started at `start_time`. After a failure, the next probe starts over.
 async fn record_readiness(
     config: Config,
+    consul: AgentClient,
     state: PersistedState,
     start_time: Instant,
 ) -> Result<(), Elapsed> {
     let is_recent =
-        DataDir::open(&config.data_dir).is_ok_and(|data| data.state_is_recent(CONFIRM_INTERVAL));
+        DataDir::open(config.data_dir()).is_ok_and(|data| data.state_is_recent(CONFIRM_INTERVAL));
     // A ready server has a leader, so a pending `convene recover` must be cancelled immediately.
     // Readiness therefore does not count as recorded while a recovery is pending.
     let is_recorded = state.in_cluster && !state.restarting && state.recovery.is_none();
-    if config.role == Role::Client || is_recorded && is_recent {
+    if config.role() == Role::Client || is_recorded && is_recent {
         return Ok(());
     }
-    let Ok(context) = timeout_at(start_time + DEFAULT_TIME_BUDGET, Context::new(config)).await?
+    let Ok(context) = timeout_at(
+        start_time + DEFAULT_TIME_BUDGET,
+        Context::new(config, consul),
+    )
+    .await?
     else {
         return Ok(());
     };
@@ -189,7 +210,7 @@ async fn record_readiness(
     let Ok(Some(_lock)) = context.data.try_lock() else {
         return Ok(());
     };
-    let pod_request = context.kube.get::<Pod>(&context.config.pod_name);
+    let pod_request = context.clients.kube.get::<Pod>(context.config.pod_name());
     let budget = match timeout_at(start_time + DEFAULT_TIME_BUDGET, pod_request).await? {
         Ok(Some(own_pod)) if !pod::is_terminating(&own_pod) => time_budget(&own_pod),
         // Without RBAC permissions there is no restart lock, so it is safe to continue even though

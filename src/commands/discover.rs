@@ -2,15 +2,16 @@
 //! are none. Alongside a running agent, it also reports misconfigurations of its discovery and
 //! its ACL token (`lifecycle::wiring`). `convene doctor` parses these reports.
 
-use super::{find_agent, log_config_warnings};
+use super::{find_agent, init_mismatch, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
-use crate::lifecycle::context::agent_client;
+use crate::lifecycle::clients::Clients;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers;
 use crate::lifecycle::wiring;
-use crate::settings::{Config, Role};
+use crate::settings::{Config, Environment, Resolved, Role};
 use crate::volume::DataDir;
 use convene_kubernetes::Kube;
+use convene_network::dns::Dns;
 use convene_report::{Code, Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer};
 use convene_rules::volume::PersistedState;
@@ -22,10 +23,23 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let state = DataDir::open(&data_dir).and_then(|data| data.state());
     let state = state.ok().flatten();
     let is_agent_running = running_command.is_some();
-    let config = Config::for_discovery(&args.discovery, running_command, state.as_ref(), &data_dir);
-    log_config_warnings(&config);
-    let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await);
-    let service = peers::service_addresses(&config, &kube, &config.pod_name)
+    let mismatch = init_mismatch(running_command.as_ref(), state.as_ref(), &data_dir);
+    let env = Environment::read(Some(&data_dir));
+    let resolved = Resolved::for_discovery(
+        &args.discovery,
+        running_command,
+        state.as_ref(),
+        &data_dir,
+        &env,
+    );
+    log_config_warnings(&resolved);
+    let Resolved { config, consul, .. } = resolved;
+    let clients = Clients {
+        kube: KubeApi(Kube::new(config.namespace(), true).await),
+        dns: Dns::for_cli(config.nameservers()),
+        consul,
+    };
+    let service = peers::service_addresses(&config, &clients, config.pod_name())
         .await
         .unwrap_or_default();
     let own_addresses = config
@@ -33,17 +47,17 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .into_iter()
         .chain(service.addresses)
         .collect();
-    let mut discovery = peers::discover(&config, &kube, &own_addresses).await;
-    let mut problems = Vec::from_iter(config.init_mismatch.clone());
+    let mut discovery = peers::discover(&config, &clients, &own_addresses).await;
+    let mut problems = Vec::from_iter(mismatch);
     // Diagnose the agent only if discovery used the sources that the agent itself uses. They come
     // from the state file, unless `--discover` overrides them.
     if let Some(state) = state.filter(|state| state.discovery.is_some())
         && is_agent_running
         && args.discovery.discover.is_empty()
     {
-        problems.extend(diagnose_agent(&config, &kube, &discovery, &state).await);
+        problems.extend(diagnose_agent(&config, &clients, &discovery, &state).await);
     }
-    peers::merge_by_pod(&config, &kube, &mut discovery).await;
+    peers::merge_by_pod(&config, &clients, &mut discovery).await;
     let hints = peers::hints(&discovery, &config);
     match args.output {
         Output::Table => {
@@ -87,22 +101,23 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
 /// joined, that will do harm at its next restart or lost disk.
 async fn diagnose_agent(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     discovery: &Discovery,
     state: &PersistedState,
 ) -> Vec<Failure> {
     let mut problems = Vec::new();
-    if config.role == Role::Server {
-        problems.extend(wiring::api_unavailable(config, kube).await);
+    if config.role() == Role::Server {
+        problems.extend(wiring::api_unavailable(config, &clients.kube).await);
     }
     // In HashiCorp's chart, the token comes from the Kubernetes API.
-    let is_token_readable = problems.is_empty() || config.bootstrap_token_secret().is_none();
-    if config.role == Role::Server && problems.is_empty() {
-        problems.extend(wiring::role_incomplete(config, kube).await);
+    let is_token_readable =
+        problems.is_empty() || config.bootstrap_token_secret(&clients.consul).is_none();
+    if config.role() == Role::Server && problems.is_empty() {
+        problems.extend(wiring::role_incomplete(config, &clients.kube).await);
     }
-    if let Ok(Some(_)) = config.agent_client.leader().await {
-        if config.role == Role::Server {
-            let agent = agent_client(config, kube).await;
+    if let Ok(Some(_)) = clients.consul.leader().await {
+        if config.role() == Role::Server {
+            let agent = clients.consul_with_token(config).await;
             if is_token_readable {
                 problems.extend(wiring::diagnose_token(&agent).await);
             }
@@ -116,8 +131,8 @@ async fn diagnose_agent(
         }
         return problems;
     }
-    if config.role == Role::Client
-        && config.expect.is_some()
+    if config.role() == Role::Client
+        && config.expect().is_some()
         && !discovery.peers.iter().any(Peer::is_running)
     {
         problems.push(Failure::new(

@@ -5,11 +5,11 @@ use super::{install, log_config_warnings, variables};
 use crate::cli::InitArgs;
 use crate::lifecycle::cluster::pending_recovery::archive_log_if_at_risk;
 use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::run::process::SignalReceiver;
 use crate::lifecycle::run::{stand_in, unless_terminated};
-use crate::lifecycle::start::overrides::add_bootstrap_flag_of_pod;
 use crate::lifecycle::start::prepare;
-use crate::settings::{Config, Container, Role};
+use crate::settings::{Config, Environment, Resolved, Role, data_dir_of};
 use convene_consul::config::command::{AgentCommand, RENDERED_CONFIG};
 use convene_pod::{Agent, agent_container, checks};
 use convene_report::{Failure, Reason};
@@ -46,10 +46,13 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
             format!("cannot prepare the agent: {why}"),
         ));
     }
-    let config = Config::read(&args.start, &command, Container::Init);
+    let env = Environment::read(Some(data_dir_of(&command.config)));
+    // This first config only serves to find the Pod, which is an input of the final one.
+    let preliminary = Resolved::for_init(&args.start, &command, &env, None);
+    let config = &preliminary.config;
     // Only fail if `--expect` was passed as a flag, because clients may inherit CONVENE_EXPECT from
     // an environment that they share with the servers.
-    if config.role == Role::Client && args.start.expect.is_some() && args.has_expect_flag {
+    if config.role() == Role::Client && args.start.expect.is_some() && args.has_expect_flag {
         return Err(Failure::new(
             Reason::NotAServer,
             "--expect is for servers, but the init container's command describes a client. Add \
@@ -58,18 +61,22 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
              client, remove --expect",
         ));
     }
-    log_config_warnings(&config);
-    let mut context = Context::new(config).await?;
+    log_config_warnings(&preliminary);
     let preparation = async {
-        if let Some(pod) = read_this_pod(&context).await.and_then(|pod| pod.spec)
-            && let Some(container) = agent_container(&pod, &[])
-        {
-            check_agent_container(&mut context, &Agent::read(&pod, container, &[])).await;
+        let kube = KubeApi::new(config.namespace()).await;
+        let pod = read_this_pod(config, &kube).await.and_then(|pod| pod.spec);
+        let agent = pod
+            .as_ref()
+            .and_then(|pod| Some(Agent::read(pod, agent_container(pod, &[])?, &[])));
+        let resolved = Resolved::for_init(&args.start, &command, &env, agent.as_ref());
+        let context = Context::with_kube(resolved.config, resolved.consul, kube).await?;
+        if let Some(agent) = &agent {
+            check_agent_container(&context, agent).await;
         }
         let _prepared = prepare(&context).await?;
         stand_in::log_start_without_stand_in(&context.config);
         info!(
-            role = ?context.config.role,
+            role = ?context.config.role(),
             "the agent's command must end with -config-file={}",
             context.data.path.join(RENDERED_CONFIG).display()
         );
@@ -82,9 +89,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Compares the agent's container with what this init container prepares.
-async fn check_agent_container(context: &mut Context, agent: &Agent<'_>) {
-    add_bootstrap_flag_of_pod(context, agent);
-    context.config.has_hidden_config = checks::hides_config_from_init(agent.pod);
+async fn check_agent_container(context: &Context, agent: &Agent<'_>) {
     variables::warn_for_agent_container(agent);
     for (reason, mistake) in [
         (Reason::ConfigNotLoaded, checks::config_not_loaded(agent)),
@@ -97,9 +102,9 @@ async fn check_agent_container(context: &mut Context, agent: &Agent<'_>) {
 }
 
 /// Fetches this Pod in order to inspect the agent's container. `None` on any failure.
-async fn read_this_pod(context: &Context) -> Option<Pod> {
-    let pod_request = context.kube.get(&context.config.pod_name);
-    match context.config.role {
+async fn read_this_pod(config: &Config, kube: &KubeApi) -> Option<Pod> {
+    let pod_request = kube.get(config.pod_name());
+    match config.role() {
         Role::Server => pod_request.await.ok()?,
         Role::Client => timeout(CLIENT_POD_TIMEOUT, pod_request).await.ok()?.ok()?,
     }

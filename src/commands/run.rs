@@ -12,8 +12,7 @@ use crate::lifecycle::run::process::{Launch, SignalReceiver, check_executable, e
 use crate::lifecycle::run::{
     Preparation, prepare_start, run as run_agent, run_unprepared, stand_in,
 };
-use crate::settings::args::StartArgs;
-use crate::settings::{Config, Container, Role};
+use crate::settings::{Config, Environment, Resolved, Role, data_dir_of};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::Kube;
@@ -41,7 +40,10 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     if !command.persists_data || !command.read_errors.is_empty() {
         return run_unchanged(signals, &command, args.exec, args.probe_port).await;
     }
-    let context = Context::new(read_config(&args.start, &command)).await?;
+    let env = Environment::read(Some(data_dir_of(&command.config)));
+    let resolved = Resolved::for_run(&args.start, &command, &env);
+    log_config_warnings(&resolved);
+    let context = Context::new(resolved.config, resolved.consul).await?;
     if args.exec {
         stand_in::log_start_without_stand_in(&context.config);
         let (context, executor) = (Arc::new(context), SerialExecutor::default());
@@ -53,7 +55,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
             Preparation::Exit(code) => Ok(code),
         };
     }
-    let disk = match context.config.role {
+    let disk = match context.config.role() {
         Role::Server => DiskWatcher::start(context.data.clone(), args.disk_timeout),
         Role::Client => DiskWatcher::default(),
     };
@@ -69,22 +71,6 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     .await
 }
 
-/// Reads the config, and logs any warnings about it.
-fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
-    let mut config = Config::read(args, command, Container::Agent);
-    if !config.create_data_dir && !config.data_dir.exists() {
-        // Only warn, because plain Consul would start here too.
-        let directory = config.data_dir.display();
-        config.warnings.push(format!(
-            "no volume is mounted at {directory}: this server loses its data when its container \
-             restarts"
-        ));
-        config.create_data_dir = true;
-    }
-    log_config_warnings(&config);
-    config
-}
-
 /// Starts a command that persists no data, or that convene cannot parse. convene manages neither
 /// its startup nor its shutdown.
 async fn run_unchanged(
@@ -93,7 +79,9 @@ async fn run_unchanged(
     must_exec: bool,
     probe_port: Option<ProbePort>,
 ) -> Result<ExitCode, Failure> {
-    let config = Config::for_started_agent(None, None, Path::new(DEFAULT_DATA_DIR));
+    let env = Environment::read(None);
+    let Resolved { config, consul, .. } =
+        Resolved::for_started_agent(None, None, Path::new(DEFAULT_DATA_DIR), &env);
     let mut event_task = None;
     if !command.read_errors.is_empty() {
         let message = format!(
@@ -111,7 +99,7 @@ async fn run_unchanged(
     // exec'ing the command.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
-        let observer = AgentObserver::new(&config, DiskWatcher::default());
+        let observer = AgentObserver::new(&config, &consul, DiskWatcher::default());
         Probes::start(probe_port, watch::Sender::new(None).subscribe(), observer);
         return run_unprepared(signals, &command.words).await;
     }
@@ -125,11 +113,11 @@ async fn run_unchanged(
 
 /// Publishes an Event to report that convene starts the command without managing it.
 async fn publish_unmanaged_event(config: Config, message: String) {
-    let Some(namespace) = config.namespace.as_deref() else {
+    let Some(namespace) = config.namespace() else {
         return;
     };
     if let Ok(kube) = Kube::new(Some(namespace), true).await {
-        let events = Events::new(&kube, &config.pod_name);
+        let events = Events::new(&kube, config.pod_name());
         events
             .publish(EventType::Warning, Reason::ConfigurationUnclear, &message)
             .await;

@@ -4,7 +4,7 @@
 use crate::cli::DataDirArg;
 use crate::lifecycle::run::process::SignalReceiver;
 use crate::lifecycle::run::unless_terminated;
-use crate::settings::Config;
+use crate::settings::{Environment, Resolved};
 use crate::volume::DataDir;
 use convene_consul::AgentClient;
 use convene_consul::config::DEFAULT_DATA_DIR;
@@ -37,18 +37,16 @@ pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
 
 /// Runs the controller. Only returns if startup fails.
 async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
-    let config = read_config(data_dir)?;
-    warn_if_ca_missing(&config.agent_client);
+    let env = Environment::read(None);
+    let Resolved { config, consul, .. } = read_config(data_dir, &env)?;
+    warn_if_ca_missing(&consul);
     // Disable client-side retries, so that the watch reports errors such as 503 immediately.
-    let kube = Kube::new(config.namespace.as_deref(), false).await?;
-    let pod = read_this_pod(&kube, &config.pod_name).await?;
+    let kube = Kube::new(config.namespace(), false).await?;
+    let pod = read_this_pod(&kube, config.pod_name()).await?;
     // Reload the agent's connection settings on every reconciliation, because the agent's container
     // may start after the controller's.
     let controller = SyncController::new(kube, pod, || {
-        read_config(data_dir).map_or_else(
-            |_| config.agent_client.clone(),
-            |reloaded_config| reloaded_config.agent_client,
-        )
+        read_config(data_dir, &env).map_or_else(|_| consul.clone(), |reloaded| reloaded.consul)
     });
     match controller.run().await {}
 }
@@ -93,11 +91,11 @@ async fn read_this_pod(kube: &Kube, name: &str) -> Result<Pod, Failure> {
     }
 }
 
-fn read_config(data_dir: &Path) -> Result<Config, Failure> {
+fn read_config(data_dir: &Path, env: &Environment) -> Result<Resolved, Failure> {
     let state = DataDir::open(data_dir)
         .and_then(|data| data.state())
         .ok()
         .flatten();
-    Config::for_sync(state.as_ref(), data_dir)
+    Resolved::for_sync(state.as_ref(), data_dir, env)
         .map_err(|error| Failure::new(Reason::InvalidConfiguration, error))
 }

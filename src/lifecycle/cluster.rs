@@ -20,6 +20,6 @@ use convene_kubernetes::restart_lock::RestartLock;
 /// the Kubernetes API.
 pub fn restart_lock(context: &Context) -> Option<RestartLock> {
     let (kube, stateful_set_name) = context.kube_and_stateful_set_name().ok()?;
-    let server = &context.config.pod_name;
+    let server = context.config.pod_name();
     Some(RestartLock::new(kube.clone(), stateful_set_name, server))
 }

@@ -4,10 +4,8 @@
 //! Kubernetes objects are read on demand, so an API outage at startup is not permanent.
 
 mod pvc;
-mod token;
 
-pub use token::agent_client;
-
+use crate::lifecycle::clients::Clients;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::own_pod::OwnPod;
 use crate::settings::{Advertise, Config, Role};
@@ -32,7 +30,7 @@ use tracing::info;
 pub struct Context {
     pub config: Config,
     pub data: DataDir,
-    pub kube: KubeApi,
+    pub clients: Clients,
     pub pod: OwnPod,
     pub events: Events,
     /// What currently blocks the agent's start. Set during startup, and reported by the probes.
@@ -48,14 +46,23 @@ pub struct Context {
 
 impl Context {
     /// Opens the agent's data directory, and creates a Kubernetes client if credentials exist.
-    pub async fn new(mut config: Config) -> Result<Self, Failure> {
-        let create_result = if config.create_data_dir {
-            create(&config.data_dir, config.is_started_indirectly)
+    pub async fn new(config: Config, consul: AgentClient) -> Result<Self, Failure> {
+        let kube = KubeApi::new(config.namespace()).await;
+        Self::with_kube(config, consul, kube).await
+    }
+
+    pub async fn with_kube(
+        config: Config,
+        consul: AgentClient,
+        kube: KubeApi,
+    ) -> Result<Self, Failure> {
+        let create_result = if config.create_data_dir() {
+            create(config.data_dir(), config.is_started_indirectly())
         } else {
             Ok(())
         };
         let data = create_result
-            .and_then(|()| DataDir::open(&config.data_dir))
+            .and_then(|()| DataDir::open(config.data_dir()))
             .map_err(|error| {
                 let fix = "mount a volume there, or set --create-data-dir";
                 Failure::new(
@@ -63,39 +70,22 @@ impl Context {
                     format!("{}; {fix}", error_chain(&error)),
                 )
             })?;
-        // Only StatefulSet Pods keep their names. An agent in any other Pod reuses the node name
-        // from its state file, so that the name survives Pod replacement.
-        if config.ordinal.is_none()
-            && config.namespace.is_some()
-            && config.node_name == config.pod_name
-            && let Ok(Some(state)) = data.state()
-            && let Some(name) = state.node_name
-        {
-            config.node_name = name;
-        }
-        let kube = match &config.namespace {
-            Some(namespace) => Kube::new(Some(namespace), true).await.ok(),
-            None => None,
-        };
         // Clients have no RBAC permissions, so they publish no Events.
-        let server_kube = kube.as_ref().filter(|_| config.role == Role::Server);
+        let server_kube = kube.client().ok().filter(|_| config.role() == Role::Server);
         let events = server_kube
-            .map(|kube| Events::new(kube, &config.pod_name))
+            .map(|kube| Events::new(kube, config.pod_name()))
             .unwrap_or_default();
-        let kube = kube.map_or_else(KubeApi::without_credentials, |kube| KubeApi(Ok(kube)));
-        let mut this = Self {
-            pod: OwnPod::new(kube.clone(), &config.pod_name),
+        Ok(Self {
+            pod: OwnPod::new(kube.clone(), config.pod_name()),
+            clients: Clients::new(&config, kube, consul).await,
             config,
             data,
-            kube,
             events,
             start_blocker: watch::Sender::new(None),
             pvc: OnceCell::new(),
             has_stable_address: AtomicBool::new(false),
             log_limit: Mutex::default(),
-        };
-        this.config.agent_client = this.agent_client().await;
-        Ok(this)
+        })
     }
 
     /// Returns the contents of the state file, `convene/state.json`. If the file was corrupted or
@@ -113,10 +103,10 @@ impl Context {
             .text("advertise_addr")
             .and_then(|ip| ip.parse().ok());
         PersistedState {
-            node_name: Some(self.config.node_name.clone()),
+            node_name: Some(self.config.node_name().to_owned()),
             advertise: state.advertise.or(advertised),
             has_stable_address: state.has_stable_address
-                || self.config.namespace.is_none()
+                || self.config.namespace().is_none()
                 || self.has_stable_address.load(Relaxed)
                 || advertised.is_some_and(|ip| self.is_service_address(ip)),
             ..state
@@ -131,7 +121,7 @@ impl Context {
     /// Whether `advertised` must be the address of the per-Pod Service, because convene chose the
     /// address and it is not a Pod IP.
     fn is_service_address(&self, advertised: IpAddr) -> bool {
-        self.config.advertise == Advertise::Auto && !self.config.pod_ips.contains(&advertised)
+        self.config.advertise() == Advertise::Auto && !self.config.pod_ips().contains(&advertised)
     }
 
     /// This server's addresses, including the one it advertised at its last start.
@@ -159,12 +149,12 @@ impl Context {
     /// Returns the Kubernetes client and the StatefulSet's name, which prefixes the names of the
     /// cluster marker and the restart lock.
     pub fn kube_and_stateful_set_name(&self) -> Result<(&Kube, &str), Error> {
-        let Some(ordinal) = &self.config.ordinal else {
+        let Some(ordinal) = self.config.ordinal() else {
             return Err(Error::NoAccess(
                 "this Pod does not belong to a StatefulSet".to_owned(),
             ));
         };
-        Ok((self.kube.client()?, &ordinal.stateful_set))
+        Ok((self.clients.kube.client()?, &ordinal.stateful_set))
     }
 
     /// Reads this server's StatefulSet. Fails as forbidden if the Pod does not belong to one.
@@ -173,8 +163,8 @@ impl Context {
         kube.get(name).await
     }
 
-    /// Calls [`agent_client`], which rereads the token's Secret.
+    /// Calls [`Clients::consul_with_token`].
     pub async fn agent_client(&self) -> AgentClient {
-        agent_client(&self.config, &self.kube).await
+        self.clients.consul_with_token(&self.config).await
     }
 }

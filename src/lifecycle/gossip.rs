@@ -48,7 +48,7 @@ pub async fn exchange(
 /// Returns the gossip encryption settings of this server's agent. `None` if the keys are
 /// unreadable.
 pub fn encryption(context: &Context) -> Option<Encryption> {
-    let agent_config = &context.config.agent;
+    let agent_config = context.config.agent();
     let keyring = match agent_config.boolean("disable_keyring_file") {
         Some(true) => None,
         _ => context.data.read(KEYRING).ok()?,

@@ -9,6 +9,16 @@ use convene_kubernetes::{Error, Kube, Object};
 pub struct KubeApi(pub Result<Kube, Error>);
 
 impl KubeApi {
+    /// Creates the client of a Pod in `namespace`.
+    pub async fn new(namespace: Option<&str>) -> Self {
+        if namespace.is_some()
+            && let Ok(kube) = Kube::new(namespace, true).await
+        {
+            return Self(Ok(kube));
+        }
+        Self::without_credentials()
+    }
+
     /// Returns the client of a Pod that has no credentials.
     pub fn without_credentials() -> Self {
         Self(Err(Error::NoAccess(

@@ -7,11 +7,12 @@
 mod candidates;
 mod query;
 
-pub use candidates::{PerPodService, service_addresses, service_by_api};
+pub use candidates::{PerPodService, Search, service_addresses, service_by_api};
 pub use query::{EMPTY_GREETING, GREETING, greeting};
 
-use crate::lifecycle::kubernetes::KubeApi;
+use crate::lifecycle::clients::Clients;
 use crate::settings::Config;
+use convene_consul::AgentClient;
 use convene_consul::config::source::Source;
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use futures_util::future::join_all;
@@ -22,8 +23,18 @@ use tokio::time::timeout;
 
 /// Discovers and queries the other servers, including any that appear only as their Raft peers.
 /// `own_ips` holds this server's addresses.
-pub async fn discover(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpAddr>) -> Discovery {
-    let mut discovery = discover_with_timeout(config, kube, own_ips, Duration::MAX).await;
+pub async fn discover(config: &Config, clients: &Clients, own_ips: &BTreeSet<IpAddr>) -> Discovery {
+    discover_in(config.into(), config, clients, own_ips).await
+}
+
+/// Like [`discover`], but with other sources than the configured ones.
+pub async fn discover_in(
+    search: Search<'_>,
+    config: &Config,
+    clients: &Clients,
+    own_ips: &BTreeSet<IpAddr>,
+) -> Discovery {
+    let mut discovery = find_and_query(search, config, clients, own_ips, Duration::MAX).await;
     let views = discovery.peers.iter().filter_map(Peer::view);
     let raft_peer_ips: BTreeSet<IpAddr> = views
         .flat_map(|view| &view.raft_peers)
@@ -40,7 +51,7 @@ pub async fn discover(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpAddr
     join_all(
         undiscovered
             .iter_mut()
-            .map(|peer| query_each_address(peer, config)),
+            .map(|peer| query_each_address(peer, config, &clients.consul)),
     )
     .await;
     for peer in &mut undiscovered {
@@ -55,11 +66,21 @@ pub async fn discover(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpAddr
 /// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
 pub async fn discover_with_timeout(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     own_ips: &BTreeSet<IpAddr>,
     limit: Duration,
 ) -> Discovery {
-    let mut discovery = candidates::find(config, kube, own_ips).await;
+    find_and_query(config.into(), config, clients, own_ips, limit).await
+}
+
+async fn find_and_query(
+    search: Search<'_>,
+    config: &Config,
+    clients: &Clients,
+    own_ips: &BTreeSet<IpAddr>,
+    limit: Duration,
+) -> Discovery {
+    let mut discovery = candidates::find(search, config, clients, own_ips).await;
     let mut seen_ips = own_ips.clone();
     discovery.peers.retain_mut(|peer| {
         // Skip this server, and duplicates from an earlier source.
@@ -74,7 +95,7 @@ pub async fn discover_with_timeout(
         discovery
             .peers
             .iter_mut()
-            .map(|peer| query_with_timeout(peer, config, limit)),
+            .map(|peer| query_with_timeout(peer, config, &clients.consul, limit)),
     )
     .await;
     discovery
@@ -82,17 +103,15 @@ pub async fn discover_with_timeout(
 
 /// Discovers the servers for a client, without querying them. Hostnames are left unresolved,
 /// because Consul resolves them on every join attempt.
-pub async fn find_for_client(config: &Config, kube: &KubeApi) -> Discovery {
-    let other_sources = config
-        .sources
-        .iter()
-        .filter(|source| source.hosts().is_empty());
-    let config_without_hosts = Config {
-        sources: other_sources.cloned().collect(),
-        ..config.clone()
+pub async fn find_for_client(config: &Config, clients: &Clients) -> Discovery {
+    let mut sources = config.sources().to_vec();
+    sources.retain(|source| source.hosts().is_empty());
+    let search = Search {
+        sources: &sources,
+        ..config.into()
     };
-    let mut discovery = candidates::find(&config_without_hosts, kube, &BTreeSet::new()).await;
-    let hosts = config.sources.iter().flat_map(Source::hosts);
+    let mut discovery = candidates::find(search, config, clients, &BTreeSet::new()).await;
+    let hosts = config.sources().iter().flat_map(Source::hosts);
     discovery
         .dynamic_join_targets
         .extend(hosts.map(ToString::to_string));
@@ -101,8 +120,8 @@ pub async fn find_for_client(config: &Config, kube: &KubeApi) -> Discovery {
 
 /// Merges duplicate entries of the same server. They arise because DNS and selectors return a
 /// server's Pod IP, while the Raft configuration has the address of its per-Pod Service.
-pub async fn merge_by_pod(config: &Config, kube: &KubeApi, discovery: &mut Discovery) {
-    for mut pod in candidates::pods_with_services(config, kube, discovery).await {
+pub async fn merge_by_pod(config: &Config, clients: &Clients, discovery: &mut Discovery) {
+    for mut pod in candidates::pods_with_services(config, clients, discovery).await {
         let Some(first_index) = discovery.peers.iter().position(|peer| pod.is_same(peer)) else {
             continue;
         };
@@ -142,7 +161,7 @@ pub fn hints(discovery: &Discovery, config: &Config) -> Vec<String> {
     if !discovery.peers.is_empty() || !discovery.failures.is_empty() {
         return Vec::new();
     }
-    if config.sources.is_empty() {
+    if config.sources().is_empty() {
         return vec!["no discovery source is configured: set --discover or retry_join".into()];
     }
     if discovery.includes_self && discovery.replicas.is_none() {
@@ -152,12 +171,17 @@ pub fn hints(discovery: &Discovery, config: &Config) -> Vec<String> {
                 .into(),
         ];
     }
-    config.sources.iter().map(empty_source_hint).collect()
+    config.sources().iter().map(empty_source_hint).collect()
 }
 
 /// Queries the server with a timeout of `limit`.
-async fn query_with_timeout(peer: &mut Peer, config: &Config, limit: Duration) {
-    if timeout(limit, query_each_address(peer, config))
+async fn query_with_timeout(
+    peer: &mut Peer,
+    config: &Config,
+    consul: &AgentClient,
+    limit: Duration,
+) {
+    if timeout(limit, query_each_address(peer, config, consul))
         .await
         .is_err()
     {
@@ -166,10 +190,10 @@ async fn query_with_timeout(peer: &mut Peer, config: &Config, limit: Duration) {
 }
 
 /// Tries the server's addresses in order until one responds.
-async fn query_each_address(peer: &mut Peer, config: &Config) {
+async fn query_each_address(peer: &mut Peer, config: &Config, consul: &AgentClient) {
     for ip in &peer.addresses {
-        let serf_port = peer.serf_port.unwrap_or(config.serf_port);
-        (peer.status, peer.node_name) = query::query_peer(config, *ip, serf_port).await;
+        let serf_port = peer.serf_port.unwrap_or(config.serf_port());
+        (peer.status, peer.node_name) = query::query_peer(config, consul, *ip, serf_port).await;
         if !matches!(
             peer.status,
             PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)

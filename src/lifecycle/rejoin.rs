@@ -21,20 +21,22 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs discovery once, joins the servers that are running, and returns the discovery result.
 pub async fn join_running_servers(context: &Context) -> Discovery {
-    let Context { config, kube, .. } = context;
+    let Context {
+        config, clients, ..
+    } = context;
     let own_ips = context.own_addresses();
-    let discovery = discover_with_timeout(config, kube, &own_ips, PEER_TIMEOUT).await;
+    let discovery = discover_with_timeout(config, clients, &own_ips, PEER_TIMEOUT).await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()
         .filter(|peer| peer.is_running())
-        .filter_map(|peer| peer.join_address(config.serf_port))
+        .filter_map(|peer| peer.join_address(config.serf_port()))
         .collect();
-    if !addresses.is_empty() && !is_leaving(&config.agent_client).await {
+    if !addresses.is_empty() && !is_leaving(&clients.consul).await {
         join_all(
             addresses
                 .iter()
-                .map(|address| join(&config.agent_client, address)),
+                .map(|address| join(&clients.consul, address)),
         )
         .await;
     }

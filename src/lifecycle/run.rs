@@ -108,7 +108,7 @@ pub async fn prepare_start(
         let prepared = executor
             .run(async move || prepare(&shared_context).await)
             .await?;
-        if context.config.role == Role::Client || !peers_json::exists(&context.data)? {
+        if context.config.role() == Role::Client || !peers_json::exists(&context.data)? {
             return Ok(Preparation::Done(prepared));
         }
         info!(
@@ -155,7 +155,7 @@ pub async fn run(
     args: &ShutdownArgs,
 ) -> Result<ExitCode, Failure> {
     let mut monitor = Monitor {
-        observer: AgentObserver::new(&context.config, disk.clone()),
+        observer: AgentObserver::new(&context.config, &context.clients.consul, disk.clone()),
         context: Arc::new(context),
         executor: SerialExecutor::default(),
         probe_port: probe_port.map(|probe_port| probe_port.port),
@@ -166,7 +166,7 @@ pub async fn run(
         monitor.observer.clone(),
     );
     // A server's first restart has no backoff, because the whole cluster may be waiting for it.
-    let mut restart_backoff = match monitor.context.config.role {
+    let mut restart_backoff = match monitor.context.config.role() {
         Role::Server => Duration::ZERO,
         Role::Client => MIN_RESTART_BACKOFF,
     };
@@ -213,7 +213,11 @@ pub async fn run(
                     (restart_backoff * 2).clamp(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF)
             }
         }
-        monitor.observer = AgentObserver::new(&monitor.context.config, disk.clone());
+        monitor.observer = AgentObserver::new(
+            &monitor.context.config,
+            &monitor.context.clients.consul,
+            disk.clone(),
+        );
         probes.observer.send_replace(monitor.observer.clone());
         monitor.context.start_blocker.send_replace(None);
     }
@@ -364,7 +368,7 @@ impl Supervisor<'_> {
             self.process = Process::start(argv, self.launch)?;
             let responding = timeout_at(
                 deadline,
-                until_responding(&self.monitor.context.config.agent_client),
+                until_responding(&self.monitor.context.clients.consul),
             );
             if self.while_stopping(pin!(responding)).await.is_none() {
                 break;
@@ -418,7 +422,9 @@ impl Supervisor<'_> {
                 self.shut_down(Instant::now(), Trigger::AddressChanged)
                     .await;
             }
-            _ if config.role == Role::Client => self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await,
+            _ if config.role() == Role::Client => {
+                self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await
+            }
             // A server must keep its vote, even if it is configured to leave on SIGTERM, so kill it
             // instead.
             _ if config.leaves_on(Signal::SIGTERM) => self.stop(Signal::SIGKILL, KILL_AFTER).await,
@@ -445,7 +451,7 @@ impl Supervisor<'_> {
                         // Skip the second signal for a server in Kubernetes (where the namespace is
                         // set). It exits on SIGTERM anyway, and could leave the cluster on SIGINT.
                         let config = &self.monitor.context.config;
-                        if config.role == Role::Client || config.namespace.is_none() {
+                        if config.role() == Role::Client || config.namespace().is_none() {
                             self.process.signal(Signal::SIGINT);
                         }
                     }

@@ -20,7 +20,7 @@ mod facts;
 mod identity;
 mod node_id;
 mod old_address;
-pub mod overrides;
+mod overrides;
 mod progress;
 mod render;
 mod state_file;
@@ -69,7 +69,7 @@ pub struct Prepared {
 /// Waits until the agent can start safely, and renders its config. Fails if manual intervention is
 /// needed.
 pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
-    if context.config.role == Role::Client {
+    if context.config.role() == Role::Client {
         return prepare_client(context).await;
     }
     let lock = lock_data_dir(context).await?;
@@ -107,7 +107,7 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
 /// Runs the steps listed in the module docs, and returns the flag to append to the agent's command.
 async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     context.add_to_service().await;
-    warn_if_token_missing(&context.config);
+    warn_if_token_missing(context);
     warn_if_shutdown_is_bypassed(&context.config);
     let address = wait_for_address(context).await?;
     let mut own_ips = context.config.own_addresses();
@@ -117,7 +117,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
     if facts.discovery.replicas.is_none()
         && !matches!(facts.marker, MarkerStatus::Unreadable(_))
-        && let Some(problem) = wiring::role_incomplete(&context.config, &context.kube).await
+        && let Some(problem) = wiring::role_incomplete(&context.config, &context.clients.kube).await
     {
         context.events.warn(problem.reason, &problem.message).await;
     }
@@ -196,9 +196,11 @@ async fn wait_for_start<'a>(
 
 /// Looks for a misconfiguration that explains why the server is waiting for `reason`.
 async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -> Option<Failure> {
-    let Context { config, kube, .. } = context;
+    let Context {
+        config, clients, ..
+    } = context;
     match reason {
-        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, kube).await,
+        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, &clients.kube).await,
         Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
         // These waits end only when discovery finds a server of the existing cluster.
         Reason::ClusterMarkerExists | Reason::NoLeader | Reason::VolumeOutdated => {
@@ -209,11 +211,12 @@ async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -
 }
 
 /// Warns about the features that are unavailable without an ACL token.
-fn warn_if_token_missing(config: &Config) {
-    if !config.lacks_token() {
+fn warn_if_token_missing(context: &Context) {
+    let config = &context.config;
+    if !config.lacks_token(&context.clients.consul) {
         return;
     }
-    let fix = if config.container == Container::Init {
+    let fix = if config.container() == Container::Init {
         "Unless the agent's container has a token, set CONSUL_HTTP_TOKEN_FILE in both containers"
     } else {
         "Set CONSUL_HTTP_TOKEN_FILE"
@@ -253,7 +256,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     let mut progress = WaitReporter::new(context);
     loop {
         let state = data.state()?;
-        let blocker = match advertise::find(config, &context.kube, state.as_ref()).await {
+        let blocker = match advertise::find(config, &context.clients, state.as_ref()).await {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
             result => return result,
         };
@@ -273,7 +276,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
 /// then still treats the data as recoverable.
 async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
     let formed_marker = marker.marker().filter(|marker| marker.formed)?;
-    let deleted_pvc_uid = deleted_claim(context, formed_marker, &context.config.pod_name)
+    let deleted_pvc_uid = deleted_claim(context, formed_marker, context.config.pod_name())
         .await
         .ok()?;
     record_from_marker(context, marker.clone(), |ledger| {
@@ -341,7 +344,7 @@ async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
         "the data of {} is considered lost, because {why}. Too few servers have data to elect a \
          leader, so this server votes. The cluster continues with the data of {}. Writes that \
          existed only on lost volumes are lost",
-        context.config.pod_name,
+        context.config.pod_name(),
         names.join(" and "),
     );
     context.events.warn(Reason::DataLost, &message).await;
@@ -351,14 +354,18 @@ async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
 /// server. That is safe, because a client cannot harm the cluster.
 async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
-    let discovery = find_for_client(&context.config, &context.kube).await;
+    let discovery = find_for_client(&context.config, &context.clients).await;
     let address = advertise::for_client(&context.config);
     let write_result = update_volume(context, |volume| {
         // Prefer the configured node ID, then the stored one, then one derived from the node name.
         // With none of these, Consul chooses its own.
         let stored_id = volume.node_id.take();
-        let fallback_id = stored_id.or_else(|| context.config.client_node_id());
-        volume.node_id = context.config.agent.node_id().or(fallback_id);
+        let fallback_id = stored_id.or_else(|| {
+            context
+                .config
+                .client_node_id(context.clients.consul.datacenter())
+        });
+        volume.node_id = context.config.agent().node_id().or(fallback_id);
         volume.state = Some(state_to_persist(context, &address, None));
     });
     write_result.or_else(|failure| handle_unwritable_volume(context, failure))?;
@@ -383,7 +390,7 @@ fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     if let Err(error) = data.delete_file(START_NOW) {
         handle_unwritable_volume(context, error)?;
     }
-    if config.agent.get("server_rejoin_age_max").is_none() {
+    if config.agent().get("server_rejoin_age_max").is_none() {
         let _ = fs::remove_file(data.path.join(SERVER_METADATA_FILE));
     }
     Ok(())
@@ -393,7 +400,7 @@ fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
 /// client or a server with data.
 fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
     let failure = error.into();
-    if context.config.role == Role::Server && !context.data.has_raft_log()? {
+    if context.config.role() == Role::Server && !context.data.has_raft_log()? {
         let fix =
             "free space on the volume, or let the Pod's user write to it (runAsUser, fsGroup)";
         return Err(Failure::new(

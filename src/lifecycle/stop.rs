@@ -133,7 +133,7 @@ pub async fn shut_down(
 ) -> ShutdownOutcome {
     let signal = trigger.signal();
     // These agents leave the cluster on their own, so they need none of the steps below.
-    if context.config.role == Role::Client
+    if context.config.role() == Role::Client
         || signal.is_some_and(|signal| context.config.leaves_on(signal))
     {
         let signal = signal.unwrap_or(Signal::SIGTERM);
@@ -157,8 +157,11 @@ pub async fn shut_down(
         }
     };
     let state = context.state();
-    let mut local = LocalAgent::new(&context.config, state.advertise);
-    local.agent = context.agent_client().await;
+    let local = LocalAgent::new(
+        &context.config,
+        &context.agent_client().await,
+        state.advertise,
+    );
     // Lost API access can mean an uninstall, because `kubectl delete -k` deletes the ServiceAccount
     // and the Role first. A 403 counts as lost access only if the volume records a cluster marker's
     // ID, which proves that this server once had permissions.
@@ -195,7 +198,7 @@ pub async fn shut_down(
     let params = ShutdownParams {
         mode,
         grace_period,
-        is_in_pod: context.config.namespace.is_some(),
+        is_in_pod: context.config.namespace().is_some(),
         is_expected_back: !cause.is_permanent_removal() && leave == Leave::Auto,
         is_permanent: cause.is_permanent_removal() || leave == Leave::Always,
         address_changed: cause == Cause::AddressChanged,

@@ -44,7 +44,7 @@ pub async fn diagnose(
     was_in_cluster: bool,
 ) -> Option<Failure> {
     match diagnose_discovery(config, discovery, was_in_cluster) {
-        None if config.role == Role::Server => gossip_blocked(config, discovery).await,
+        None if config.role() == Role::Server => gossip_blocked(config, discovery).await,
         diagnosis => diagnosis,
     }
 }
@@ -55,17 +55,17 @@ pub fn diagnose_discovery(
     discovery: &Discovery,
     was_in_cluster: bool,
 ) -> Option<Failure> {
-    if config.role == Role::Client {
+    if config.role() == Role::Client {
         return None;
     }
     if let Some(failure) = wrong_gossip_port(config, discovery) {
         return Some(failure);
     }
-    let expected = bootstrap_expect(config.expect, discovery.replicas);
+    let expected = bootstrap_expect(config.expect(), discovery.replicas);
     // Report nothing if this is the only server, if Consul's cloud auto-join may find other
     // servers, or if a peer that is in a cluster proves that discovery works.
     if expected == Some(1)
-        || config.has_unresolved_joins
+        || config.has_unresolved_joins()
         || discovery.peers_with_cluster().next().is_some()
     {
         return None;
@@ -114,7 +114,7 @@ pub fn diagnose_sources(
         )
     });
     if raft_peer_count < 2
-        || config.has_unresolved_joins
+        || config.has_unresolved_joins()
         || discovery.includes_self
         || may_find_peer
     {
@@ -130,7 +130,7 @@ pub fn diagnose_sources(
 /// Tests whether this Pod can use the Kubernetes API. Missing RBAC permissions and a missing
 /// ServiceAccount token are supported setups, so neither is reported as a failure.
 pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure> {
-    let Err(error @ Error::Failed(_)) = kube.get::<Pod>(&config.pod_name).await else {
+    let Err(error @ Error::Failed(_)) = kube.get::<Pod>(config.pod_name()).await else {
         return None;
     };
     let message = format!(
@@ -143,7 +143,7 @@ pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure>
 /// Reports a server that has part of its Role, but may not read its StatefulSet. Running without
 /// the Role, or with one that only covers Pods, is a supported setup.
 pub async fn role_incomplete(config: &Config, kube: &KubeApi) -> Option<Failure> {
-    let name = &config.ordinal.as_ref()?.stateful_set;
+    let name = &config.ordinal()?.stateful_set;
     // In this order, a Role that is created between the requests is not reported.
     let has_role = kube.get::<Lease>(&lock_name(name)).await.is_ok()
         || kube.get::<ConfigMap>(&marker_name(name)).await.is_ok();
@@ -170,22 +170,22 @@ fn responds(peer: &Peer) -> bool {
 fn wrong_gossip_port(config: &Config, discovery: &Discovery) -> Option<Failure> {
     // Check only on Kubernetes. Elsewhere, agents may share a host, so any port can be a peer's
     // gossip port.
-    config.namespace.as_ref()?;
+    config.namespace()?;
     let port = discovery.peers.first()?.serf_port?;
     let all_peers_use_port = discovery
         .peers
         .iter()
         .all(|peer| peer.serf_port == Some(port));
-    if !all_peers_use_port || port == config.serf_port {
+    if !all_peers_use_port || port == config.serf_port() {
         return None;
     }
     let (setting, _) = OTHER_PORTS
         .into_iter()
-        .find(|(setting, default)| config.agent.port(setting).unwrap_or(*default) == port)?;
+        .find(|(setting, default)| config.agent().port(setting).unwrap_or(*default) == port)?;
     let message = format!(
         "--discover or retry_join uses port {port}, which is Consul's {setting}. Servers join each \
          other at the gossip port: remove the port, or use {}",
-        config.serf_port
+        config.serf_port()
     );
     Some(Failure::new(Reason::GossipUnreachable, message))
 }
@@ -196,14 +196,14 @@ async fn gossip_blocked(config: &Config, discovery: &Discovery) -> Option<Failur
         .peers
         .iter()
         .filter(|peer| peer.is_discovered && peer.is_running())
-        .filter_map(|peer| peer.gossip_address(config.serf_port))
+        .filter_map(|peer| peer.gossip_address(config.serf_port()))
         .collect();
     let address = addresses.first()?;
     let results = join_all(addresses.iter().copied().map(connect)).await;
     if results.iter().any(Result::is_ok) {
         return None;
     }
-    let port = config.serf_port;
+    let port = config.serf_port();
     let fix = if address.port() == port {
         format!("allow TCP and UDP port {port} between the servers in your NetworkPolicy")
     } else {
@@ -223,7 +223,7 @@ fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {
     let Some(peer) = discovery.peers.first() else {
         return Failure::new(Reason::NoServerFound, hints(discovery, config).join("; "));
     };
-    let fix = match config.sources.first() {
+    let fix = match config.sources().first() {
         Some(Source::Pods(_)) => "Compare the selector with `kubectl get pods --show-labels`",
         Some(Source::StatefulSet) => {
             "The StatefulSet needs podManagementPolicy: Parallel, and its serviceName must be a \
@@ -234,7 +234,7 @@ fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {
              publishNotReadyAddresses: true, and a selector that matches the servers"
         }
     };
-    let sources: Vec<_> = config.sources.iter().map(ToString::to_string).collect();
+    let sources: Vec<_> = config.sources().iter().map(ToString::to_string).collect();
     let message = format!(
         "found no running server through {}: {} {}. {fix}",
         sources.join(", "),
@@ -254,7 +254,10 @@ fn peers_unreachable(config: &Config, discovery: &Discovery) -> Option<Failure> 
     let message = format!(
         "no other server responds: {} {}. If you use a NetworkPolicy, allow TCP port {} and TCP \
          and UDP port {} between the servers",
-        peer.name, peer.status, config.server_port, config.serf_port
+        peer.name,
+        peer.status,
+        config.server_port(),
+        config.serf_port()
     );
     Some(Failure::new(Reason::PeerUnreachable, message))
 }
@@ -265,10 +268,7 @@ fn too_few_servers(
     found_count: usize,
     expected: u32,
 ) -> Failure {
-    let is_first_pod = config
-        .ordinal
-        .as_ref()
-        .is_some_and(|ordinal| ordinal.number == 0);
+    let is_first_pod = config.ordinal().is_some_and(|ordinal| ordinal.number == 0);
     let fix = match discovery.replicas {
         Some(replicas) if replicas < expected => format!(
             "The StatefulSet has only {replicas} replicas: scale it to {expected}, or set \

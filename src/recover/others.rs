@@ -63,7 +63,7 @@ impl PeerInspector<'_> {
         for claim in marker.flatten().unwrap_or_default().owners {
             let name = prefix.and_then(|prefix| claim.name.strip_prefix(prefix));
             if let Some(name) = name
-                && name != self.context.config.pod_name
+                && name != self.context.config.pod_name()
                 && others.iter().all(|other| other.name != name)
             {
                 others.push(OtherServer {
@@ -163,7 +163,7 @@ impl PeerInspector<'_> {
         let context = self.context;
         let address = peer
             .and_then(Peer::address)
-            .map(|ip| SocketAddr::new(ip, context.config.server_port));
+            .map(|ip| SocketAddr::new(ip, context.config.server_port()));
         let is_declared_lost = self.is_declared_lost(name, raft_ip, peer);
         let claim = claim_status(context, name).await;
         let volume = match claim {
@@ -228,8 +228,7 @@ impl PeerInspector<'_> {
 
     /// Returns the status of a server that responds and has data.
     async fn status_with_data(&self, view: &PeerView, address: SocketAddr) -> DataStatus {
-        let Ok(mut connection) =
-            Connection::connect(&self.context.config.agent_client, address).await
+        let Ok(mut connection) = Connection::connect(&self.context.clients.consul, address).await
         else {
             return DataStatus::Intact(None);
         };
@@ -301,7 +300,7 @@ async fn claim_prefix(context: &Context) -> Option<&str> {
         .pvc()
         .await?
         .name
-        .strip_suffix(&context.config.pod_name)
+        .strip_suffix(context.config.pod_name())
 }
 
 /// Whether Kubernetes reports a server as ready. A ready server has a leader, even if it is

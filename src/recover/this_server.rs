@@ -39,8 +39,8 @@ pub async fn is_same_cluster(
 
 /// Queries the local agent, falling back to the data directory. Returns `None` if there is no data.
 pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
-    let Context { config, data, .. } = context;
-    let (agent_self, is_running) = match query_agent_self(&config.agent_client).await {
+    let data = &context.data;
+    let (agent_self, is_running) = match query_agent_self(&context.clients.consul).await {
         Ok(agent_self) => (Some(agent_self), true),
         Err(error) if error.is_refused() => (None, false),
         // The agent is running, but ACLs deny the request. Fall back to the volume.
@@ -100,9 +100,8 @@ async fn query_agent_self(agent: &AgentClient) -> Result<AgentSelf, Error> {
 /// Queries the last log term and index over the server RPC port, which needs no ACL token.
 async fn query_own_last_log(context: &Context) -> Option<LogPosition> {
     for ip in context.own_addresses() {
-        let address = SocketAddr::new(ip, context.config.server_port);
-        if let Ok(mut connection) = Connection::connect(&context.config.agent_client, address).await
-        {
+        let address = SocketAddr::new(ip, context.config.server_port());
+        if let Ok(mut connection) = Connection::connect(&context.clients.consul, address).await {
             return connection.stats().await.ok()?.last_log_position();
         }
     }

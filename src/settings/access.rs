@@ -1,17 +1,18 @@
 //! Determines how to reach the agent's HTTP API, from the agent's config and the Consul CLI
 //! environment variables that override it.
 
-use super::address::{interfaces, parse_address};
+use super::Environment;
+use super::address::parse_address;
+use convene_consul::AgentClient;
 use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
 use convene_consul::credentials::{Secret, TokenSource};
 use convene_consul::http::{Endpoint, HTTP_PORT, HTTPS_PORT, Route};
-use convene_consul::{AgentClient, env_var};
 use convene_network::dns::Host;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 /// Builds the API client from the agent's config, then applies the environment variables.
-pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
+pub(super) fn agent_client(agent: &AgentConfig, env: &Environment) -> AgentClient {
     let has_http = agent.number("ports.http").is_none_or(|port| port > 0);
     let (protocol, default_port) = if has_http {
         ("http", HTTP_PORT)
@@ -26,7 +27,7 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
     let endpoint = match listen_address.strip_prefix("unix://") {
         Some(path) => Endpoint::Unix(path.split_whitespace().next().unwrap_or_default().into()),
         None => {
-            let ip = parse_address(listen_address);
+            let ip = parse_address(listen_address, env);
             // Only Consul can evaluate this address template, so have the client look up the
             // address on which the agent with this data directory listens.
             if ip.is_none() {
@@ -50,70 +51,60 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
         rpc_server_name: agent.rpc_server_name(),
         rpc_tls: agent.rpc_tls(),
     };
-    apply_env_overrides(agent_client)
+    apply_env_overrides(agent_client, env)
 }
 
 /// Parses `CONSUL_HTTP_ADDR`. Returns `None` if it is not set.
-pub(super) fn http_addr() -> Result<Option<Endpoint>, String> {
-    let ssl = env_bool("CONSUL_HTTP_SSL") == Some(true);
-    env_var("CONSUL_HTTP_ADDR")
-        .map(|text| Endpoint::parse(&text, ssl))
+pub(super) fn http_addr(env: &Environment) -> Result<Option<Endpoint>, String> {
+    let ssl = env.variable("CONSUL_HTTP_SSL").and_then(parse_bool) == Some(true);
+    env.variable("CONSUL_HTTP_ADDR")
+        .map(|text| Endpoint::parse(text, ssl))
         .transpose()
 }
 
-fn env_bool(name: &str) -> Option<bool> {
-    parse_bool(&env_var(name)?)
-}
-
 /// Whether the endpoint is local to this Pod or, outside Kubernetes, to this host.
-pub(super) fn is_on_this_host(endpoint: &Endpoint) -> bool {
+pub(super) fn is_on_this_host(endpoint: &Endpoint, env: &Environment) -> bool {
     match endpoint {
         Endpoint::Unix(_) => true,
-        Endpoint::Tcp { host, .. } => host.name.parse().is_ok_and(is_own_address),
+        Endpoint::Tcp { host, .. } => host.name.parse().is_ok_and(|ip: IpAddr| {
+            ip.is_loopback() || env.interfaces.iter().any(|(_, own_ip)| *own_ip == ip)
+        }),
     }
 }
 
 /// Applies Consul's own `CONSUL_HTTP_*` variables.
-pub(super) fn apply_env_overrides(mut agent_client: AgentClient) -> AgentClient {
+pub(super) fn apply_env_overrides(mut client: AgentClient, env: &Environment) -> AgentClient {
     // Ignore a Service address, which may be set for applications: each request to it could reach a
     // different server.
-    if let Some(endpoint) = http_addr().ok().flatten().filter(is_on_this_host) {
-        agent_client.endpoint = endpoint;
-        agent_client.data_dir_for_lookup = None;
+    if let Ok(Some(endpoint)) = http_addr(env)
+        && is_on_this_host(&endpoint, env)
+    {
+        client.endpoint = endpoint;
+        client.data_dir_for_lookup = None;
     }
     let override_path = |name: &str, value: &mut Option<PathBuf>| {
-        *value = env_var(name).map(PathBuf::from).or(value.take());
+        *value = env.variable(name).map(PathBuf::from).or(value.take());
     };
-    override_path("CONSUL_CACERT", &mut agent_client.tls.ca_file);
-    override_path("CONSUL_CAPATH", &mut agent_client.tls.ca_path);
-    override_path("CONSUL_CLIENT_CERT", &mut agent_client.tls.cert_file);
-    override_path("CONSUL_CLIENT_KEY", &mut agent_client.tls.key_file);
-    agent_client.tls.unverified =
-        env_bool("CONSUL_HTTP_SSL_VERIFY").map_or(agent_client.tls.unverified, |verify| !verify);
-    agent_client.token = match (
-        env_var("CONSUL_HTTP_TOKEN_FILE"),
-        env_var("CONSUL_HTTP_TOKEN"),
-    ) {
-        (Some(file), _) => Some(TokenSource::File(file.into())),
-        (None, token) => token.map(|token| TokenSource::Inline(Secret(token))),
+    override_path("CONSUL_CACERT", &mut client.tls.ca_file);
+    override_path("CONSUL_CAPATH", &mut client.tls.ca_path);
+    override_path("CONSUL_CLIENT_CERT", &mut client.tls.cert_file);
+    override_path("CONSUL_CLIENT_KEY", &mut client.tls.key_file);
+    if let Some(verify) = env.variable("CONSUL_HTTP_SSL_VERIFY").and_then(parse_bool) {
+        client.tls.unverified = !verify;
+    }
+    let secret = |name| env.variable(name).map(|text| Secret(text.to_owned()));
+    client.token = match env.variable("CONSUL_HTTP_TOKEN_FILE") {
+        Some(file) => Some(TokenSource::File(file.into())),
+        None => secret("CONSUL_HTTP_TOKEN").map(TokenSource::Inline),
     };
-    agent_client.basic_auth = env_var("CONSUL_HTTP_AUTH").map(Secret);
-    agent_client
-}
-
-fn is_own_address(ip: IpAddr) -> bool {
-    ip.is_loopback()
-        || interfaces()
-            .iter()
-            .any(|(_, interface_ip)| *interface_ip == ip)
+    client.basic_auth = secret("CONSUL_HTTP_AUTH");
+    client
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::agent_with_flags;
+    use super::super::tests::{agent_with_flags, host};
     use super::*;
-    use convene_consul::config::command::AgentCommand;
-    use std::ffi::OsString;
 
     #[test]
     fn api_endpoint_follows_the_agent_config() {
@@ -126,33 +117,13 @@ mod tests {
                 "-client=0.0.0.0 -http-port=-1 -https-port=9",
                 "https://127.0.0.1:9",
             ),
+            (
+                "-client={{GetInterfaceIP`net1`}}",
+                "http://192.168.0.1:8500",
+            ),
         ] {
-            assert_eq!(
-                agent_client(&agent_with_flags(words)).endpoint.to_string(),
-                expected,
-                "{words}"
-            );
-        }
-        let interfaces = super::super::address::interfaces();
-        for (name, ip) in interfaces.iter().filter(|(_, ip)| ip.is_ipv4()) {
-            let template = format!("-client={{{{ GetInterfaceIP \"{name}\" }}}}");
-            let command = ["consul", "agent", &template].map(OsString::from).to_vec();
-            let first_ip = interfaces
-                .iter()
-                .find(|(other_name, _)| other_name == name)
-                .map(|(_, ip)| *ip);
-            let agent_client = agent_client(&AgentCommand::read(command).unwrap().config);
-            assert_eq!(
-                agent_client.endpoint,
-                Endpoint::tcp(
-                    false,
-                    Host {
-                        name: first_ip.unwrap_or(*ip).to_string(),
-                        port: Some(8500)
-                    },
-                    ""
-                )
-            );
+            let client = agent_client(&agent_with_flags(words), &host());
+            assert_eq!(client.endpoint.to_string(), expected, "{words}");
         }
     }
 }

@@ -1,13 +1,10 @@
 //! Parses the addresses in the agent's config, and detects the Pod IPs.
 
-use super::{Config, Role};
-use crate::volume::{DataDir, RENDERED_CONFIG};
+use super::{Config, Environment, Role};
 use convene_consul::config::AgentConfig;
-use convene_consul::env_var;
 use convene_consul::sockets::Listeners;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::path::Path;
+use std::net::{IpAddr, SocketAddr};
 
 /// Which address the agent advertises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,15 +43,21 @@ impl Config {
 
     /// Keeps Consul's default `bind_addr` on an IPv6 server that has already run with it. Consul
     /// derives the IP family of virtual IPs from this setting, so `::` would change them.
-    pub(super) fn preserve_virtual_ip_family(&mut self) {
+    pub(super) fn preserve_virtual_ip_family(
+        &mut self,
+        env: &Environment,
+        warnings: &mut Vec<String>,
+    ) {
         // On IPv6, Consul needs `advertise_addr` to start without `bind_addr`.
         let can_start_without_bind = self.role == Role::Server
             && self.uses_ipv6()
             && self.agent.get("advertise_addr").is_some()
             && self.agent.get("bind_addr").is_none();
-        if can_start_without_bind && ran_without_bind(&self.data_dir) == Some(true) {
+        let ran_without_bind =
+            env.data_dir.has_raft_log == Some(true) && env.data_dir.had_bind_addr == Some(false);
+        if can_start_without_bind && ran_without_bind {
             self.agent.put("bind_addr", "0.0.0.0".into());
-            self.warnings.push(
+            warnings.push(
                 "this server keeps its virtual IPs in IPv4, but a server with a new disk would \
                  have them in IPv6: set -bind=0.0.0.0 on all servers"
                     .to_owned(),
@@ -65,9 +68,9 @@ impl Config {
     /// Returns this server's addresses: the Pod IPs and any configured address. An address that
     /// only Consul can resolve is included once the agent is listening.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
-        let bind_addr = self.agent.text("bind_addr");
-        let is_unresolved = bind_addr.is_some_and(|bind_addr| parse_address(bind_addr).is_none());
-        let listeners = is_unresolved.then(|| Listeners::find(self.serf_port, &self.data_dir));
+        let listeners = self
+            .has_unresolved_bind_addr
+            .then(|| Listeners::find(self.serf_port, &self.data_dir));
         let listening_ip = listeners.and_then(|listeners| listeners.agent_ip);
         listening_ip
             .filter(|ip| !ip.is_unspecified())
@@ -89,26 +92,19 @@ impl Config {
     }
 }
 
-/// Whether a volume has data, and convene did not set `bind_addr` at its last start. `None` if the
-/// volume cannot be read.
-fn ran_without_bind(data_dir: &Path) -> Option<bool> {
-    let data = DataDir::open(data_dir).ok()?;
-    let rendered_config = data.read(RENDERED_CONFIG).ok()?.unwrap_or_default();
-    Some(data.has_raft_log().ok()? && !rendered_config.contains("\"bind_addr\""))
-}
-
 /// Returns the configured address: `advertise_addr`, or else `bind_addr`. A Pod IP yields `Auto`,
 /// because the per-Pod Service's address is preferable: it survives Pod replacement.
 pub(super) fn advertise(
     agent: &AgentConfig,
     pod_ips: &[IpAddr],
+    env: &Environment,
     warnings: &mut Vec<String>,
 ) -> Advertise {
     for key in ["advertise_addr", "bind_addr"] {
         let Some(text) = agent.text(key) else {
             continue;
         };
-        let configured_ip = parse_address(text);
+        let configured_ip = parse_address(text, env);
         if configured_ip.is_some_and(|ip| ip.is_unspecified() || pod_ips.contains(&ip)) {
             continue;
         }
@@ -125,20 +121,29 @@ pub(super) fn advertise(
 
 /// Returns the host addresses that the agent may use. If `bind_addr` is set, returns only that
 /// address, because the host's other addresses may belong to other servers.
-pub(super) fn bound_ips(agent: &AgentConfig) -> Vec<IpAddr> {
-    let bind_ip = agent.text("bind_addr").and_then(parse_address);
-    let bind_ip = bind_ip.filter(|ip| !ip.is_unspecified());
-    bind_ip.map_or_else(host_ips, |ip| vec![ip])
+pub(super) fn bound_ips(agent: &AgentConfig, env: &Environment) -> Vec<IpAddr> {
+    match agent
+        .text("bind_addr")
+        .and_then(|text| parse_address(text, env))
+    {
+        Some(ip) if !ip.is_unspecified() => vec![ip],
+        _ => env
+            .interfaces
+            .iter()
+            .map(|(_, ip)| *ip)
+            .filter(|ip| !ip.is_loopback())
+            .collect(),
+    }
 }
 
 /// Parses an IP address, optionally in brackets, or a go-sockaddr template. Returns the first of
 /// several addresses.
-pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_address(text: &str, env: &Environment) -> Option<IpAddr> {
     match text
         .strip_prefix("{{")
         .and_then(|text| text.strip_suffix("}}"))
     {
-        Some(template) => evaluate_template(template.trim(), &interfaces()),
+        Some(template) => evaluate_template(template.trim(), &env.interfaces),
         None => text
             .split_whitespace()
             .next()?
@@ -172,31 +177,14 @@ fn evaluate_template(template: &str, interfaces: &[(String, IpAddr)]) -> Option<
         .filter(|_| candidates.next().is_none() && !template.contains("loopback"))
 }
 
-/// Returns the name and address of each network interface, once per address.
-pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
-    let addresses = nix::ifaddrs::getifaddrs()
-        .into_iter()
-        .flatten()
-        .filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address
-                .as_sockaddr_in()
-                .map(|address| IpAddr::V4(address.ip()));
-            let ip = v4.or_else(|| {
-                address
-                    .as_sockaddr_in6()
-                    .map(|address| IpAddr::V6(address.ip()))
-            })?;
-            Some((interface.interface_name, ip))
-        });
-    addresses.collect()
-}
-
 /// Parses `POD_IPS` or `POD_IP`. An invalid value is only a warning, because Consul does not read
 /// these variables.
-pub(super) fn pod_ips_from_env(warnings: &mut Vec<String>) -> Option<Vec<IpAddr>> {
+pub(super) fn pod_ips_from_env(
+    env: &Environment,
+    warnings: &mut Vec<String>,
+) -> Option<Vec<IpAddr>> {
     for name in ["POD_IPS", "POD_IP"] {
-        if let Some(text) = env_var(name) {
+        if let Some(text) = env.variable(name) {
             match text
                 .split(',')
                 .map(|ip| ip.trim().trim_matches(['[', ']']).parse())
@@ -210,35 +198,6 @@ pub(super) fn pod_ips_from_env(warnings: &mut Vec<String>) -> Option<Vec<IpAddr>
         }
     }
     None
-}
-
-/// All addresses of this host, except loopback.
-pub(super) fn host_ips() -> Vec<IpAddr> {
-    interfaces()
-        .into_iter()
-        .map(|(_, ip)| ip)
-        .filter(|ip| !ip.is_loopback())
-        .collect()
-}
-
-/// Returns this host's source addresses for outbound connections, IPv4 first. Link-local addresses
-/// are excluded: on IPv6 EKS clusters, Pods have one only for Internet egress.
-pub(super) fn outbound_ips() -> Vec<IpAddr> {
-    // Connecting a UDP socket sends nothing. The targets are reserved for documentation (RFC 5737,
-    // RFC 3849).
-    let source_ip_of_route = |(from, to): (&str, &str)| {
-        let socket = UdpSocket::bind(from).ok()?;
-        socket.connect(to).ok()?;
-        socket.local_addr().ok().map(|address| address.ip())
-    };
-    [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")]
-        .into_iter()
-        .filter_map(source_ip_of_route)
-        .filter(|ip| match ip {
-            IpAddr::V4(ip) => !ip.is_link_local(),
-            IpAddr::V6(ip) => !ip.is_unicast_link_local(),
-        })
-        .collect()
 }
 
 #[cfg(test)]

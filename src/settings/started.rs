@@ -1,13 +1,12 @@
 //! Reconstructs the config of an agent that another process started, for probes, hooks and tools.
 
-use super::Config;
 use super::access::{apply_env_overrides, http_addr, is_on_this_host};
 use super::args::DiscoveryArgs;
+use super::{Environment, Resolved};
 use convene_consul::config::AgentConfig;
 use convene_consul::config::command::AgentCommand;
 use convene_consul::credentials::Tls;
 use convene_consul::http::Route;
-use convene_network::dns::Dns;
 use convene_rules::volume::PersistedState;
 use std::path::Path;
 
@@ -18,7 +17,7 @@ enum KnownSettings {
     Partial(AgentConfig),
 }
 
-impl Config {
+impl Resolved {
     /// Returns the config of an agent that another process started.
     ///
     /// Prefers the settings persisted at the last start, because the config files may have changed
@@ -28,8 +27,15 @@ impl Config {
         running_command: Option<AgentCommand>,
         state: Option<&PersistedState>,
         data_dir: &Path,
+        env: &Environment,
     ) -> Self {
-        Self::from_running_or_saved(&DiscoveryArgs::default(), running_command, state, data_dir)
+        Self::from_running_or_saved(
+            &DiscoveryArgs::default(),
+            running_command,
+            state,
+            data_dir,
+            env,
+        )
     }
 
     fn from_running_or_saved(
@@ -37,16 +43,13 @@ impl Config {
         running_command: Option<AgentCommand>,
         state: Option<&PersistedState>,
         data_dir: &Path,
+        env: &Environment,
     ) -> Self {
         // `convene init` cannot inspect the agent's container, so the settings that it saved may be
         // incomplete. Ignore them if the running agent's config is fully readable and unchanged.
         let is_running_config_reliable = running_command
             .as_ref()
             .is_some_and(|command| command.is_config_current && command.read_errors.is_empty());
-        let is_prepared_by_init = state.is_some_and(|state| state.is_prepared_by_init);
-        let init_mismatch = running_command
-            .as_ref()
-            .and_then(|command| command.check_loads_rendered_config(data_dir, is_prepared_by_init));
         let trusted_state =
             state.filter(|state| !(state.is_prepared_by_init && is_running_config_reliable));
         // A state file without a node name was written by `convene recover` and not at startup, so
@@ -57,14 +60,16 @@ impl Config {
                 KnownSettings::Complete(agent) => (agent, false),
                 KnownSettings::Partial(agent) => (agent, true),
             };
-        let mut config = Self::new(args, agent);
+        let mut this = Self::new(args, agent, env);
+        let config = &mut this.config;
         config.has_unread_files = has_unread_files;
-        config.init_mismatch = init_mismatch;
         config.data_dir = data_dir.to_owned();
-        config.preserve_virtual_ip_family();
-        let Some(state) = state else { return config };
-        config.node_name = state.node_name.clone().unwrap_or(config.node_name);
-        config.namespace = state.namespace.clone().or(config.namespace);
+        let Some(state) = state else { return this };
+        if let Some(name) = &state.node_name {
+            config.node_name.clone_from(name);
+        }
+        config.namespace = state.namespace.clone().or(config.namespace.take());
+        config.keep_node_name(env);
         if let Some(port) = trusted_state.and_then(|state| state.server_port) {
             config.server_port = port;
         }
@@ -76,37 +81,38 @@ impl Config {
             }
             if args.nameserver.is_empty() {
                 config.nameservers.clone_from(&discovery.nameservers);
-                config.dns = Dns::new(&discovery.nameservers);
             }
         }
-        let Some(mut agent_client) = trusted_state.and_then(|state| state.agent_client.clone())
-        else {
-            return config;
-        };
-        // The state file may hold a previous Pod's IP, which another agent may have reused. Use the
-        // address from the config in that case.
-        if !is_on_this_host(&agent_client.endpoint) {
-            agent_client.endpoint = config.agent_client.endpoint;
-            agent_client.data_dir_for_lookup = config.agent_client.data_dir_for_lookup;
+        if let Some(mut saved) = trusted_state.and_then(|state| state.agent_client.clone()) {
+            // The state file may hold a previous Pod's IP, which another agent may have reused. Use
+            // the address from the config in that case.
+            if !is_on_this_host(&saved.endpoint, env) {
+                saved.endpoint = this.consul.endpoint;
+                saved.data_dir_for_lookup = this.consul.data_dir_for_lookup;
+            }
+            this.consul = apply_env_overrides(saved, env);
         }
-        config.agent_client = apply_env_overrides(agent_client);
-        config
+        this
     }
 
     /// Returns the config for `convene sync`. If the node's agent runs in another Pod,
     /// `CONSUL_HTTP_ADDR` must point to it.
     #[cfg_attr(not(feature = "controllers"), expect(dead_code))]
-    pub fn for_sync(state: Option<&PersistedState>, data_dir: &Path) -> Result<Self, String> {
-        let mut config = Self::for_started_agent(None, state, data_dir);
-        let endpoint = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
+    pub fn for_sync(
+        state: Option<&PersistedState>,
+        data_dir: &Path,
+        env: &Environment,
+    ) -> Result<Self, String> {
+        let mut this = Self::for_started_agent(None, state, data_dir, env);
+        let endpoint = http_addr(env).map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
         if let Some(endpoint) = endpoint {
-            config.agent_client.endpoint = endpoint;
-            config.agent_client.data_dir_for_lookup = None;
+            this.consul.endpoint = endpoint;
+            this.consul.data_dir_for_lookup = None;
         }
-        if !is_on_this_host(&config.agent_client.endpoint) {
-            config.agent_client.route = Route::Remote;
+        if !is_on_this_host(&this.consul.endpoint, env) {
+            this.consul.route = Route::Remote;
         }
-        Ok(config)
+        Ok(this)
     }
 
     /// Returns the config for `convene discover`, which may run on a host with neither an agent nor
@@ -116,21 +122,21 @@ impl Config {
         running_command: Option<AgentCommand>,
         state: Option<&PersistedState>,
         data_dir: &Path,
+        env: &Environment,
     ) -> Self {
         let has_api_settings =
             running_command.is_some() || state.is_some_and(|state| state.agent_client.is_some());
-        let mut config = Self::from_running_or_saved(args, running_command, state, data_dir);
-        config.dns = Dns::for_cli(&config.nameservers);
+        let mut this = Self::from_running_or_saved(args, running_command, state, data_dir, env);
         // Without an agent or a state file, connect to the servers with the Consul CLI's TLS
         // settings, such as `CONSUL_CACERT`. The name in their certificates depends on the
         // datacenter, which is unknown here, so verify only the CA. No token is sent then.
-        if !has_api_settings && config.agent_client.tls != Tls::default() {
-            config.agent_client.rpc_tls = Some(Tls {
+        if !has_api_settings && this.consul.tls != Tls::default() {
+            this.consul.rpc_tls = Some(Tls {
                 unverified: true,
-                ..config.agent_client.tls.clone()
+                ..this.consul.tls.clone()
             });
         }
-        config
+        this
     }
 }
 

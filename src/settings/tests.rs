@@ -1,38 +1,103 @@
 //! Tests how the config is derived from the agent's command and from the state file.
 
-use super::address::host_ips;
+use super::address::advertise;
+use super::args::StartArgs;
+use super::environment::DataDirFacts;
 use super::*;
+use convene_consul::config::command::AgentCommand;
 use convene_rules::volume::PersistedState;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
-pub(super) fn agent_with_flags(words: &str) -> AgentConfig {
+fn command(flags: &str) -> AgentCommand {
     let words = ["consul", "agent"]
         .into_iter()
-        .chain(words.split_whitespace())
-        .map(OsString::from)
-        .collect();
-    AgentCommand::read(words).unwrap().config
+        .chain(flags.split_whitespace());
+    AgentCommand::read(words.map(OsString::from).collect()).unwrap()
+}
+
+pub(super) fn agent_with_flags(flags: &str) -> AgentConfig {
+    command(flags).config
+}
+
+/// A host outside Kubernetes with two networks.
+pub(super) fn host() -> Environment {
+    let interfaces = [
+        ("lo", "127.0.0.1"),
+        ("eth0", "10.0.0.1"),
+        ("net1", "192.168.0.1"),
+    ];
+    Environment {
+        interfaces: interfaces
+            .map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()))
+            .into(),
+        ..Environment::default()
+    }
+}
+
+fn pod(name: &str) -> Environment {
+    Environment {
+        hostname: name.to_owned(),
+        namespace: Some("demo".to_owned()),
+        ..host()
+    }
+}
+
+fn resolve(flags: &str, env: &Environment) -> Resolved {
+    Resolved::for_run(&StartArgs::default(), &command(flags), env)
+}
+
+fn started(command: Option<AgentCommand>, state: &PersistedState) -> Resolved {
+    let env = pod("consul-server-0");
+    Resolved::for_started_agent(command, Some(state), Path::new("/data"), &env)
+}
+
+/// Returns the config of an agent with these flags in the Pod `consul-0`.
+pub fn config_in_pod(args: &StartArgs, flags: &str) -> Config {
+    Resolved::for_run(args, &command(flags), &pod("consul-0")).config
 }
 
 #[test]
 fn bind_address_excludes_other_host_addresses() {
-    let own_addresses = |words: &str| {
-        Config::new(&DiscoveryArgs::default(), agent_with_flags(words)).own_addresses()
-    };
-    let (bind_ip, advertise_ip) = ("127.0.0.1", "127.0.0.2");
-    assert_eq!(
-        own_addresses("-server -bind=127.0.0.1"),
-        BTreeSet::from([bind_ip.parse().unwrap()])
-    );
-    assert_eq!(
-        own_addresses("-server -bind=127.0.0.1 -advertise=127.0.0.2"),
-        BTreeSet::from([bind_ip, advertise_ip].map(|ip| ip.parse().unwrap()))
-    );
-    assert_eq!(
-        own_addresses("-server -bind=0.0.0.0"),
-        host_ips().into_iter().collect()
-    );
+    for (flags, expected) in [
+        ("-bind=127.0.0.1", &["127.0.0.1"][..]),
+        (
+            "-bind=127.0.0.1 -advertise=127.0.0.2",
+            &["127.0.0.1", "127.0.0.2"],
+        ),
+        ("-bind=0.0.0.0", &["10.0.0.1", "192.168.0.1"]),
+    ] {
+        let expected = BTreeSet::from_iter(expected.iter().map(|ip| ip.parse().unwrap()));
+        assert_eq!(
+            resolve(flags, &host()).config.own_addresses(),
+            expected,
+            "{flags}"
+        );
+    }
+}
+
+#[test]
+fn only_an_unnamed_agent_outside_a_stateful_set_reuses_its_stored_name() {
+    for (env, flags, expected) in [
+        (pod("client-x"), "", "stored"),
+        (pod("client-x"), "-node=given", "given"),
+        (pod("consul-0"), "", "consul-0"),
+        (
+            Environment {
+                namespace: None,
+                ..pod("vm")
+            },
+            "",
+            "vm",
+        ),
+    ] {
+        let data_dir = DataDirFacts {
+            node_name: Some("stored".to_owned()),
+            ..DataDirFacts::default()
+        };
+        let env = Environment { data_dir, ..env };
+        assert_eq!(resolve(flags, &env).config.node_name, expected);
+    }
 }
 
 #[test]
@@ -52,7 +117,7 @@ fn configured_pod_ip_is_treated_as_auto() {
     ] {
         let mut warnings = Vec::new();
         assert_eq!(
-            advertise(&agent_with_flags(words), &pod_ips, &mut warnings),
+            advertise(&agent_with_flags(words), &pod_ips, &host(), &mut warnings),
             expected,
             "{words}"
         );
@@ -72,18 +137,12 @@ fn dead_servers_are_kept_unless_the_user_may_have_configured_cleanup() {
         ("-server -data-dir=/tmp -config-file=/missing.hcl", false),
         ("-data-dir=/tmp", false),
     ] {
-        let words = ["consul", "agent"]
-            .into_iter()
-            .chain(words.split_whitespace());
-        let command = AgentCommand::read(words.map(OsString::from).collect()).unwrap();
-        let mut config = Config::read(&StartArgs::default(), &command, Container::Agent);
-        config.ordinal = Ordinal::of_pod("consul-server-0");
+        let config = resolve(words, &pod("consul-server-0")).config;
         let has_stable_address = true;
         assert_eq!(
             config.keeps_dead_servers(has_stable_address),
             expected,
-            "{:?}",
-            command.words
+            "{words}"
         );
         assert!(!config.keeps_dead_servers(!has_stable_address));
     }
@@ -91,10 +150,7 @@ fn dead_servers_are_kept_unless_the_user_may_have_configured_cleanup() {
 
 #[test]
 fn own_rpc_addresses_exclude_other_ports_on_the_same_ip() {
-    let config = Config::new(
-        &DiscoveryArgs::default(),
-        agent_with_flags("-bind=127.0.0.2 -server-port=8310"),
-    );
+    let config = resolve("-bind=127.0.0.2 -server-port=8310", &host()).config;
     let rpc_addresses = config.own_rpc_addresses(None);
     assert!(rpc_addresses.contains(&SocketAddr::from(([127, 0, 0, 2], 8310))));
     assert!(!rpc_addresses.contains(&SocketAddr::from(([127, 0, 0, 2], 8300))));
@@ -112,10 +168,9 @@ fn bootstrap_token_secret_is_used_unless_acls_are_known_to_be_disabled() {
         // The settings are not known.
         (PersistedState::default(), true),
     ] {
-        let mut config = Config::for_started_agent(None, Some(&state), Path::new("/missing"));
-        config.ordinal = Ordinal::of_pod("consul-server-0");
+        let Resolved { config, consul, .. } = started(None, &state);
         assert_eq!(
-            config.bootstrap_token_secret().is_some(),
+            config.bootstrap_token_secret(&consul).is_some(),
             expected,
             "{state:?}"
         );
@@ -132,9 +187,9 @@ fn state_file_without_agent_settings_overrides_nothing() {
         let words = ["consul", "agent", "-server", "-node=a", "-server-port=8310"];
         AgentCommand::read(words.map(OsString::from).to_vec()).ok()
     };
-    let config = Config::for_started_agent(running_command(), Some(&state), Path::new("/tmp"));
+    let config = started(running_command(), &state).config;
     assert_eq!((config.node_name.as_str(), config.server_port), ("a", 8310));
-    let config = Config::for_started_agent(None, Some(&state), Path::new("/tmp"));
+    let config = started(None, &state).config;
     assert_eq!((config.role, config.server_port), (Role::Server, 8300));
     // Empty and zero values, which mean "unknown", are written back unchanged.
     let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
@@ -156,26 +211,26 @@ fn settings_changed_after_startup_are_ignored() {
         (state_at_startup, "127.0.0.2"),
         (PersistedState::default(), "127.0.0.3"),
     ] {
-        let config = Config::for_started_agent(running_command(), Some(&state), Path::new("/tmp"));
+        let config = started(running_command(), &state).config;
         assert_eq!(config.agent.text("bind_addr"), Some(expected));
     }
 }
 
 #[test]
 fn previous_pod_ip_is_never_queried() {
-    let directory = tempfile::tempdir().unwrap();
     // The first address is not on this host, so it stands for a previous Pod's IP.
     for (client_addr, expected) in [
         ("203.0.113.1", "http://127.0.0.1:8500"),
         ("127.0.0.9", "http://127.0.0.9:8500"),
     ] {
-        let agent_client =
-            access::agent_client(&agent_with_flags(&format!("-client={client_addr}")));
+        let agent_client = access::agent_client(
+            &agent_with_flags(&format!("-client={client_addr}")),
+            &host(),
+        );
         let state = PersistedState {
             agent_client: Some(agent_client),
             ..PersistedState::default()
         };
-        let config = Config::for_started_agent(None, Some(&state), directory.path());
-        assert_eq!(config.agent_client.endpoint.to_string(), expected);
+        assert_eq!(started(None, &state).consul.endpoint.to_string(), expected);
     }
 }

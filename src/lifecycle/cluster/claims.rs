@@ -18,7 +18,13 @@ pub async fn deleted_claim(
     let Some(claim) = marker.claim_of(server) else {
         return Ok(None);
     };
-    let lookup = if_allowed(context.kube.get::<PersistentVolumeClaim>(&claim.name).await)?;
+    let lookup = if_allowed(
+        context
+            .clients
+            .kube
+            .get::<PersistentVolumeClaim>(&claim.name)
+            .await,
+    )?;
     let exists = match lookup {
         Some(Some(pvc)) => pvc.metadata.uid.as_ref() == Some(&claim.uid),
         Some(None) => false,
@@ -54,7 +60,7 @@ pub async fn peer_on_old_claim(
         let pod = pvc_name
             .rfind(stateful_set_name)
             .and_then(|start| pvc_name.get(start..));
-        let Some(pod) = pod.filter(|pod| *pod != context.config.pod_name) else {
+        let Some(pod) = pod.filter(|pod| *pod != context.config.pod_name()) else {
             continue;
         };
         let peer_pvc = if_allowed(kube.get::<PersistentVolumeClaim>(pvc_name).await)?.flatten();

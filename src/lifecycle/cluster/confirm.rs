@@ -51,7 +51,7 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
         // Leadership only matters while the marker has not yet recorded a `convene recover` on this
         // volume, so skip the query otherwise.
         is_leader: state.recovery.is_some_and(|recovery| recovery.unrecorded)
-            && LocalAgent::new(&context.config, state.advertise)
+            && LocalAgent::new(&context.config, &context.clients.consul, state.advertise)
                 .own_view()
                 .await
                 .is_leader(),
@@ -70,7 +70,7 @@ pub async fn confirm_removals(
     marker: MarkerStatus,
 ) -> Result<(), Error> {
     let mut leaving = marker.marker().into_iter().flat_map(|it| it.leaving.keys());
-    if leaving.any(|server| *server != context.config.pod_name)
+    if leaving.any(|server| *server != context.config.pod_name())
         && let Some(peers) = poll_committed_peers(agent_client).await
     {
         record_from_marker(context, marker, |ledger| ledger.confirm_removals(&peers)).await?;
@@ -122,7 +122,11 @@ async fn warn_if_pvc_terminating(context: &Context) {
     let Some(claim) = context.pvc().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
         return;
     };
-    let pvc = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
+    let pvc = context
+        .clients
+        .kube
+        .get::<PersistentVolumeClaim>(&claim.name)
+        .await;
     let Ok(Some(pvc)) = pvc else { return };
     if pvc.metadata.deletion_timestamp.is_none() || HAS_WARNED.swap(true, Relaxed) {
         return;

@@ -18,11 +18,11 @@ pub const SNAPSHOTS: &str = "raft/snapshots";
 /// elects itself, and a leader immediately corrects its own address (Consul 1.22.6).
 pub fn write_single_peer(data: &DataDir, node_id: &str, config: &Config) -> Result<(), Error> {
     let ip = config
-        .pod_ips
+        .pod_ips()
         .first()
         .copied()
         .unwrap_or(Ipv4Addr::LOCALHOST.into());
-    let address = SocketAddr::new(ip, config.server_port);
+    let address = SocketAddr::new(ip, config.server_port());
     let peer = RaftPeer {
         id: node_id.to_owned(),
         address,

@@ -99,7 +99,7 @@ pub async fn try_record(
     loop {
         let volume = read_volume(&context.data)?;
         let mut ledger = Ledger {
-            server: &context.config.pod_name,
+            server: context.config.pod_name(),
             claim,
             marker: marker.clone(),
             volume: volume.clone(),

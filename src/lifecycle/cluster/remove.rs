@@ -35,10 +35,10 @@ pub async fn remove_predecessor(context: &Context, facts: &StartFacts<'_>, leade
     let agents = facts
         .discovery
         .peers_with_cluster()
-        .filter_map(|(peer, _)| peer.gossip_address(config.serf_port))
+        .filter_map(|(peer, _)| peer.gossip_address(config.serf_port()))
         .collect();
     // Autopilot waits for gossip too, so this also helps if convene may not remove the peer.
-    suspect::announce_left(context, agents, &config.node_name, None).await;
+    suspect::announce_left(context, agents, config.node_name(), None).await;
     match try_remove_predecessor(context, &facts.own_addresses, leader).await {
         Ok(true) => {
             let message = "the leader removed this server's old Raft peer";
@@ -60,9 +60,9 @@ async fn try_remove_predecessor(
     own_ips: &BTreeSet<IpAddr>,
     leader: IpAddr,
 ) -> Result<bool, Failure> {
-    let name = &context.config.node_name;
-    let agent = &context.config.agent_client;
-    let leader = SocketAddr::new(leader, context.config.server_port);
+    let name = context.config.node_name();
+    let agent = &context.clients.consul;
+    let leader = SocketAddr::new(leader, context.config.server_port());
     // Do nothing until gossip has detected that the old server is gone. If this server joined
     // before that, the leader could take up to 60 s to notice the new server, and the catalog would
     // keep the name bound to the old node ID (Consul 1.22.6).
@@ -77,7 +77,7 @@ async fn try_remove_predecessor(
     if !is_at(predecessor, own_ips) && reports_leader(agent, predecessor).await {
         return Ok(false);
     }
-    let (pod_name, id) = (&context.config.pod_name, &predecessor.id);
+    let (pod_name, id) = (context.config.pod_name(), &predecessor.id);
     record_or_refuse(context, |ledger| ledger.begin_removal(pod_name, id)).await?;
     port::remove_peer(agent, leader, id).await?;
     Ok(true)
@@ -107,7 +107,7 @@ pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option
 /// server keeps its vote. Retries for as long as the agent is overloaded, so the caller must set a
 /// timeout.
 pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
-    let Some(ordinal) = &context.config.ordinal else {
+    let Some(ordinal) = context.config.ordinal() else {
         return Vec::new();
     };
     let (marker, servers) = tokio::join!(marker::read(context), configuration_with_retries(agent));
@@ -140,7 +140,7 @@ pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
     let servers = scaled_down_peers(context, agent).await.unwrap_or_default();
     for Sibling { pod, peer } in servers {
         let pod = format!("{}-{}", pod.stateful_set, pod.number);
-        if pod == context.config.pod_name || reports_leader(agent, &peer).await {
+        if pod == context.config.pod_name() || reports_leader(agent, &peer).await {
             continue;
         }
         let removal = async {
@@ -185,7 +185,7 @@ async fn complete_removal(
         let agents = servers
             .iter()
             .filter(|server| server.id != peer.id)
-            .filter_map(|server| Some(SocketAddr::new(server.ip()?, context.config.serf_port)))
+            .filter_map(|server| Some(SocketAddr::new(server.ip()?, context.config.serf_port())))
             .collect();
         suspect::announce_left(context, agents, &peer.node, Some(&peer.id)).await;
         sleep(POLL_INTERVAL).await;

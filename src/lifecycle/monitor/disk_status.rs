@@ -47,7 +47,9 @@ impl Monitor {
     /// the same probe port as this server.
     pub(super) async fn query_peer_disks(&self) {
         let Some(port) = self.probe_port else { return };
-        let Context { config, kube, .. } = &*self.context;
+        let Context {
+            config, clients, ..
+        } = &*self.context;
         let own_ips = self
             .observer
             .local_agent()
@@ -63,7 +65,7 @@ impl Monitor {
             .map(SocketAddr::ip)
             .collect();
         // A per-Pod Service does not expose the probe port, so use the Pod's address instead.
-        for peer in discover_with_timeout(config, kube, &own_ips, Duration::ZERO)
+        for peer in discover_with_timeout(config, clients, &own_ips, Duration::ZERO)
             .await
             .peers
         {

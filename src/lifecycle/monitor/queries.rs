@@ -8,8 +8,8 @@ use crate::lifecycle::observe::{
 };
 use crate::settings::{Config, Role};
 use clap::ValueEnum;
-use convene_consul::Error;
 use convene_consul::log::LogPattern;
+use convene_consul::{AgentClient, Error};
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::check_error::unavailable_failure;
 use convene_rules::monitor::polling::query_interval;
@@ -39,6 +39,7 @@ pub enum Probe {
 /// Owns the [`MonitorState`] for one run of the agent.
 pub struct AgentObserver {
     pub config: Config,
+    pub consul: AgentClient,
     pub disk: DiskWatcher,
     /// The wall-clock start of this run, for comparison with the timestamps of snapshots.
     pub started: SystemTime,
@@ -57,8 +58,8 @@ impl Drop for TaskGuard<'_> {
 }
 
 impl AgentObserver {
-    pub fn new(config: &Config, disk: DiskWatcher) -> Arc<Self> {
-        let state = match config.role {
+    pub fn new(config: &Config, consul: &AgentClient, disk: DiskWatcher) -> Arc<Self> {
+        let state = match config.role() {
             Role::Server => MonitorState::default(),
             Role::Client => {
                 let jitter_ms = RandomState::new().hash_one(()) % MAX_SEARCH_JITTER_MS;
@@ -67,6 +68,7 @@ impl AgentObserver {
         };
         Arc::new(Self {
             config: config.clone(),
+            consul: consul.clone(),
             disk,
             started: SystemTime::now(),
             started_monotonic: Instant::now(),
@@ -85,7 +87,7 @@ impl AgentObserver {
     /// Returns a client for the local agent's HTTP API and server RPC port.
     pub fn local_agent(&self) -> LocalAgent {
         let advertise = self.state().address.current();
-        LocalAgent::new(&self.config, advertise)
+        LocalAgent::new(&self.config, &self.consul, advertise)
     }
 
     /// Marks `task` as running from now until `work` completes or is dropped.
@@ -116,8 +118,8 @@ impl AgentObserver {
         use Query::{Cluster, Forwarding, Leader, Live, Members, Voter};
         let queries: &[Query] = match probe {
             Probe::Live => &[Live],
-            Probe::Ready if self.config.role == Role::Server => &[Leader, Voter, Forwarding],
-            Probe::Serving if self.config.role == Role::Server => {
+            Probe::Ready if self.config.role() == Role::Server => &[Leader, Voter, Forwarding],
+            Probe::Serving if self.config.role() == Role::Server => {
                 &[Leader, Voter, Forwarding, Cluster]
             }
             _ => &[Leader, Members],
@@ -140,7 +142,7 @@ impl AgentObserver {
             Query::Live => self.query_liveness().await,
             Query::Leader => self.query_leader().await,
             Query::Members => {
-                let failure = check_members(&self.config.agent_client).await.err();
+                let failure = check_members(&self.consul).await.err();
                 self.state().agent.record_members(failure);
             }
             Query::Voter => self.query_voter().await,
@@ -158,7 +160,7 @@ impl AgentObserver {
 
     /// Fails liveness only on a timeout, because no other error would be fixed by a restart.
     async fn query_liveness(&self) {
-        let result = match self.config.agent_client.ping().await {
+        let result = match self.consul.ping().await {
             Ok(()) => Ok("live: the agent responds".to_owned()),
             Err(error @ Error::Timeout { .. }) => {
                 Err(Failure::from_error(Reason::AgentHangs, &error))
@@ -172,13 +174,13 @@ impl AgentObserver {
     }
 
     async fn query_leader(&self) {
-        let result = self.config.agent_client.leader().await;
+        let result = self.consul.leader().await;
         let mut leader_status = classify_leader_result(&result);
         // Fall back to the server RPC port only if the HTTP API may still work for other clients,
         // as after a rate limit or a TLS error. If the API times out or refuses connections, it is
         // down for all clients, and a leader reported by the RPC port must not hide that.
         if leader_status.is_unknown()
-            && self.config.role == Role::Server
+            && self.config.role() == Role::Server
             && let Some(status) = self.local_agent().server_status().await
         {
             leader_status = status.leader.into();
@@ -201,7 +203,7 @@ impl AgentObserver {
         // thread.
         let this = Arc::clone(self);
         let result = SerialExecutor::default()
-            .run(async move || vote::check(&this.config, leader).await)
+            .run(async move || vote::check(&this.config, &this.consul, leader).await)
             .await;
         self.state().record_voter_check(result);
     }
@@ -210,7 +212,7 @@ impl AgentObserver {
     /// that drops a live leader from the agent's internal table of servers, in which case
     /// the monitor restarts the agent.
     async fn query_forwarding(&self) {
-        let agent = &self.config.agent_client;
+        let agent = &self.consul;
         let error = match agent.reach_leader().await {
             Ok(()) => None,
             Err(Error::Status {
@@ -244,7 +246,7 @@ impl AgentObserver {
             .leader_status()
             .leader()
             .map(|address| address.ip());
-        let servers = self.config.agent_client.servers().await;
+        let servers = self.consul.servers().await;
         servers
             .into_iter()
             .flatten()

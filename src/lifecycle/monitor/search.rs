@@ -26,7 +26,9 @@ use tracing::warn;
 impl Monitor {
     /// Runs one search: discovers the servers, and then joins them, waits, or requests a restart.
     pub(super) async fn search(&self) {
-        let Context { config, kube, .. } = &*self.context;
+        let Context {
+            config, clients, ..
+        } = &*self.context;
         if let Some(restart_cause) = bootstrap_expect_changed(&self.context).await {
             return self.state().request_restart(restart_cause);
         }
@@ -37,17 +39,17 @@ impl Monitor {
         };
         let waited_s = self.state().agent.disconnected_for().as_secs();
         warn!(reason = %failure.reason, waited_s, "{failure}; searching for servers");
-        let discovery = discover(config, kube, &self.context.own_addresses()).await;
+        let discovery = discover(config, clients, &self.context.own_addresses()).await;
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
-        let leader_result = config.agent_client.leader_with_long_timeout().await;
+        let leader_result = clients.consul.leader_with_long_timeout().await;
         // `Some(true)` if any server reports a leader, and `None` if no server is in a cluster.
         let peers_report_leader = discovery
             .peers_with_cluster()
             .map(|(_, view)| view.leader.is_some())
             .max();
         let cluster_has_leader = servers_have_leader(
-            &config.agent,
+            config.agent(),
             leader_result.as_ref().err(),
             peers_report_leader,
         );
@@ -65,23 +67,23 @@ impl Monitor {
                 return;
             }
         }
-        if next_step == AfterSearch::Wait || is_leaving(&config.agent_client).await {
+        if next_step == AfterSearch::Wait || is_leaving(&clients.consul).await {
             return self.state().record_search(cluster_has_leader, false);
         }
-        let addresses = discovery.join_addresses(config.serf_port);
+        let addresses = discovery.join_addresses(config.serf_port());
         let mut has_joined = false;
         // Join every address instead of stopping at the first success, which may come from a
         // Service that routes back to this server.
         let joins = addresses
             .iter()
-            .map(|address| join(&config.agent_client, address));
+            .map(|address| join(&clients.consul, address));
         for result in join_all(joins).await {
             match result {
                 Some(Ok(())) => {
                     METRICS.joins.inc();
                     has_joined = true;
                 }
-                Some(Err(error)) if config.role == Role::Client && error.is_serf_shut_down() => {
+                Some(Err(error)) if config.role() == Role::Client && error.is_serf_shut_down() => {
                     self.state().request_restart(RestartCause::GossipShutDown);
                 }
                 _ => {}
@@ -121,6 +123,6 @@ async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
         return None;
     }
     let (_, replicas) = start_and_replicas(&context.stateful_set().await.ok()??);
-    let new = bootstrap_expect(context.config.expect, Some(replicas))?;
+    let new = bootstrap_expect(context.config.expect(), Some(replicas))?;
     (new != old).then_some(RestartCause::ExpectChanged { old, new })
 }

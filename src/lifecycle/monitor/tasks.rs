@@ -122,7 +122,12 @@ impl Monitor {
     /// shuts down its gossip. It still reaches the leader, but its services are not discoverable.
     async fn query_catalog(&self) {
         let config = &self.context.config;
-        let listing_result = config.agent_client.lists_as_alive(&config.node_name).await;
+        let listing_result = self
+            .context
+            .clients
+            .consul
+            .lists_as_alive(config.node_name())
+            .await;
         let message = "the servers do not list this client as alive, although its agent is running";
         let failure = matches!(listing_result, Ok(Some(false)))
             .then(|| Failure::new(Reason::NotAMember, message));
@@ -158,7 +163,7 @@ impl Monitor {
     /// Tests which of the StatefulSet's Pods are reachable, for [fast
     /// failover](convene_rules::monitor::failover).
     async fn connect_to_pods(&self) {
-        let server_port = self.context.config.server_port;
+        let server_port = self.context.config.server_port();
         let ips = self.state().failover.addresses();
         let attempts = ips.into_iter().map(async |ip| {
             let reachability = port::is_host_reachable((ip, server_port).into(), CONNECT_INTERVAL);
@@ -185,7 +190,7 @@ impl Monitor {
         let is_enabled = self.state().failover.is_enabled();
         if is_enabled
             || kube
-                .may_set_conditions(&self.context.config.pod_name)
+                .may_set_conditions(self.context.config.pod_name())
                 .await?
         {
             let replicas = replicas(&self.context).await?;
@@ -200,7 +205,7 @@ impl Monitor {
         let Some((pod, address)) = self.state().failover.pod_to_mark() else {
             return Ok(());
         };
-        let kube = self.context.kube.client()?;
+        let kube = self.context.clients.kube.client()?;
         let reason = Reason::ServerSilent;
         kube.set_not_ready(&pod, &reason.to_string()).await?;
         self.state().failover.record_marked(address);
@@ -256,11 +261,11 @@ async fn new_service_address(context: &Context) -> Option<IpAddr> {
     let (config, state) = (&context.config, context.state());
     // Outside a StatefulSet, a Service with the Pod's name would be a coincidence, not a per-Pod
     // Service.
-    config.ordinal.as_ref()?;
+    config.ordinal()?;
     let advertised = state
         .advertise
-        .filter(|_| state.has_stable_address && config.advertise == Advertise::Auto)?;
-    let service = service_by_api(config, &context.kube, &config.pod_name)
+        .filter(|_| state.has_stable_address && config.advertise() == Advertise::Auto)?;
+    let service = service_by_api(config, &context.clients, config.pod_name())
         .await
         .ok()?;
     if service.problem.is_some() || service.addresses.contains(&advertised) {

@@ -38,11 +38,11 @@ pub fn classify_leader_result(result: &Result<Option<SocketAddr>, Error>) -> Lea
 }
 
 impl LocalAgent {
-    pub fn new(config: &Config, advertise: Option<IpAddr>) -> Self {
+    pub fn new(config: &Config, agent: &AgentClient, advertise: Option<IpAddr>) -> Self {
         Self {
-            agent: config.agent_client.clone(),
+            agent: agent.clone(),
             own_addresses: config.own_rpc_addresses(advertise),
-            advertised: advertise.map(|ip| (ip, config.server_port).into()),
+            advertised: advertise.map(|ip| (ip, config.server_port()).into()),
         }
     }
 

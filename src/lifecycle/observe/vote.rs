@@ -34,9 +34,12 @@ pub fn check_agent_is_local(
 /// Checks that the leader lists this server as a voter at its current address, and that the server
 /// has applied the leader's log. If the token may not read the Raft configuration, being a Raft
 /// peer is sufficient. Returns a one-line summary for the user.
-pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterCheckError> {
-    let agent = &config.agent_client;
-    let data = DataDir::open(&config.data_dir).ok();
+pub async fn check(
+    config: &Config,
+    agent: &AgentClient,
+    leader: SocketAddr,
+) -> Result<String, VoterCheckError> {
+    let data = DataDir::open(config.data_dir()).ok();
     let state = data
         .as_ref()
         .and_then(|data| data.state().ok()?)
@@ -86,7 +89,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterC
     let summary = check_membership(agent, &state, agent_self.as_ref(), configuration).await;
     match (&summary, &data) {
         (Ok(_), Some(data)) => {
-            let local = LocalAgent::new(config, state.advertise);
+            let local = LocalAgent::new(config, agent, state.advertise);
             catch_up::check(&local, agent_self.as_ref(), leader, data).await?;
         }
         (Err(VoterCheckError::Failed(_)), Some(data)) => catch_up::reset_progress(data),

@@ -1,5 +1,6 @@
 //! Resolves the discovery sources to candidate peer addresses, without connecting to them.
 
+use crate::lifecycle::clients::Clients;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::settings::Config;
 use convene_consul::config::source::{Host, Selector, Source};
@@ -29,18 +30,39 @@ const LIST_RULE: &str = r#"{apiGroups: [""], resources: [pods], verbs: [list]}"#
 
 type AnyError = Box<dyn Error>;
 
-/// Resolves all configured sources, such as the StatefulSet and DNS. `own_ips` holds this server's
-/// addresses.
-pub(super) async fn find(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpAddr>) -> Discovery {
-    let lookups = config.sources.iter().map(async |source| match source {
-        Source::StatefulSet => siblings(config, kube).await,
-        Source::Pods(selector) => Ok(find_by_selector(config, kube, selector).await),
-        Source::Srv(name) => resolve_srv(config, name, own_ips).await,
-        Source::Hosts(hosts) => Ok(resolve_hosts(config, hosts, own_ips).await),
+/// What discovery looks for.
+#[derive(Clone, Copy)]
+pub struct Search<'a> {
+    pub sources: &'a [Source],
+    /// The number of servers, in case the StatefulSet is unreadable or scaled to 0.
+    pub expect: Option<u32>,
+}
+
+impl<'a> From<&'a Config> for Search<'a> {
+    fn from(config: &'a Config) -> Self {
+        Self {
+            sources: config.sources(),
+            expect: config.expect(),
+        }
+    }
+}
+
+/// Resolves all sources, such as the StatefulSet and DNS. `own_ips` holds this server's addresses.
+pub(super) async fn find(
+    search: Search<'_>,
+    config: &Config,
+    clients: &Clients,
+    own_ips: &BTreeSet<IpAddr>,
+) -> Discovery {
+    let lookups = search.sources.iter().map(async |source| match source {
+        Source::StatefulSet => siblings(config, clients, search.expect).await,
+        Source::Pods(selector) => Ok(find_by_selector(config, clients, selector).await),
+        Source::Srv(name) => resolve_srv(config, clients, name, own_ips).await,
+        Source::Hosts(hosts) => Ok(resolve_hosts(config, clients, hosts, own_ips).await),
     });
     let mut merged = Discovery::default();
     let mut stateful_set_ips = own_ips.clone();
-    for (source, discovery) in config.sources.iter().zip(join_all(lookups).await) {
+    for (source, discovery) in search.sources.iter().zip(join_all(lookups).await) {
         let discovery = discovery.unwrap_or_else(|cause| Discovery {
             failures: vec![cause.to_string()],
             ..Discovery::default()
@@ -68,23 +90,23 @@ pub(super) async fn find(config: &Config, kube: &KubeApi, own_ips: &BTreeSet<IpA
 /// `discovery` lists at both its Pod IP and its Service IP can be recognized as one.
 pub(super) async fn pods_with_services(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     discovery: &Discovery,
 ) -> Vec<Peer> {
     let mut pods = Vec::new();
-    if config.ordinal.is_some()
-        && let Ok(siblings) = siblings(config, kube).await
+    if config.ordinal().is_some()
+        && let Ok(siblings) = siblings(config, clients, config.expect()).await
     {
         pods = siblings.peers;
         pods.retain(|pod| pod.address().is_some());
     }
     for peer in &discovery.peers {
-        let is_pod = Ordinal::of_pod(&peer.name).is_some() && peer.name != config.pod_name;
+        let is_pod = Ordinal::of_pod(&peer.name).is_some() && peer.name != config.pod_name();
         if !is_pod || pods.iter().any(|pod| pod.name == peer.name) {
             continue;
         }
         let mut pod = peer.clone();
-        if let Ok(service) = service_by_api(config, kube, &pod.name).await {
+        if let Ok(service) = service_by_api(config, clients, &pod.name).await {
             pod.service = service.addresses;
         }
         pods.push(pod);
@@ -102,20 +124,26 @@ fn are_outside_stateful_set(peers: &[Peer], stateful_set_ips: &BTreeSet<IpAddr>)
 
 /// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the number of servers
 /// must come from `--expect`.
-async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError> {
+async fn siblings(
+    config: &Config,
+    clients: &Clients,
+    expect: Option<u32>,
+) -> Result<Discovery, AnyError> {
     let ordinal = config
-        .ordinal
-        .as_ref()
+        .ordinal()
         .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
     // Look up the Pods through the Kubernetes API only if the StatefulSet can be read. Otherwise,
     // `sibling` gets a client that fails every request, and falls back to DNS.
-    let mut pod_api = &KubeApi::without_credentials();
+    let mut pod_clients = &Clients {
+        kube: KubeApi::without_credentials(),
+        ..clients.clone()
+    };
     let (mut first_ordinal, mut error_suffix) = (0, String::new());
     let mut discovery = Discovery::default();
-    match kube.get(&ordinal.stateful_set).await {
+    match clients.kube.get(&ordinal.stateful_set).await {
         Ok(Some(stateful_set)) => {
             let (start, count) = start_and_replicas(&stateful_set);
-            (first_ordinal, pod_api) = (start, kube);
+            (first_ordinal, pod_clients) = (start, clients);
             discovery.replicas = Some(count);
             discovery.includes_self = true;
         }
@@ -123,10 +151,7 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         Err(error) => error_suffix = format!(" ({error})"),
     }
     // A StatefulSet scaled to 0 gives no indication of the cluster's size: fall back to `--expect`.
-    let count = discovery
-        .replicas
-        .filter(|count| *count > 0)
-        .or(config.expect);
+    let count = discovery.replicas.filter(|count| *count > 0).or(expect);
     let count = count
         .ok_or_else(|| format!("the number of servers is unknown{error_suffix}: set --expect"))?;
     // After a scale-down, this Pod's ordinal may be outside the range, and all `count` Pods are
@@ -138,7 +163,7 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         .collect();
     let lookups = pods
         .iter()
-        .map(|pod| sibling(config, pod_api, ordinal, pod));
+        .map(|pod| sibling(config, pod_clients, ordinal, pod));
     let peers = join_all(lookups).await;
     for (pod, peer) in pods.iter().zip(peers) {
         // Give the agent the peer's hostname, unless the peer has a per-Pod Service and so a stable
@@ -160,12 +185,15 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
 /// there earlier than in DNS.
 async fn sibling(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     ordinal: &Ordinal,
     name: &str,
 ) -> Result<Peer, AnyError> {
     let name = name.to_owned();
-    let (pod, service) = tokio::join!(kube.get(&name), service_addresses(config, kube, &name));
+    let (pod, service) = tokio::join!(
+        clients.kube.get(&name),
+        service_addresses(config, clients, &name)
+    );
     let mut peer = match pod {
         Ok(None) => Peer::new(name, [], "has no Pod"),
         Ok(Some(pod)) if has_terminated(&pod) => Peer::new(name, [], "has terminated"),
@@ -173,9 +201,9 @@ async fn sibling(
         Err(_) => {
             // The headless Service usually has the name of the StatefulSet.
             let host = pod_dns_name(config, &name).unwrap_or_else(|| {
-                cluster_dns_name(config, &format!("{name}.{}", ordinal.stateful_set))
+                cluster_dns_name(config, clients, &format!("{name}.{}", ordinal.stateful_set))
             });
-            let addresses = resolve(config, &host).await?;
+            let addresses = resolve(clients, &host).await?;
             Peer::new(name, addresses, "has no address in DNS")
         }
     };
@@ -187,9 +215,9 @@ async fn sibling(
 
 /// Resolves `host`. Fails with a hint if a Service name has no address because the nameserver does
 /// not resolve Kubernetes Services at all.
-async fn resolve(config: &Config, host: &str) -> Result<BTreeSet<IpAddr>, AnyError> {
-    let addresses = config.dns.addresses(host).await?;
-    if addresses.is_empty() && host.contains(".svc") && !config.dns.resolves_services().await {
+async fn resolve(clients: &Clients, host: &str) -> Result<BTreeSet<IpAddr>, AnyError> {
+    let addresses = clients.dns.addresses(host).await?;
+    if addresses.is_empty() && host.contains(".svc") && !clients.dns.resolves_services().await {
         return Err(
             "the nameserver does not resolve Kubernetes Services: with hostNetwork, set \
              dnsPolicy: ClusterFirstWithHostNet"
@@ -215,20 +243,25 @@ pub struct PerPodService {
 /// Looks up a per-Pod Service through the Kubernetes API, falling back to DNS.
 pub async fn service_addresses(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     pod: &str,
 ) -> Result<PerPodService, dns::Error> {
-    let api_failed = match service_by_api(config, kube, pod).await {
+    let api_failed = match service_by_api(config, clients, pod).await {
         Ok(service) => return Ok(service),
         Err(error) => !error.is_forbidden(),
     };
-    let dns_addresses = config.dns.addresses(&cluster_dns_name(config, pod)).await?;
+    let dns_addresses = clients
+        .dns
+        .addresses(&cluster_dns_name(config, clients, pod))
+        .await?;
     Ok(PerPodService {
         addresses: sort_by_family(
             config,
             dns_addresses
                 .into_iter()
-                .filter(|ip| !config.pod_ips.contains(ip) && config.dual_stack_ipv6 != Some(*ip))
+                .filter(|ip| {
+                    !config.pod_ips().contains(ip) && config.dual_stack_ipv6() != Some(*ip)
+                })
                 .collect(),
         ),
         problem: None,
@@ -239,10 +272,10 @@ pub async fn service_addresses(
 /// Looks up a per-Pod Service through the Kubernetes API only.
 pub async fn service_by_api(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     pod: &str,
 ) -> Result<PerPodService, kubernetes::Error> {
-    let service = kube.get::<Service>(pod).await?;
+    let service = clients.kube.get::<Service>(pod).await?;
     let mut service = service.as_ref().map(parse_service).unwrap_or_default();
     service.addresses = sort_by_family(config, service.addresses);
     Ok(service)
@@ -303,9 +336,9 @@ fn parse_service(service: &Service) -> PerPodService {
     }
 }
 
-fn cluster_dns_name(config: &Config, name: &str) -> String {
-    let namespace = config.namespace.as_deref().unwrap_or("default");
-    format!("{name}.{namespace}.svc.{}.", config.dns.cluster_domain())
+fn cluster_dns_name(config: &Config, clients: &Clients, name: &str) -> String {
+    let namespace = config.namespace().unwrap_or("default");
+    format!("{name}.{namespace}.svc.{}.", clients.dns.cluster_domain())
 }
 
 /// Returns a sibling Pod's DNS name. The headless Service in that name is taken from this Pod's
@@ -314,19 +347,19 @@ fn pod_dns_name(config: &Config, pod: &str) -> Option<String> {
     let hosts = std::fs::read_to_string("/etc/hosts").ok()?;
     let domain = hosts
         .split_whitespace()
-        .find_map(|word| word.strip_prefix(&config.pod_name)?.strip_prefix('.'))?;
+        .find_map(|word| word.strip_prefix(config.pod_name())?.strip_prefix('.'))?;
     Some(format!("{pod}.{domain}."))
 }
 
 /// Finds the Pods that match a selector.
-async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
+async fn find_by_selector(config: &Config, clients: &Clients, selector: &Selector) -> Discovery {
     let mut discovery = Discovery::default();
-    match list_pods(config, kube, selector).await {
+    match list_pods(config, clients, selector).await {
         Ok(pods) => {
-            let namespace = selector.namespace.as_ref().or(config.namespace.as_ref());
-            let is_own_namespace = namespace.is_some() && namespace == config.namespace.as_ref();
+            let namespace = selector.namespace.as_deref().or(config.namespace());
+            let is_own_namespace = namespace.is_some() && namespace == config.namespace();
             for pod in &pods {
-                if is_own_namespace && pod.metadata.name.as_ref() == Some(&config.pod_name) {
+                if is_own_namespace && pod.metadata.name.as_deref() == Some(config.pod_name()) {
                     discovery.includes_self = true;
                 } else if !has_terminated(pod) && !is_terminating(pod) {
                     discovery
@@ -341,13 +374,13 @@ async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) 
     // attempt. That only supplements the addresses above, because go-discover finds only ready
     // Pods. Set the namespace, because go-discover would use `default`. Skip all this outside a
     // Pod, where go-discover may query a different Kubernetes cluster than convene does.
-    if let Some(own_namespace) = &config.namespace
+    if let Some(own_namespace) = config.namespace()
         && !config.retry_join_has(selector)
     {
         let mut selector = selector.clone();
         selector
             .namespace
-            .get_or_insert_with(|| own_namespace.clone());
+            .get_or_insert_with(|| own_namespace.to_owned());
         discovery
             .dynamic_join_targets
             .push(selector.to_go_discover());
@@ -359,11 +392,11 @@ async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) 
 /// the errors do not mention a ServiceAccount.
 async fn list_pods(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     selector: &Selector,
 ) -> Result<Vec<Pod>, AnyError> {
-    let is_in_pod = config.namespace.is_some();
-    let kube = match kube.client() {
+    let is_in_pod = config.namespace().is_some();
+    let kube = match clients.kube.client() {
         Err(error) if is_in_pod => {
             let fix = "A selector needs the API: set automountServiceAccountToken: true";
             return Err(format!("{error}. {fix}").into());
@@ -420,19 +453,25 @@ fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
 
 async fn resolve_srv(
     config: &Config,
+    clients: &Clients,
     name: &str,
     own_ips: &BTreeSet<IpAddr>,
 ) -> Result<Discovery, AnyError> {
-    let targets = config.dns.srv_targets(name).await?.into_iter();
+    let targets = clients.dns.srv_targets(name).await?.into_iter();
     let hosts: Vec<Host> = targets.map(|name| Host { name, port: None }).collect();
-    Ok(resolve_hosts(config, &hosts, own_ips).await)
+    Ok(resolve_hosts(config, clients, &hosts, own_ips).await)
 }
 
 /// Resolves hosts to peers, one per address.
-async fn resolve_hosts(config: &Config, hosts: &[Host], own_ips: &BTreeSet<IpAddr>) -> Discovery {
+async fn resolve_hosts(
+    config: &Config,
+    clients: &Clients,
+    hosts: &[Host],
+    own_ips: &BTreeSet<IpAddr>,
+) -> Discovery {
     let lookups = join_all(hosts.iter().map(async |host| match host.name.parse() {
         Ok(ip) => Ok(BTreeSet::from([ip])),
-        Err(_) => resolve(config, &host.name).await,
+        Err(_) => resolve(clients, &host.name).await,
     }));
     let mut discovery = Discovery::default();
     for (host, addresses) in hosts.iter().zip(lookups.await) {
@@ -446,7 +485,7 @@ async fn resolve_hosts(config: &Config, hosts: &[Host], own_ips: &BTreeSet<IpAdd
         // resolves only to this server. This server is then the first to start, and later servers
         // join it through that name.
         let resolves_only_to_self = !addresses.is_empty() && addresses.is_subset(own_ips);
-        let is_pod_name = host.name.split('.').next() == config.pod_name.split('.').next();
+        let is_pod_name = host.name.split('.').next() == config.pod_name().split('.').next();
         let is_own_hostname = is_pod_name || hosts.len() > 1 && resolves_only_to_self;
         // The Pod's own name is in /etc/hosts, so it resolves even without a Service, and does not
         // prove that discovery works.

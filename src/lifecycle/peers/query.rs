@@ -3,7 +3,7 @@
 
 use crate::settings::Config;
 use convene_consul::rpc::{Connection, connect};
-use convene_consul::{Error, RaftServer};
+use convene_consul::{AgentClient, Error, RaftServer};
 use convene_rules::discovery::{PeerStatus, PeerView};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -25,11 +25,12 @@ const MAX_GREETING_BYTES: u64 = 1024;
 /// Returns a server's status and, for an empty server, the node name from its greeting.
 pub async fn query_peer(
     config: &Config,
+    consul: &AgentClient,
     ip: IpAddr,
     serf_port: u16,
 ) -> (PeerStatus, Option<String>) {
-    let address = SocketAddr::new(ip, config.server_port);
-    let status = match query_agent(config, address).await {
+    let address = SocketAddr::new(ip, config.server_port());
+    let status = match query_agent(config, consul, address).await {
         Ok(status) => status,
         Err(Error::Refused { .. }) => {
             PeerStatus::NotRunning("is not listening on the server port".to_owned())
@@ -43,8 +44,12 @@ pub async fn query_peer(
     (status, None)
 }
 
-async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus, Error> {
-    let mut connection = Connection::connect(&config.agent_client, address).await?;
+async fn query_agent(
+    config: &Config,
+    consul: &AgentClient,
+    address: SocketAddr,
+) -> Result<PeerStatus, Error> {
+    let mut connection = Connection::connect(consul, address).await?;
     let raft_peers: BTreeSet<SocketAddr> = connection.raft_peers().await?.into_iter().collect();
     if raft_peers.is_empty() {
         return Ok(PeerStatus::Uninitialized);
@@ -52,14 +57,15 @@ async fn query_agent(config: &Config, address: SocketAddr) -> Result<PeerStatus,
     let leader = connection.leader().await?;
     // The local datacenter may be set in a config file that convene cannot read, or there may be no
     // local agent at all. In these cases, skip the comparison.
-    let knows_datacenter = !config.has_unread_files || config.agent.text("datacenter").is_some();
+    let knows_datacenter =
+        !config.has_unread_files() || config.agent().text("datacenter").is_some();
     if knows_datacenter
         && let Ok(Some(peer_datacenter)) = connection.datacenter().await
-        && peer_datacenter != config.agent_client.datacenter()
+        && peer_datacenter != consul.datacenter()
     {
         return Ok(PeerStatus::Foreign(format!(
             "is in datacenter {peer_datacenter}, not {}",
-            config.agent_client.datacenter()
+            consul.datacenter()
         )));
     }
     let stats = connection.stats().await.unwrap_or_default();

@@ -131,7 +131,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
                 .map(|status| json!(status).to_string()),
         ),
         LEADER_PATH | RAFT_PEERS_PATH => {
-            let agent = &observer.config.agent_client;
+            let agent = &observer.consul;
             match agent.get::<serde_json::Value>(&format!("/{path}")).await {
                 Ok(body) => (JSON, Ok(body.to_string())),
                 Err(error) => (JSON, Err(error.into())),

@@ -50,7 +50,7 @@ impl StandIn {
     /// script check would inherit and mistake for the real API. Returns `None` if the command may
     /// run any of those, if the agent is a client, or if no port can be bound.
     pub async fn for_start(command: &AgentCommand, config: &Config) -> Option<Self> {
-        if config.role == Role::Client || command.runs_other_programs() {
+        if config.role() == Role::Client || command.runs_other_programs() {
             log_start_without_stand_in(config);
             return None;
         }
@@ -73,7 +73,7 @@ impl Drop for StandIn {
 /// Does nothing for a client.
 pub fn log_start_without_stand_in(config: &Config) {
     static REPORTED: Once = Once::new();
-    if config.role == Role::Client {
+    if config.role() == Role::Client {
         return;
     }
     REPORTED.call_once(|| {

@@ -1,7 +1,7 @@
 //! Chooses the address to advertise: that of the per-Pod Service, which outlives the Pod, or else
 //! the Pod IP.
 
-use crate::lifecycle::kubernetes::KubeApi;
+use crate::lifecycle::clients::Clients;
 use crate::lifecycle::peers::{
     EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses,
 };
@@ -44,17 +44,17 @@ pub struct Advertised {
 /// address, including the leader's own.
 pub async fn find(
     config: &Config,
-    kube: &KubeApi,
+    clients: &Clients,
     state: Option<&PersistedState>,
 ) -> Result<Advertised, Failure> {
     // Outside a StatefulSet, a Service with the Pod's name is a coincidence.
-    if config.ordinal.is_none() || config.advertise != Advertise::Auto {
+    if config.ordinal().is_none() || config.advertise() != Advertise::Auto {
         return Ok(without_service(config, Vec::new()));
     }
     let previous_ip = state
         .filter(|state| state.has_stable_address)
         .and_then(|state| state.advertise);
-    let service_ips = match service_addresses(config, kube, &config.pod_name).await {
+    let service_ips = match service_addresses(config, clients, config.pod_name()).await {
         // A Service without an address is fatal only at the first start. Later, the server keeps
         // its previous address.
         Ok(PerPodService {
@@ -86,11 +86,11 @@ pub async fn find(
             reason = %Reason::ServiceUnreachable, %ip,
             "the Service {0} has no address of the IP family that this server uses: advertising the \
              Pod's address instead. Set ipFamilyPolicy: PreferDualStack in that Service",
-            config.pod_name
+            config.pod_name()
         );
         return Ok(without_service(config, service_ips));
     }
-    if config.overrides.get("advertise_addr").is_some() {
+    if config.overrides().get("advertise_addr").is_some() {
         warn!(
             reason = %Reason::SettingOverridden, setting = "advertise_addr",
             "an agent flag overrides advertise_addr = {ip}, the address of the per-Pod Service, so \
@@ -113,7 +113,7 @@ pub async fn find(
         "cannot reach this server through its Service {0}: advertising the Pod's address instead. \
          Check that the Service has port {1}, publishNotReadyAddresses: true, and a selector that \
          matches only this Pod",
-        config.pod_name, config.server_port
+        config.pod_name(), config.server_port()
     );
     Ok(without_service(config, service_ips))
 }
@@ -122,12 +122,12 @@ pub async fn find(
 /// addresses of the per-Pod Service, if any, because peers may still list this server there.
 pub fn without_service(config: &Config, service_ips: Vec<IpAddr>) -> Advertised {
     Advertised {
-        ip: match config.advertise {
+        ip: match config.advertise() {
             Advertise::FromAgentConfig(ip) => ip,
-            Advertise::Auto => config.pod_ips.first().copied(),
+            Advertise::Auto => config.pod_ips().first().copied(),
         },
         // Without a namespace, convene runs outside Kubernetes, where a host keeps its address.
-        has_stable_address: config.namespace.is_none(),
+        has_stable_address: config.namespace().is_none(),
         service_ips,
     }
 }
@@ -135,9 +135,9 @@ pub fn without_service(config: &Config, service_ips: Vec<IpAddr>) -> Advertised 
 /// Chooses a client agent's address. Consul detects IPv4 addresses itself, but IPv6 addresses only
 /// if they are public, so convene sets the address only for IPv6.
 pub fn for_client(config: &Config) -> Advertised {
-    let must_configure = config.uses_ipv6() && config.advertise == Advertise::Auto;
+    let must_configure = config.uses_ipv6() && config.advertise() == Advertise::Auto;
     Advertised {
-        ip: config.pod_ips.first().copied().filter(|_| must_configure),
+        ip: config.pod_ips().first().copied().filter(|_| must_configure),
         ..Advertised::default()
     }
 }
@@ -145,7 +145,7 @@ pub fn for_client(config: &Config) -> Advertised {
 /// Whether a connection to `ip` reaches this process within [`SERVICE_READY_TIMEOUT`]. [`greet`]
 /// must be running.
 async fn is_self_reachable(config: &Config, ip: IpAddr) -> bool {
-    let (address, start_time) = ((ip, config.server_port).into(), Instant::now());
+    let (address, start_time) = ((ip, config.server_port()).into(), Instant::now());
     while start_time.elapsed() < SERVICE_READY_TIMEOUT {
         if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
             && text.starts_with(GREETING)
@@ -164,19 +164,19 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     let text = if has_data {
         GREETING.to_owned()
     } else {
-        format!("{EMPTY_GREETING}{}\n", config.node_name)
+        format!("{EMPTY_GREETING}{}\n", config.node_name())
     };
-    let addresses = match config.advertise.configured_ip() {
+    let addresses = match config.advertise().configured_ip() {
         Some(configured_ip) => vec![configured_ip],
         None => config
-            .pod_ips
+            .pod_ips()
             .iter()
             .copied()
-            .chain(config.dual_stack_ipv6)
+            .chain(config.dual_stack_ipv6())
             .collect(),
     };
     let greetings = addresses.into_iter().map(async |ip| {
-        let Ok(listener) = TcpListener::bind((ip, config.server_port)).await else {
+        let Ok(listener) = TcpListener::bind((ip, config.server_port())).await else {
             return;
         };
         loop {

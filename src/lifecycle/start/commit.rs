@@ -89,7 +89,7 @@ async fn try_record_start(
 
 /// Returns the source of this server's node ID if it starts empty.
 fn node_id_source(context: &Context, start: StartPlan, discovery: &Discovery) -> NodeIdSource {
-    let agent = &context.config.agent;
+    let agent = context.config.agent();
     if let Some(id) = agent.node_id() {
         NodeIdSource::Configured(id)
     } else if agent.boolean("disable_host_node_id") == Some(false) {
@@ -97,7 +97,7 @@ fn node_id_source(context: &Context, start: StartPlan, discovery: &Discovery) ->
     } else {
         NodeIdSource::Chosen {
             new: new_id(),
-            inherited: inherited_node_id(start, discovery, &context.config.node_name),
+            inherited: inherited_node_id(start, discovery, context.config.node_name()),
         }
     }
 }
@@ -109,24 +109,24 @@ pub(super) fn state_to_persist(
     bootstrap_expect: Option<u32>,
 ) -> PersistedState {
     let config = &context.config;
-    let ordinal = config.ordinal.as_ref();
+    let ordinal = config.ordinal();
     // An unreadable config file may override any default, so don't persist settings that rely on a
     // default in that case.
-    let is_config_complete = !config.has_unread_files;
-    let is_port_known = is_config_complete || config.agent.get("ports.server").is_some();
+    let is_config_complete = !config.has_unread_files();
+    let is_port_known = is_config_complete || config.agent().get("ports.server").is_some();
     PersistedState {
-        node_name: Some(config.node_name.clone()),
-        namespace: config.namespace.clone(),
+        node_name: Some(config.node_name().to_owned()),
+        namespace: config.namespace().map(str::to_owned),
         stateful_set: ordinal.map(|ordinal| ordinal.stateful_set.clone()),
-        server: config.role == Role::Server,
+        server: config.role() == Role::Server,
         advertise: address.ip,
         has_stable_address: address.has_stable_address,
         keeps_dead_servers: config.keeps_dead_servers(address.has_stable_address),
         bootstrap_expect,
-        restarting: config.role == Role::Server,
-        is_prepared_by_init: config.container == Container::Init,
-        server_port: is_port_known.then_some(config.server_port),
-        agent_client: is_config_complete.then(|| config.agent_client.clone()),
+        restarting: config.role() == Role::Server,
+        is_prepared_by_init: config.container() == Container::Init,
+        server_port: is_port_known.then_some(config.server_port()),
+        agent_client: is_config_complete.then(|| context.clients.consul.clone()),
         agent: config.saved_agent_config(),
         discovery: Some(config.saved_discovery()),
         ..PersistedState::default()

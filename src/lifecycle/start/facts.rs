@@ -55,15 +55,15 @@ pub(super) async fn observe<'a>(
     }
     let config = &context.config;
     let stored_id = volume.node_id.clone().filter(|_| volume.has_data);
-    volume.node_id = config.agent.node_id().or(volume.node_id);
+    volume.node_id = config.agent().node_id().or(volume.node_id);
     let mut facts = StartFacts {
-        pod_name: &config.pod_name,
-        node_name: &config.node_name,
+        pod_name: config.pod_name(),
+        node_name: config.node_name(),
         identity: config.identity(),
         own_addresses: own_ips.clone(),
         expect: Expect::Unknown,
-        user_expect: config.expect,
-        adopt_volume: config.adopt_volume,
+        user_expect: config.expect(),
+        adopt_volume: config.adopt_volume(),
         forces_bootstrap: config.forces_bootstrap(),
         overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         volume,
@@ -88,9 +88,9 @@ pub(super) async fn observe<'a>(
     }
     Ok(StartFacts {
         expect: Expect::new(
-            config.expect,
-            config.ordinal.as_ref(),
-            config.has_unresolved_joins,
+            config.expect(),
+            config.ordinal(),
+            config.has_unresolved_joins(),
             &discovery,
         ),
         discovery,
@@ -103,7 +103,7 @@ pub(super) async fn observe<'a>(
 async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Instant) -> Discovery {
     let config = &context.config;
     let is_new_pod =
-        facts.volume.state.is_none() && config.namespace.is_some() && config.expect != Some(1);
+        facts.volume.state.is_none() && config.namespace().is_some() && config.expect() != Some(1);
     if is_new_pod && facts.marker == MarkerStatus::Unused {
         sleep_until(start_time + DNS_DELAY).await;
     }
@@ -111,13 +111,13 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
         let discovery = if starts_regardless_of_peers(facts) {
             discover_with_timeout(
                 config,
-                &context.kube,
+                &context.clients,
                 &facts.own_addresses,
                 QUICK_DISCOVERY_TIMEOUT,
             )
             .await
         } else {
-            discover(config, &context.kube, &facts.own_addresses).await
+            discover(config, &context.clients, &facts.own_addresses).await
         };
         if !should_wait_for_pod_ips(config, &discovery) || start_time.elapsed() >= POD_IP_TIMEOUT {
             return discovery;
@@ -143,7 +143,7 @@ async fn add_node_names(context: &Context, discovery: &mut Discovery) {
 /// Looks up a peer's node name in the peer's own gossip member list, as the live member at the
 /// peer's address. `None` if there are several, which can happen briefly.
 async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
-    let address = peer.gossip_address(context.config.serf_port)?;
+    let address = peer.gossip_address(context.config.serf_port())?;
     let mut members = gossip::members(context, address).await?;
     members.retain(|member| {
         member.is_alive()
@@ -163,13 +163,13 @@ fn should_wait_for_pod_ips(config: &Config, discovery: &Discovery) -> bool {
     } = discovery;
     let uses_api = replicas.is_some()
         || config
-            .sources
+            .sources()
             .iter()
             .any(|source| matches!(source, Source::Pods(_)));
     if !uses_api || !discovery.failures.is_empty() || peers.iter().any(Peer::is_running) {
         return false;
     }
-    let expected_servers = replicas.or(config.expect).unwrap_or(1) as usize;
+    let expected_servers = replicas.or(config.expect()).unwrap_or(1) as usize;
     1 + peers.len() < expected_servers || peers.iter().any(|peer| peer.address().is_none())
 }
 
@@ -188,7 +188,7 @@ async fn find_other_losses(
     for server in marker
         .latest_data
         .keys()
-        .filter(|name| **name != context.config.pod_name)
+        .filter(|name| **name != context.config.pod_name())
     {
         let discovered_peer = discovery.peers.iter().find(|peer| peer.name == *server);
         let may_be_lost = match discovered_peer {
@@ -218,7 +218,7 @@ async fn mark_podless_server_empty(
     server: &str,
     discovery: &mut Discovery,
 ) -> bool {
-    let service = service_by_api(&context.config, &context.kube, server).await;
+    let service = service_by_api(&context.config, &context.clients, server).await;
     let addresses = service.map(|service| service.addresses).unwrap_or_default();
     let peer = discovery
         .peers

@@ -43,9 +43,9 @@ fn diagnose_duplicate_identity(config: &Config, facts: &StartFacts<'_>) -> Optio
     facts.discovery.peers_with_cluster().find_map(|(peer, view)| {
         let mut servers = view.servers().iter();
         let raft_peer = servers.find(|server| server.ip().is_some_and(|ip| peer.is_at(ip)))?;
-        let (reason, flag) = if config.agent.node_id().as_ref() == Some(&raft_peer.id) {
+        let (reason, flag) = if config.agent().node_id().as_ref() == Some(&raft_peer.id) {
             (Reason::SameNodeId, "-node-id or node_id")
-        } else if raft_peer.node == config.node_name && config.node_name != config.pod_name {
+        } else if raft_peer.node == config.node_name() && config.node_name() != config.pod_name() {
             (Reason::SameNodeName, "-node or node_name")
         } else {
             return None;

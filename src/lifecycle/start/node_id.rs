@@ -13,7 +13,7 @@ pub(super) fn check_file(context: &Context) -> Result<(), Failure> {
     let path = data.path.join(NODE_ID);
     let is_empty = path.exists() && matches!(data.node_id(), Ok(None));
     // Consul ignores the file if its config has an ID.
-    if !is_empty || config.agent.node_id().is_some() {
+    if !is_empty || config.agent().node_id().is_some() {
         return Ok(());
     }
     if !data.has_raft_log()? {
@@ -29,7 +29,7 @@ pub(super) fn check_file(context: &Context) -> Result<(), Failure> {
         path.display()
     );
     // The config that convene cannot read may have an ID.
-    if config.has_unread_files || config.has_hidden_config {
+    if config.may_be_incomplete() {
         warn!(reason = %Reason::NodeIdEmpty, "{message}");
         return Ok(());
     }

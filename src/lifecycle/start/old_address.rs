@@ -98,10 +98,10 @@ impl<'a> Announcement<'a> {
         if volume.state.as_ref().and_then(|state| state.advertise) == Some(advertise) {
             return None;
         }
-        let serf_port = context.config.serf_port;
+        let serf_port = context.config.serf_port();
         Some(Self {
             moved_server: MovedServer {
-                name: &context.config.node_name,
+                name: context.config.node_name(),
                 node_id,
                 addresses: own_ips,
                 gossip_address: SocketAddr::new(advertise, serf_port),

@@ -1,26 +1,10 @@
 //! Detects agent flags that override the config rendered by `convene init`. `init` can only write a
 //! file, and in Consul, flags take precedence over files.
 
-use crate::lifecycle::context::Context;
-use crate::settings::Role;
 use convene_consul::config::AgentConfig;
-use convene_pod::Agent;
 use convene_report::Reason;
 use serde_json::Value;
 use tracing::warn;
-
-/// Adds `bootstrap_expect=1` to the known agent flags if the agent's container has `-bootstrap` or
-/// `-bootstrap-expect=1`, but `convene init` was not given that flag. The flag matters only for a
-/// server without data.
-pub fn add_bootstrap_flag_of_pod(context: &mut Context, agent: &Agent) {
-    let Context { config, data, .. } = context;
-    let is_empty_server =
-        config.role == Role::Server && data.has_raft_log().is_ok_and(|has_data| !has_data);
-    if is_empty_server && agent.overrides.bootstraps_alone() && !config.forces_bootstrap() {
-        config.overrides.put("bootstrap_expect", 1.into());
-        config.expect.get_or_insert(1);
-    }
-}
 
 /// Warns about each rendered setting that a flag overrides.
 pub(super) fn warn_about_overrides(overrides: &AgentConfig, rendered: &Value) {

@@ -94,19 +94,19 @@ impl<'a> WaitReporter<'a> {
         let Context { config, data, .. } = self.context;
         let path = data.path.join(START_NOW);
         let path = path.display();
-        let command = match &config.namespace {
+        let command = match config.namespace() {
             None => format!("touch {path}"),
             // convene's image has no `touch`, so use a busybox debug container. It needs the
             // `general` profile, because `restricted` would refuse to run busybox in a Pod without
             // `runAsUser`.
-            Some(namespace) if config.container == Container::Init => format!(
+            Some(namespace) if config.container() == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=general --image=busybox \
                  --target=INIT_CONTAINER -- touch /proc/1/root{path}",
-                config.pod_name
+                config.pod_name()
             ),
             Some(namespace) => format!(
                 "kubectl exec --namespace={namespace} {} -- touch {path}",
-                config.pod_name
+                config.pod_name()
             ),
         };
         format!(
@@ -122,7 +122,7 @@ impl<'a> WaitReporter<'a> {
             reason,
             Reason::ClusterMarkerUnreadable | Reason::DiscoveryFailed
         );
-        if is_network_error && self.context.config.container == Container::Init {
+        if is_network_error && self.context.config.container() == Container::Init {
             ". In a service mesh, an init container may have no network. Then exclude port 443 \
              from the mesh, or use `convene run`"
         } else {

@@ -49,12 +49,12 @@ pub(super) fn write_config(
     }
     // Finding no peers is expected for a single server. It is also normal for the first of several
     // servers, so log the hints at info level.
-    if config.role == Role::Server && config.expect != Some(1) {
+    if config.role() == Role::Server && config.expect() != Some(1) {
         for hint in hints(discovery, config) {
             info!(reason = %Reason::NoServerFound, "{hint}");
         }
     }
-    let join_targets = discovery.join_list(config.serf_port);
+    let join_targets = discovery.join_list(config.serf_port());
     info!(
         rule = ?start.rule,
         bootstrap_expect = start.bootstrap_expect,
@@ -64,7 +64,7 @@ pub(super) fn write_config(
     );
     context.set_stable_address(address.has_stable_address);
     let rendered = render(config, start.bootstrap_expect, address, &join_targets);
-    warn_about_overrides(&config.overrides, &rendered);
+    warn_about_overrides(config.overrides(), &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
         .or_else(|error| handle_unwritable_volume(context, error))?;
     Ok(format!("-hcl={rendered}").into())
@@ -82,7 +82,7 @@ fn render(
     let mut set = |key: &str, value: Value| _ = settings.insert(key.to_owned(), value);
     // Consul appends this list to the user's `retry_join`, so omit duplicates.
     let user_joins: BTreeSet<_> = config
-        .agent
+        .agent()
         .joins()
         .into_iter()
         .filter_map(|join| host_and_port(join, config))
@@ -94,36 +94,39 @@ fn render(
     if let Some(advertise) = address.ip {
         set("advertise_addr", json!(advertise));
     }
-    if config.role == Role::Server {
+    if config.role() == Role::Server {
         set("server", json!(true));
         set("bootstrap", json!(false));
         set("bootstrap_expect", json!(bootstrap_expect.unwrap_or(0)));
-        if config.namespace.is_some() {
+        if config.namespace().is_some() {
             set("leave_on_terminate", json!(false));
             let needs_signal = config.needs_leave_by_signal(address.has_stable_address);
             set("skip_leave_on_interrupt", json!(!needs_signal));
         }
     }
-    let is_set_by_user = |key: &str| config.agent.get(key).is_some();
+    let is_set_by_user = |key: &str| config.agent().get(key).is_some();
     let mut set_default = |key: &str, value: Value| {
         if !is_set_by_user(key) {
             set(key, value);
         }
     };
-    set_default("node_name", json!(config.node_name));
-    set_default("data_dir", json!(config.data_dir));
+    set_default("node_name", json!(config.node_name()));
+    set_default("data_dir", json!(config.data_dir()));
     // Retry joins faster, with three exceptions that keep Consul's interval:
     // - Clients: thousands may retry concurrently, and each attempt is logged.
     // - The user has join targets that convene cannot resolve.
     // - The user limits the join attempts, which would run out too soon.
-    if config.role == Role::Server && !config.has_unresolved_joins && !is_set_by_user("retry_max") {
+    if config.role() == Role::Server
+        && !config.has_unresolved_joins()
+        && !is_set_by_user("retry_max")
+    {
         set_default("retry_interval", json!(JOIN_RETRY_INTERVAL));
     }
     // With the default of 0.0.0.0, Consul looks only for an IPv4 address.
     if config.uses_ipv6() {
         set_default("bind_addr", json!("::"));
     }
-    if config.role == Role::Client && config.namespace.is_some() {
+    if config.role() == Role::Client && config.namespace().is_some() {
         set_default("advertise_reconnect_timeout", json!(RECONNECT_TIMEOUT));
     }
     settings.into()
@@ -132,5 +135,5 @@ fn render(
 /// Parses a join address into host and port. Like Consul, defaults to the agent's own Serf port.
 fn host_and_port(join: &str, config: &Config) -> Option<(String, u16)> {
     let Host { name, port } = join.parse().ok()?;
-    Some((name, port.unwrap_or(config.serf_port)))
+    Some((name, port.unwrap_or(config.serf_port())))
 }

@@ -88,7 +88,7 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
 pub async fn is_service_gone(config: &Config, state: &PersistedState) -> bool {
     match state.advertise {
         Some(ip) if state.has_stable_address => {
-            !port::accepts((ip, config.server_port).into()).await
+            !port::accepts((ip, config.server_port()).into()).await
         }
         _ => false,
     }
@@ -114,7 +114,8 @@ pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leav
 
 /// Determines from the StatefulSet why this Pod is being deleted.
 async fn cause_of_deletion(context: &Context, pod: &Pod) -> Result<Cause, kubernetes::Error> {
-    let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
+    let (Some(ordinal), Ok(kube)) = (context.config.ordinal(), context.clients.kube.client())
+    else {
         return Ok(Cause::PodDeleted);
     };
     let cause = match context.stateful_set().await {
@@ -125,7 +126,7 @@ async fn cause_of_deletion(context: &Context, pod: &Pod) -> Result<Cause, kubern
     };
     // Kubernetes 1.33 deletes the Pods of a namespace before the StatefulSet, so check the
     // namespace too.
-    let pod_name = &context.config.pod_name;
+    let pod_name = context.config.pod_name();
     if !cause.is_permanent_removal() && kube.namespace_is_terminating(pod_name).await {
         return Ok(Cause::TornDown);
     }

@@ -235,11 +235,11 @@ impl Shutdown<'_> {
     async fn has_left_gossip(&self, others: &ServerAddrs) -> Option<bool> {
         let config = &self.context.config;
         let queries = others.iter().map(async |other| {
-            let other = SocketAddr::new(other.ip(), config.serf_port);
+            let other = SocketAddr::new(other.ip(), config.serf_port());
             let members = gossip::members(self.context, other).await?;
             let mut own_entries = members
                 .iter()
-                .filter(|member| member.name == config.node_name);
+                .filter(|member| member.name == config.node_name());
             Some(!own_entries.any(|member| member.is_alive()))
         });
         join_all(queries).await.into_iter().flatten().max()

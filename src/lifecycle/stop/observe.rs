@@ -54,7 +54,11 @@ impl Shutdown<'_> {
     /// accepting the token of a deleted ServiceAccount for 10 s. That requires a cluster marker ID
     /// on the volume, which proves that this server once had permissions.
     async fn is_uninstalled(&self) -> bool {
-        let pod = self.context.kube.get::<Pod>(&self.context.config.pod_name);
+        let pod = self
+            .context
+            .clients
+            .kube
+            .get::<Pod>(self.context.config.pod_name());
         let lost_access = match timeout(POLL_INTERVAL, pod).await {
             Ok(Err(Error::Unauthorized(_))) => true,
             Ok(Err(Error::Forbidden(_))) => self.state.marker_id.is_some(),
@@ -77,17 +81,19 @@ impl Shutdown<'_> {
         let peers = self.progress.observed().cluster.peers.as_ref()?;
         let names = server_names(self).await;
         // Node names may add a prefix or suffix to the Pod name.
-        let (prefix, suffix) = config.node_name.split_once(&config.pod_name)?;
+        let (prefix, suffix) = config.node_name().split_once(config.pod_name())?;
         let node_name = format!("{prefix}{holder}{suffix}");
         is_absent_from_raft(&node_name, peers, &names).then_some(holder)
     }
 
     /// Determines whether the other servers of this StatefulSet are shutting down too.
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
-        let Context { config, kube, .. } = self.context;
+        let Context {
+            config, clients, ..
+        } = self.context;
         let params = self.progress.params();
         if params.address_changed && !cluster.allows_restart() {
-            let discovery = discover(config, kube, &self.context.own_addresses()).await;
+            let discovery = discover(config, clients, &self.context.own_addresses()).await;
             if discovery.peers_with_cluster().count() > cluster.voters_with_leader().len() {
                 return Siblings::AddressesChanged;
             }
@@ -106,7 +112,7 @@ impl Shutdown<'_> {
                 return Siblings::MayKeepRunning;
             }
             match replicas(self.context).await {
-                Ok(replicas) if are_others_terminating(&replicas, &config.pod_name) => {
+                Ok(replicas) if are_others_terminating(&replicas, config.pod_name()) => {
                     return Siblings::AllTerminating;
                 }
                 Err(Error::Missing { .. }) => return Siblings::AllTerminating,
@@ -165,7 +171,7 @@ impl Shutdown<'_> {
 
 async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Option<SocketAddr> {
     let config = &shutdown.context.config;
-    let ordinal = config.ordinal.as_ref()?;
+    let ordinal = config.ordinal()?;
     let names = server_names(shutdown).await;
     let own_name = shutdown
         .local
@@ -174,7 +180,7 @@ async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Opt
         .find_map(|address| names.get(&address.ip()));
     first_ordinal(
         ordinal,
-        own_name.unwrap_or(&config.node_name),
+        own_name.unwrap_or(config.node_name()),
         peers,
         &names,
     )
@@ -188,7 +194,7 @@ async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
     if servers.is_empty()
         && let Some(ip) = shutdown.state.advertise
     {
-        let own_serf_address = SocketAddr::new(ip, shutdown.context.config.serf_port);
+        let own_serf_address = SocketAddr::new(ip, shutdown.context.config.serf_port());
         servers = gossip::members(shutdown.context, own_serf_address)
             .await
             .unwrap_or_default();
@@ -267,7 +273,7 @@ fn pending_leave(servers: &ServerAddrs, members: &[Member]) -> PendingLeave {
 /// Queries each server for its own entry in the WAN pool. A server's own entry shows its leave half
 /// a second earlier than its peers' member lists do.
 async fn wan_members_from_gossip(context: &Context, servers: &ServerAddrs) -> Vec<Member> {
-    let port = context.config.agent.number("ports.serf_wan");
+    let port = context.config.agent().number("ports.serf_wan");
     let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
         return Vec::new();
     };

@@ -47,7 +47,7 @@ async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Resu
     }
     // Give a server all the remaining time, because it would crash if it received the signal in the
     // middle of this leave.
-    let api_deadline = match context.config.role {
+    let api_deadline = match context.config.role() {
         Role::Client => api_deadline,
         Role::Server => until,
     };

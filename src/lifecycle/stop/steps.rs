@@ -141,6 +141,7 @@ impl Shutdown<'_> {
         // per-Pod Services.
         let kube = self
             .context
+            .clients
             .kube
             .client()
             .ok()

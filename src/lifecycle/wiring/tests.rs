@@ -1,26 +1,27 @@
 //! Tests that each manifest mistake gets its diagnosis, and that a correct manifest gets none.
 
 use super::*;
-use crate::settings::Container;
 use crate::settings::args::StartArgs;
-use convene_consul::config::command::AgentCommand;
-use convene_kubernetes::stateful_set::Ordinal;
+use crate::settings::tests::config_in_pod;
 use convene_rules::discovery::PeerView;
-use std::ffi::OsString;
 use std::net::{IpAddr, TcpListener};
 
-/// Returns the config of the first Pod of a StatefulSet, with `--expect=3` and this discovery
+/// Returns the config of the first Pod of a StatefulSet, with three servers and this discovery
 /// source.
 fn config(source: &str) -> Config {
-    let words = ["consul", "agent", "-server", "-data-dir=/tmp"].map(OsString::from);
-    let command = AgentCommand::read(words.to_vec()).unwrap();
-    Config {
-        namespace: Some("demo".to_owned()),
-        ordinal: Ordinal::of_pod("consul-0"),
-        sources: vec![source.parse().unwrap()],
-        expect: Some(3),
-        ..Config::read(&StartArgs::default(), &command, Container::Agent)
-    }
+    config_with(source, "-server -bootstrap-expect=3")
+}
+
+fn config_with(source: &str, flags: &str) -> Config {
+    let mut args = StartArgs::default();
+    args.discovery.discover.push(source.parse().unwrap());
+    config_in_pod(&args, flags)
+}
+
+/// Like [`config`], with a `retry_join` that only Consul can resolve.
+fn config_with_cloud_auto_join() -> Config {
+    let flags = "-server -bootstrap-expect=3 -retry-join=provider=aws";
+    config_in_pod(&StartArgs::default(), flags)
 }
 
 /// A working discovery that returns this server, and one peer for each status.
@@ -161,18 +162,9 @@ fn correct_wiring_has_no_diagnosis() {
 
 #[test]
 fn clients_single_servers_and_cloud_auto_join_need_no_peers() {
-    let client = Config {
-        role: Role::Client,
-        ..config("dns:consul")
-    };
-    let single = Config {
-        expect: Some(1),
-        ..config("dns:consul")
-    };
-    let cloud = Config {
-        has_unresolved_joins: true,
-        ..config("statefulset")
-    };
+    let client = config_with("dns:consul", "-bootstrap-expect=3");
+    let single = config_with("dns:consul", "-server -bootstrap-expect=1");
+    let cloud = config_with_cloud_auto_join();
     for config in [client, single, cloud] {
         assert_eq!(diagnose_discovery(&config, &without_self(&[]), false), None);
     }
@@ -205,19 +197,13 @@ fn member_of_a_cluster_is_diagnosed_only_if_its_sources_miss_every_peer() {
             "{discovery:?}"
         );
     }
-    let cloud = Config {
-        has_unresolved_joins: true,
-        ..config("statefulset")
-    };
+    let cloud = config_with_cloud_auto_join();
     assert_eq!(diagnose_sources(&cloud, &without_self(&[]), 3), None);
 }
 
 #[test]
 fn only_a_new_cluster_needs_expect() {
-    let config = Config {
-        expect: None,
-        ..config("dns:consul")
-    };
+    let config = config_with("dns:consul", "-server");
     let reason = |was_in_cluster| {
         diagnose_discovery(&config, &discovery_with(&[NEW; 2]), was_in_cluster)
             .map(|failure| failure.reason)
