@@ -33,6 +33,7 @@ pub mod own_pod;
 pub mod peers;
 pub mod rejoin;
 pub mod wiring;
+pub mod worker;
 
 pub mod cluster;
 

@@ -4,14 +4,15 @@
 use super::{log_config_warnings, variables};
 use crate::cli::RunArgs;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::executor::SerialExecutor;
 use crate::lifecycle::monitor::queries::AgentObserver;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::run::probes::{ProbePort, Probes};
 use crate::lifecycle::run::process::{Launch, SignalReceiver, check_executable, exec};
 use crate::lifecycle::run::{
-    Preparation, prepare_start, run as run_agent, run_unprepared, stand_in,
+    Preparation, prepare_start, run as run_agent, run_unprepared, stand_in, unless_terminated,
 };
+use crate::lifecycle::worker::VolumeWorker;
+use crate::settings::args::StartArgs;
 use crate::settings::{Config, Environment, Resolved, Role, data_dir_of};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::AgentCommand;
@@ -22,7 +23,6 @@ use convene_report::{Failure, Reason};
 use convene_rules::monitor::auto_repair::AutoRepair;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -40,14 +40,15 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     if !command.persists_data || !command.read_errors.is_empty() {
         return run_unchanged(signals, &command, args.exec, args.probe_port).await;
     }
-    let env = Environment::read(Some(data_dir_of(&command.config)));
-    let resolved = Resolved::for_run(&args.start, &command, &env);
-    log_config_warnings(&resolved);
-    let context = Context::new(resolved.config, resolved.consul).await?;
+    let own_command = command.clone();
+    let open = VolumeWorker::new(async move || open_context(&args.start, &own_command).await);
+    let worker = match unless_terminated(&mut signals, open).await {
+        Ok(worker) => worker?,
+        Err(code) => return Ok(code),
+    };
     if args.exec {
-        stand_in::log_start_without_stand_in(&context.config);
-        let (context, executor) = (Arc::new(context), SerialExecutor::default());
-        return match prepare_start(&mut signals, &context, &executor, &command).await? {
+        stand_in::log_start_without_stand_in(&worker.context().config);
+        return match prepare_start(&mut signals, &worker, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.words_with_final_argument(&prepared.config_argument),
                 Launch::Prepared,
@@ -55,13 +56,15 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
             Preparation::Exit(code) => Ok(code),
         };
     }
-    let disk = match context.config.role() {
-        Role::Server => DiskWatcher::start(context.data.clone(), args.disk_timeout),
-        Role::Client => DiskWatcher::default(),
-    };
+    let disk = worker
+        .run(async move |context| match context.config.role() {
+            Role::Server => DiskWatcher::start(context.data.clone(), args.disk_timeout),
+            Role::Client => DiskWatcher::default(),
+        })
+        .await;
     run_agent(
         signals,
-        context,
+        worker,
         disk,
         args.probe_port,
         AutoRepair::new(args.auto_repair),
@@ -69,6 +72,14 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         &args.shutdown,
     )
     .await
+}
+
+/// Resolves the config, logs any warnings about it, and opens the data directory.
+async fn open_context(args: &StartArgs, command: &AgentCommand) -> Result<Context, Failure> {
+    let env = Environment::read(Some(data_dir_of(&command.config)));
+    let resolved = Resolved::for_run(args, command, &env);
+    log_config_warnings(&resolved);
+    Context::new(resolved.config, resolved.consul).await
 }
 
 /// Starts a command that persists no data, or that convene cannot parse. convene manages neither

@@ -21,17 +21,20 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use tokio::sync::{OnceCell, watch};
 use tracing::info;
 
+/// Stands for the data directory on the main thread of `convene run`, which must not block.
+pub struct NoVolume;
+
 /// Everything that convene needs to manage one agent. It lives as long as the process.
-pub struct Context {
+pub struct Context<Volume = DataDir> {
     pub config: Config,
-    pub data: DataDir,
+    pub data: Volume,
     pub clients: Clients,
-    pub pod: OwnPod,
+    pub pod: Arc<OwnPod>,
     pub events: Events,
     /// What currently blocks the agent's start. Set during startup, and reported by the probes.
     pub start_blocker: watch::Sender<Option<Failure>>,
@@ -41,7 +44,7 @@ pub struct Context {
     /// Whether this process started the agent with an address that outlives the Pod.
     has_stable_address: AtomicBool,
     /// Rate-limits the log messages about retried calls.
-    log_limit: Mutex<LogRateLimiter>,
+    log_limit: Arc<Mutex<LogRateLimiter>>,
 }
 
 impl Context {
@@ -76,7 +79,7 @@ impl Context {
             .map(|kube| Events::new(kube, config.pod_name()))
             .unwrap_or_default();
         Ok(Self {
-            pod: OwnPod::new(kube.clone(), config.pod_name()),
+            pod: OwnPod::new(kube.clone(), config.pod_name()).into(),
             clients: Clients::new(&config, kube, consul).await,
             config,
             data,
@@ -84,8 +87,23 @@ impl Context {
             start_blocker: watch::Sender::new(None),
             pvc: OnceCell::new(),
             has_stable_address: AtomicBool::new(false),
-            log_limit: Mutex::default(),
+            log_limit: Arc::default(),
         })
+    }
+
+    /// Returns a context that shares everything with this one, except for the volume.
+    pub fn without_volume(&self) -> Context<NoVolume> {
+        Context {
+            config: self.config.clone(),
+            data: NoVolume,
+            clients: self.clients.clone(),
+            pod: Arc::clone(&self.pod),
+            events: self.events.clone(),
+            start_blocker: self.start_blocker.clone(),
+            pvc: OnceCell::new(),
+            has_stable_address: AtomicBool::new(false),
+            log_limit: Arc::clone(&self.log_limit),
+        }
     }
 
     /// Returns the contents of the state file, `convene/state.json`. If the file was corrupted or
@@ -130,7 +148,9 @@ impl Context {
         addresses.extend(self.state().advertise);
         addresses
     }
+}
 
+impl<Volume> Context<Volume> {
     /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
     /// Logs a failure, after which the monitor calls this again.
     pub async fn add_to_service(&self) {

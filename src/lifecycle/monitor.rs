@@ -17,8 +17,8 @@ mod search;
 mod step_down;
 mod tasks;
 
-use crate::lifecycle::context::Context;
-use crate::lifecycle::executor::SerialExecutor;
+use crate::lifecycle::context::{Context, NoVolume};
+use crate::lifecycle::worker::VolumeWorker;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor as rules;
 use convene_rules::monitor::restart_cause::RestartCause;
@@ -37,10 +37,10 @@ const TICK: Duration = Duration::from_millis(250);
 /// The monitor for one run of the agent, which lasts until the agent exits or is restarted.
 #[derive(Clone)]
 pub struct Monitor {
-    pub context: Arc<Context>,
+    pub context: Arc<Context<NoVolume>>,
     pub observer: Arc<AgentObserver>,
     /// Shared with startup and shutdown, so that their writes never overlap with the monitor's.
-    pub executor: SerialExecutor,
+    pub worker: VolumeWorker,
     /// The port on which peers serve `/disk`, assumed to be the same as this server's.
     pub probe_port: Option<u16>,
 }

@@ -58,7 +58,7 @@ pub async fn is_leaving(agent: &AgentClient) -> bool {
 }
 
 /// Reads this server's StatefulSet and its Pods.
-pub async fn replicas(context: &Context) -> Result<Replicas, kubernetes::Error> {
+pub async fn replicas<Volume>(context: &Context<Volume>) -> Result<Replicas, kubernetes::Error> {
     let (kube, name) = context.kube_and_stateful_set_name()?;
     let stateful_set = kube.get(name).await?.ok_or(kubernetes::Error::Missing {
         name: name.to_owned(),

@@ -1,6 +1,6 @@
 //! Supervises the agent: prepares its start, monitors it while it runs, and shuts it down.
 //!
-//! Anything that touches the volume runs on a separate thread: see [`SerialExecutor`].
+//! Anything that touches the volume runs on a separate thread: see [`VolumeWorker`].
 
 mod http;
 pub mod probes;
@@ -11,11 +11,12 @@ pub mod stand_in;
 use super::monitor::queries::AgentObserver;
 use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::executor::{SerialExecutor, restart_on_panic};
+use crate::lifecycle::executor::restart_on_panic;
 use crate::lifecycle::monitor::Monitor;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::start::{Prepared, prepare};
 use crate::lifecycle::stop::{ShutdownOutcome, Trigger, shut_down};
+use crate::lifecycle::worker::VolumeWorker;
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::AgentClient;
@@ -99,15 +100,12 @@ pub enum Preparation {
 /// Prepares the agent's start, and completes a recovery if `peers.json` exists.
 pub async fn prepare_start(
     signals: &mut SignalReceiver,
-    context: &Arc<Context>,
-    executor: &SerialExecutor,
+    worker: &VolumeWorker,
     command: &AgentCommand,
 ) -> Result<Preparation, Failure> {
-    let steps = async {
-        let shared_context = Arc::clone(context);
-        let prepared = executor
-            .run(async move || prepare(&shared_context).await)
-            .await?;
+    let command = command.clone();
+    let steps = worker.run(async move |context| {
+        let prepared = prepare(context).await?;
         if context.config.role() == Role::Client || !peers_json::exists(&context.data)? {
             return Ok(Preparation::Done(prepared));
         }
@@ -115,12 +113,12 @@ pub async fn prepare_start(
             "applying peers.json with a temporary agent, which may log that its gossip port is in use"
         );
         Ok(
-            match complete_recovery(context, command, &prepared.config_argument).await? {
+            match complete_recovery(context, &command, &prepared.config_argument).await? {
                 RecoveryOutcome::Complete => Preparation::Recovered(prepared),
                 RecoveryOutcome::Failed(code) => Preparation::Exit(code.into()),
             },
         )
-    };
+    });
     unless_terminated(signals, steps)
         .await
         .unwrap_or_else(|code| Ok(Preparation::Exit(code)))
@@ -147,17 +145,18 @@ pub async fn unless_terminated<T>(
 /// a graceful shutdown, although Consul itself exits with 1 on SIGTERM.
 pub async fn run(
     mut signals: SignalReceiver,
-    context: Context,
+    worker: VolumeWorker,
     disk: DiskWatcher,
     probe_port: Option<ProbePort>,
     mut auto_repair: AutoRepair,
     command: &AgentCommand,
     args: &ShutdownArgs,
 ) -> Result<ExitCode, Failure> {
+    let context = worker.context();
     let mut monitor = Monitor {
         observer: AgentObserver::new(&context.config, &context.clients.consul, disk.clone()),
         context: Arc::new(context),
-        executor: SerialExecutor::default(),
+        worker,
         probe_port: probe_port.map(|probe_port| probe_port.port),
     };
     let probes = Probes::start(
@@ -231,11 +230,11 @@ async fn run_once(
     args: &ShutdownArgs,
 ) -> Result<AfterRun, Failure> {
     let Monitor {
-        context, executor, ..
+        context, worker, ..
     } = monitor;
     METRICS.set_phase("preparing");
     // `prepared` also holds the data directory lock, so it must live as long as the agent.
-    let (prepared, stand_in) = match prepare_start(signals, context, executor, command).await? {
+    let (prepared, stand_in) = match prepare_start(signals, worker, command).await? {
         Preparation::Done(prepared) => {
             (prepared, StandIn::for_start(command, &context.config).await)
         }
@@ -256,7 +255,7 @@ async fn run_once(
     info!("started the agent");
     METRICS.set_phase("running");
     // The monitor's future is dropped at the end of this statement. That must happen before
-    // the shutdown starts, because the two share an executor.
+    // the shutdown starts, because the two share a worker.
     let outcome = supervisor
         .supervise(pin!(restart_on_panic("monitor", || monitor.run())))
         .await;
@@ -284,12 +283,12 @@ fn skip_shutdown_steps() -> ShutdownOutcome {
 /// because stopping the agent would abort a restore.
 async fn until_disk_hangs(monitor: &Monitor) {
     let observer = &monitor.observer;
-    // The monitor's executor is busy with the shutdown steps.
-    let executor = SerialExecutor::default();
+    // The monitor's worker is busy with the shutdown steps.
+    let worker = monitor.worker.concurrent();
     loop {
         observer.disk.until_hung().await;
-        let (context, agent_start) = (Arc::clone(&monitor.context), observer.started);
-        let listing = executor.run(async move || context.data.snapshots_since(agent_start));
+        let agent_start = observer.started;
+        let listing = worker.run(async move |context| context.data.snapshots_since(agent_start));
         let may_write_snapshot = match timeout(SNAPSHOT_POLL_INTERVAL, listing).await {
             Ok(snapshots) => snapshots.iter().flatten().any(|it| it.is_partial),
             Err(_) => true,
@@ -382,10 +381,10 @@ impl Supervisor<'_> {
     async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<ShutdownOutcome> {
         METRICS.set_phase("stopping");
         let monitor = self.monitor;
-        let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
+        let args = self.args.clone();
         let steps = monitor
-            .executor
-            .run(async move || shut_down(&context, &args, started, trigger).await);
+            .worker
+            .run(async move |context| shut_down(context, &args, started, trigger).await);
         let mut steps = pin!(async {
             tokio::select! {
                 outcome = steps => outcome,

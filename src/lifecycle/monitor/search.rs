@@ -25,11 +25,11 @@ use tracing::warn;
 
 impl Monitor {
     /// Runs one search: discovers the servers, and then joins them, waits, or requests a restart.
-    pub(super) async fn search(&self) {
+    pub(super) async fn search(&self, context: &Context) {
         let Context {
             config, clients, ..
-        } = &*self.context;
-        if let Some(restart_cause) = bootstrap_expect_changed(&self.context).await {
+        } = context;
+        if let Some(restart_cause) = bootstrap_expect_changed(context).await {
             return self.state().request_restart(restart_cause);
         }
         // Search only if the `/joined` probe fails, or if the catalog does not list this client.
@@ -39,7 +39,7 @@ impl Monitor {
         };
         let waited_s = self.state().agent.disconnected_for().as_secs();
         warn!(reason = %failure.reason, waited_s, "{failure}; searching for servers");
-        let discovery = discover(config, clients, &self.context.own_addresses()).await;
+        let discovery = discover(config, clients, &context.own_addresses()).await;
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
         let leader_result = clients.consul.leader_with_long_timeout().await;
@@ -92,7 +92,7 @@ impl Monitor {
         self.state().record_search(cluster_has_leader, has_joined);
         let cause = match leader_result {
             Ok(Some(_)) => None,
-            _ => wiring::diagnose(config, &discovery, self.context.state().in_cluster).await,
+            _ => wiring::diagnose(config, &discovery, context.state().in_cluster).await,
         };
         let failures = [hints(&discovery, config), discovery.failures].concat();
         let failures = failures.join("; ");

@@ -4,7 +4,6 @@ use super::Monitor;
 use crate::lifecycle::cluster::confirm::{confirm_ready, disable_autopilot_cleanup, save_cluster};
 use crate::lifecycle::cluster::record;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::executor::SerialExecutor;
 use crate::lifecycle::observe::{port, replicas, temp_snapshot};
 use crate::lifecycle::own_pod::PodStatus;
 use crate::lifecycle::peers::service_by_api;
@@ -26,25 +25,12 @@ use std::net::IpAddr;
 use tracing::{debug, info, warn};
 
 impl Monitor {
-    /// Runs a task. Tasks that touch the volume get their own thread, because the disk may hang.
-    /// The others run inline, on the main thread.
+    /// Runs a task. Those that need the volume run on the worker's threads.
     pub(super) async fn perform(&self, task: Task) {
-        let executor = match task {
-            // Shutdown uses the same executor, so a late task cannot release the restart lock that
-            // shutdown has just taken.
-            Task::RecordReady | Task::DisableAutopilotCleanup => self.executor.clone(),
-            Task::ReadVolume | Task::ReadService | Task::AnnounceAddress | Task::Search => {
-                SerialExecutor::default()
-            }
-            _ => return self.perform_inline(task).await,
-        };
         let this = self.clone();
-        executor
-            .run(async move || this.perform_inline(task).await)
-            .await;
-    }
-
-    async fn perform_inline(&self, task: Task) {
+        // Shutdown uses the serial worker too, so a late task cannot release the restart lock that
+        // shutdown has just taken.
+        let (serial, concurrent) = (&self.worker, self.worker.concurrent());
         match task {
             Task::Query(query) => self.observer.run_query(query).await,
             Task::QueryCatalog => self.query_catalog().await,
@@ -53,9 +39,13 @@ impl Monitor {
                 self.state().record_token_check(problem);
             }
             Task::QueryPeerDisks => self.query_peer_disks().await,
-            Task::ReadVolume => self.read_volume(),
+            Task::ReadVolume => {
+                concurrent
+                    .run(async move |context| this.read_volume(context))
+                    .await
+            }
             Task::ReadService => {
-                let new_address = new_service_address(&self.context).await;
+                let new_address = concurrent.run(new_service_address).await;
                 self.state().record_new_address(new_address);
             }
             Task::ReadPods => self.handle_failover_result(self.read_pods().await),
@@ -63,20 +53,29 @@ impl Monitor {
             Task::ConnectToPods => self.connect_to_pods().await,
             Task::AddToService => self.context.add_to_service().await,
             Task::RecordReady if self.state().voter.is_readiness_recorded() => {
-                self.save_cluster_state().await;
+                serial.run(save_cluster_state).await;
             }
-            Task::RecordReady => self.record_ready().await,
+            Task::RecordReady => {
+                serial
+                    .run(async move |context| this.record_ready(context).await)
+                    .await
+            }
             Task::DisableAutopilotCleanup => {
-                let result =
-                    disable_autopilot_cleanup(&self.context, &self.context.agent_client().await)
-                        .await;
+                let consul = self.context.agent_client().await;
+                let result = serial
+                    .run(async move |context| disable_autopilot_cleanup(context, &consul).await)
+                    .await;
                 let is_token_unknown = result.is_err_and(|error| error.is_unknown_token());
                 self.state()
                     .voter
                     .record_disable_cleanup_attempt(is_token_unknown);
             }
-            Task::AnnounceAddress => drop(join_running_servers(&self.context).await),
-            Task::Search => self.search().await,
+            Task::AnnounceAddress => drop(concurrent.run(join_running_servers).await),
+            Task::Search => {
+                concurrent
+                    .run(async move |context| this.search(context).await)
+                    .await
+            }
             Task::MarkUnreachablePod => {
                 self.handle_failover_result(self.mark_unreachable_pod().await)
             }
@@ -134,8 +133,8 @@ impl Monitor {
         self.state().agent.record_catalog(failure);
     }
 
-    fn read_volume(&self) {
-        let (data, state_file) = (&self.context.data, self.context.state());
+    fn read_volume(&self, context: &Context) {
+        let (data, state_file) = (&context.data, context.state());
         let (space, snapshots) = (data.capacity(), data.snapshots_since(self.observer.started));
         // Consul's snapshot scratch file matters only as an explanation for a slow disk. The
         // temporary directory may be large, so skip the scan while the disk is fast.
@@ -220,11 +219,11 @@ impl Monitor {
     }
 
     /// Persists that the server has become ready, and releases the restart lock.
-    async fn record_ready(&self) {
+    async fn record_ready(&self, context: &Context) {
         let Ok(summary) = self.state().ready() else {
             return;
         };
-        match confirm_ready(&self.context).await {
+        match confirm_ready(context).await {
             Ok(()) => info!(reason = %Reason::Ready, "{summary}"),
             // Continue as after a success instead of retrying, because a full volume can stay full
             // for a long time.
@@ -244,14 +243,14 @@ impl Monitor {
         METRICS.set_restart_step_duration("start", state.now().as_secs_f64());
         state.voter.mark_readiness_recorded();
     }
+}
 
-    async fn save_cluster_state(&self) {
-        // The operator may have created the `START_NOW` file just after the startup wait ended.
-        // Delete the file, or it would make the next start skip that wait.
-        let _ = self.context.data.delete_file(START_NOW);
-        if let Err(failure) = save_cluster(&self.context).await.map_err(Failure::from) {
-            info!(reason = %failure.reason, "could not save the cluster state: {failure}");
-        }
+async fn save_cluster_state(context: &Context) {
+    // The operator may have created the `START_NOW` file just after the startup wait ended.
+    // Delete the file, or it would make the next start skip that wait.
+    let _ = context.data.delete_file(START_NOW);
+    if let Err(failure) = save_cluster(context).await.map_err(Failure::from) {
+        info!(reason = %failure.reason, "could not save the cluster state: {failure}");
     }
 }
 

@@ -1,9 +1,14 @@
 //! Tests that a server which cannot start reports the setting or the API error that blocks it.
 
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
 use serde_json::json;
+use std::fs::File;
 use std::net::SocketAddr;
-use support::fake_agent::{SINGLE_SERVER, agent, fake};
-use support::http::close;
+use std::os::unix::fs::OpenOptionsExt;
+use support::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake, write_file};
+use support::http::{close, request};
 use support::server::new_ip;
 use support::stateful_set::single_server;
 
@@ -64,4 +69,30 @@ fn briefly_closing_port_is_not_mistaken_for_a_service_mesh() {
         server.count_mentioning("PeerUnknown", "excludeInboundPorts"),
         0
     );
+}
+
+/// `peers.json` is a named pipe here, so a thread that reads it blocks as on a hung disk, until the
+/// test closes the other end. The recovery that follows polls the file too.
+#[test]
+fn hung_disk_does_not_block_the_probes_during_a_start() {
+    let mut server = fake(RUN_UNTIL_SIGTERM);
+    write_file(&server, "raft/raft.db", "data");
+    let pipe = server.data.join("raft/peers.json");
+    mkfifo(&pipe, Mode::S_IRWXU).unwrap();
+    let probes = SocketAddr::new(server.ip, 8510);
+    server.set("CONVENE_PROBE_PORT", &probes.to_string());
+    server.run(&SINGLE_SERVER, &agent(&server));
+    let mut reads_since_agent_start = 0;
+    while reads_since_agent_start < 2 {
+        // This succeeds only while a thread has the pipe open for reading.
+        let _writer = server.until("a blocked read", || {
+            let mut options = File::options();
+            options.write(true).custom_flags(OFlag::O_NONBLOCK.bits());
+            options.open(&pipe).ok()
+        });
+        server.until("/live", || {
+            request(probes, "GET", "/live", "").filter(|(status, _)| *status == 200)
+        });
+        reads_since_agent_start += usize::from(server.output().contains("up\n"));
+    }
 }
