@@ -113,7 +113,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     let mut own_ips = context.config.own_addresses();
     own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
-    identity::warn_if_node_id_changed(&facts);
+    identity::warn_if_node_id_changed(&facts, start);
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
     if facts.discovery.replicas.is_none()
         && !matches!(facts.marker, MarkerStatus::Unreadable(_))
@@ -133,7 +133,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
         let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
         old_address::announce(context, &facts, node_id, advertise, &own_ips).await;
     }
-    node_id::check_file(context)?;
+    node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
     write_config(context, start, &address, &facts.discovery)
 }
@@ -369,7 +369,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         volume.state = Some(state_to_persist(context, &address, None));
     });
     write_result.or_else(|failure| handle_unwritable_volume(context, failure))?;
-    node_id::check_file(context)?;
+    node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {

@@ -9,6 +9,7 @@ mod disks;
 mod early_entries;
 mod kubernetes;
 mod long_suspicion;
+mod lost_node_id;
 mod lost_write;
 mod missing_information;
 mod new_address;

@@ -382,10 +382,13 @@ reasons! {
     /// The data directory does not exist or cannot be read. To do: Mount the volume at the data
     /// directory, and give the agent's user read and write permission.
     DataDirUnusable => NeedsOperator,
-    /// The file `node-id` is empty, but the volume has data. To do: Write the server's ID from
-    /// `consul operator raft list-peers -stale` into the file, or [replace the
-    /// disk](../runbook.md#a-disk-or-node-is-permanently-lost).
+    /// The file `node-id` is empty, but the volume has data. To do: See [a lost node
+    /// ID](../runbook.md#a-lost-node-id).
     NodeIdEmpty => NeedsOperator,
+    /// The file `node-id` is missing or invalid, but the volume has data. This is only a warning,
+    /// unless the file is missing on a single server. To do: See [a lost node
+    /// ID](../runbook.md#a-lost-node-id).
+    NodeIdLost => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
     /// the data directory. To keep existing data, run `consul snapshot save` before you change the
     /// mount, and `consul snapshot restore` afterwards.

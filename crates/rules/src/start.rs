@@ -20,7 +20,8 @@
 //! | | is empty, and the marker records a cluster | wait for a server with data |
 //! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait up to a minute for unresponsive peers, then bootstrap |
 //!
-//! Under any rule, an empty server waits if a flag would make its agent form a second cluster.
+//! Under any rule, an empty server waits if a flag would make its agent form a second cluster. A
+//! server that keeps its data refuses to start if it cannot work without its [lost ID](node_id).
 //!
 //! The operator can override most waits by creating a file on the volume: see [`start_now`].
 //!
@@ -39,6 +40,7 @@
 
 pub mod commit;
 mod join;
+pub mod node_id;
 pub mod old_address;
 pub mod state_file;
 mod vote;
@@ -52,6 +54,7 @@ use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
 use join::join;
+use node_id::{NodeIdFile, NodeIdSetting};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -113,6 +116,8 @@ pub struct StartFacts<'a> {
     /// Whether an agent flag makes an empty server bootstrap alone, regardless of the decision.
     pub forces_bootstrap: bool,
     pub volume: VolumeRecord,
+    pub node_id_file: NodeIdFile,
+    pub node_id_setting: NodeIdSetting,
     /// The node ID stored with the data, if the user has configured a different one.
     pub overridden_node_id: Option<String>,
     /// The parse error, if convene's state file on the volume ([`STATE`]) is damaged.
@@ -239,9 +244,13 @@ impl Rule {
 /// Returns what a starting server does next.
 pub fn decide(facts: &StartFacts<'_>) -> Decision {
     let decision = apply_rules(facts);
-    if let Decision::Start(start) = decision
-        && would_lead_second_cluster(facts, start)
-    {
+    let Decision::Start(start) = decision else {
+        return decision;
+    };
+    if let Some(refusal) = node_id::refusal(facts, start) {
+        return Decision::Refuse(refusal);
+    }
+    if would_lead_second_cluster(facts, start) {
         return wait(
             Reason::BootstrapForced,
             "this server has no data, so the flag -bootstrap or -bootstrap-expect=1 would make it \
@@ -372,7 +381,9 @@ pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan>
         blocker.reason.can_be_overridden()
     };
     let start = Rule::StartNow.start();
-    let is_safe = facts.state_file_error.is_none() && !would_lead_second_cluster(facts, start);
+    let is_safe = facts.state_file_error.is_none()
+        && node_id::refusal(facts, start).is_none()
+        && !would_lead_second_cluster(facts, start);
     (may_start && is_safe).then_some(start)
 }
 

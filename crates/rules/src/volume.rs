@@ -60,6 +60,10 @@ pub struct PersistedState {
     pub last_restart: BTreeMap<String, f64>,
     /// The Raft configuration when the server last had a leader.
     pub raft_peers: Option<Vec<RaftPeer>>,
+    /// The node ID that this data had before its `node-id` file was lost. The cluster marker keeps
+    /// that ID until the server is ready with its new one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_node_id: Option<String>,
     /// Whether `convene init` wrote the following fields. The init container cannot see the agent's
     /// container, so the running agent's own command line and config files take precedence over
     /// these fields.
@@ -116,6 +120,19 @@ impl SnapshotFile {
 }
 
 impl PersistedState {
+    /// The node ID with which this volume's server was last a Raft peer.
+    pub fn last_node_id(&self) -> Option<&str> {
+        self.lost_node_id
+            .as_deref()
+            .or_else(|| match self.raft_peers.as_deref()? {
+                [only] => Some(&only.id),
+                peers => {
+                    let address = SocketAddr::new(self.advertise?, self.server_port?);
+                    Some(&peers.iter().find(|peer| peer.address == address)?.id)
+                }
+            })
+    }
+
     pub fn parse(stored: &[u8]) -> serde_json::Result<Self> {
         from_value(formats::read_state(from_slice(stored)?).into())
     }

@@ -13,6 +13,7 @@ use convene_rules::cluster::ledger::{AgentStart, NodeIdSource};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::discovery::Discovery;
 use convene_rules::start::commit::{recheck, requires_marker_write, votes};
+use convene_rules::start::node_id::lost_id;
 use convene_rules::start::{Decision, StartFacts, StartPlan, inherited_node_id, wait};
 use convene_rules::volume::PersistedState;
 use tracing::warn;
@@ -35,6 +36,7 @@ pub(super) async fn record_start(
         archive: start.archive,
         votes: votes(start, facts),
         node_id: node_id_source(context, start, &facts.discovery),
+        lost_node_id: lost_id(facts, start).map(str::to_owned),
         cluster_id: new_id(),
         settings: state_to_persist(context, address, start.bootstrap_expect),
     };

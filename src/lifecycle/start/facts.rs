@@ -1,6 +1,7 @@
 //! Gathers the inputs of the start decision from the volume, the cluster marker and the peers.
 //! Read-only.
 
+use super::node_id;
 use crate::lifecycle::cluster::claims::{self, deleted_claim};
 use crate::lifecycle::cluster::record::read_volume;
 use crate::lifecycle::context::Context;
@@ -54,6 +55,7 @@ pub(super) async fn observe<'a>(
         }
     }
     let config = &context.config;
+    let node_id_file = node_id::file(&context.data, &volume);
     let stored_id = volume.node_id.clone().filter(|_| volume.has_data);
     volume.node_id = config.agent().node_id().or(volume.node_id);
     let mut facts = StartFacts {
@@ -65,6 +67,8 @@ pub(super) async fn observe<'a>(
         user_expect: config.expect(),
         adopt_volume: config.adopt_volume(),
         forces_bootstrap: config.forces_bootstrap(),
+        node_id_file,
+        node_id_setting: node_id::setting(config),
         overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         volume,
         state_file_error,

@@ -3,7 +3,7 @@
 
 use crate::settings::Config;
 use convene_report::{Failure, Reason};
-use convene_rules::start::{Decision, StartFacts, decide};
+use convene_rules::start::{Decision, StartFacts, StartPlan, decide, node_id};
 use tracing::warn;
 
 /// Replaces `blocker` with a more specific failure if `-node` or `-node-id` caused it.
@@ -16,8 +16,11 @@ pub(super) fn explain(blocker: Failure, config: &Config, facts: &StartFacts<'_>)
     cause.unwrap_or(blocker)
 }
 
-/// Warns if the configured node ID differs from the one stored with the data.
-pub(super) fn warn_if_node_id_changed(facts: &StartFacts<'_>) {
+/// Warns if the node ID that belongs to the data is lost, or differs from the configured one.
+pub(super) fn warn_if_node_id_changed(facts: &StartFacts<'_>, start: StartPlan) {
+    if let Some(Failure { reason, message }) = node_id::warning(facts, start) {
+        warn!(%reason, "{message}");
+    }
     if let Some(old_id) = &facts.overridden_node_id {
         warn!(
             reason = %Reason::NodeIdChanged, old_id,

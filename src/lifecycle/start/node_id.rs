@@ -1,37 +1,45 @@
-//! Handles an empty `node-id` file, which a crash can leave behind, and which Consul rejects.
+//! Reads what [the rules](convene_rules::start::node_id) need to know about the `node-id` file.
 
 use super::handle_unwritable_volume;
 use crate::lifecycle::context::Context;
-use crate::volume::NODE_ID;
-use convene_report::{Failure, Reason};
-use tracing::warn;
+use crate::settings::Config;
+use crate::volume::{DataDir, NODE_ID};
+use convene_report::Failure;
+use convene_rules::cluster::ledger::VolumeRecord;
+use convene_rules::start::node_id::{Damage, NodeIdFile, NodeIdSetting};
+use uuid::fmt::Hyphenated;
 
-/// Deletes an empty file, so that Consul creates a new ID. Fails instead if the volume has data,
-/// because a server's votes belong to its ID.
-pub(super) fn check_file(context: &Context) -> Result<(), Failure> {
-    let Context { config, data, .. } = context;
-    let path = data.path.join(NODE_ID);
-    let is_empty = path.exists() && matches!(data.node_id(), Ok(None));
-    // Consul ignores the file if its config has an ID.
-    if !is_empty || config.agent().node_id().is_some() {
-        return Ok(());
+pub(super) fn file(data: &DataDir, volume: &VolumeRecord) -> NodeIdFile {
+    match &volume.node_id {
+        _ if !volume.has_data => NodeIdFile::NotYetUsed,
+        Some(id) if id.parse::<Hyphenated>().is_ok() => NodeIdFile::Valid,
+        Some(_) => NodeIdFile::Lost(Damage::Invalid),
+        None if data.path.join(NODE_ID).exists() => NodeIdFile::Lost(Damage::Empty),
+        None => NodeIdFile::Lost(Damage::Missing),
     }
-    if !data.has_raft_log()? {
-        return data
-            .delete_file(NODE_ID)
-            .map(drop)
-            .or_else(|error| handle_unwritable_volume(context, error));
+}
+
+pub(super) fn setting(config: &Config) -> NodeIdSetting {
+    if config.agent().node_id().is_some() {
+        NodeIdSetting::Configured
+    } else if config.may_be_incomplete() {
+        NodeIdSetting::Unknown
+    } else if config.agent().boolean("disable_host_node_id") == Some(false) {
+        NodeIdSetting::HostBased
+    } else {
+        NodeIdSetting::Unset
     }
-    let message = format!(
-        "{} is empty, but the volume has data. Write this server's ID into that file: `consul \
-         operator raft list-peers -stale` on another server shows it. If the other servers have \
-         a leader, you can instead replace this server's volume",
-        path.display()
-    );
-    // The config that convene cannot read may have an ID.
-    if config.may_be_incomplete() {
-        warn!(reason = %Reason::NodeIdEmpty, "{message}");
-        return Ok(());
+}
+
+/// Deletes an empty file from a volume without data, so that Consul creates an ID. A crash during
+/// the first start can leave such a file behind, and Consul rejects it.
+pub(super) fn delete_unused_file(context: &Context) -> Result<(), Failure> {
+    let data = &context.data;
+    if matches!(data.node_id(), Ok(None))
+        && !data.has_raft_log()?
+        && let Err(error) = data.delete_file(NODE_ID)
+    {
+        return handle_unwritable_volume(context, error);
     }
-    Err(Failure::new(Reason::NodeIdEmpty, message))
+    Ok(())
 }

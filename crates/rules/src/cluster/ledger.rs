@@ -9,6 +9,7 @@
 //! | event | written first | effect of a crash between the writes |
 //! |---|---|---|
 //! | start with data | marker | None. |
+//! | start with data whose node ID is lost | marker | None. The marker keeps the lost ID until the server is ready. |
 //! | start with an empty volume | volume | The marker still refers to the previous data, which remains valid if it reappears. |
 //! | archive stale data and start empty | marker | The volume still has the stale data, which is detected as stale again. |
 //! | become ready | marker | Readiness is recorded again after the next start. But if the server kept running through a peer's `convene recover`, its volume lacks the new cluster ID and is considered stale. |
@@ -80,6 +81,8 @@ pub struct AgentStart {
     /// that has data or to bootstrap a cluster.
     pub votes: bool,
     pub node_id: NodeIdSource,
+    /// The ID that the data had, if the agent starts without it.
+    pub lost_node_id: Option<String>,
     /// The cluster ID to use if neither the marker nor the volume has one.
     pub cluster_id: String,
     /// The agent settings to store in the state file. Fields that describe the data are ignored.
@@ -135,6 +138,10 @@ impl Ledger<'_> {
         let previous_state = self.volume.state.take().unwrap_or_default();
         let state = previous_state.with_settings_of(&agent_start.settings);
         let state = self.volume.state.insert(state);
+        state.lost_node_id = agent_start
+            .lost_node_id
+            .clone()
+            .or(state.lost_node_id.take());
         // Without `peers.json`, this start cannot complete a pending `convene recover`, so discard
         // that recovery.
         if !self.volume.has_peers_json {
@@ -178,6 +185,7 @@ impl Ledger<'_> {
             ..VolumeRecord::default()
         };
         if let MarkerStatus::Present(marker) = &mut self.marker {
+            marker.node_ids.remove(self.server);
             marker.clear_location_and_leaving(self.server);
             if votes {
                 marker.record_vote(self.server, self.claim);
@@ -201,7 +209,10 @@ impl Ledger<'_> {
             let id = state.marker_id.as_deref().unwrap_or(cluster_id);
             marker.ids.insert(id.to_owned());
         }
-        marker.record_data(self.server, self.volume.node_id.as_deref(), self.claim);
+        // Keep a lost ID, so that the operator can still restore it.
+        let node_id = self.volume.node_id.as_deref();
+        let node_id = node_id.filter(|_| !marker.has_lost_id_of(self.server, state));
+        marker.record_data(self.server, node_id, self.claim);
         if let Some(claim) = self.claim {
             state.claim_uid = Some(claim.uid.clone());
         }
@@ -219,6 +230,7 @@ impl Ledger<'_> {
             return WriteFirst::Marker;
         }
         (state.in_cluster, state.restarting) = (true, false);
+        state.lost_node_id = None;
         let recovery = state.recovery.take();
         if let MarkerStatus::Present(marker) = &mut self.marker {
             // Only record the recovery if this server is the leader. If another server leads, the
@@ -372,6 +384,7 @@ impl PersistedState {
             claims: self.claims,
             recovery: self.recovery,
             raft_peers: self.raft_peers,
+            lost_node_id: self.lost_node_id,
             last_restart: self.last_restart,
             ..settings.clone()
         }

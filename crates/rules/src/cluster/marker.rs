@@ -88,17 +88,16 @@ pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
 impl Marker {
     /// Records that the volume with `node_id`, on the PVC `claim`, holds a server's latest data.
     /// This makes all of the server's other volumes stale. Preserves the
-    /// [`LatestData::StartedToVote`] state.
+    /// [`LatestData::StartedToVote`] state, and the recorded ID if `node_id` is unknown.
     pub fn record_data(
         &mut self,
         server: &str,
         node_id: Option<&str>,
         claim: Option<&OwnerReference>,
     ) {
-        match node_id {
-            Some(id) => self.node_ids.insert(server.to_owned(), id.to_owned()),
-            None => self.node_ids.remove(server),
-        };
+        if let Some(id) = node_id {
+            self.node_ids.insert(server.to_owned(), id.to_owned());
+        }
         let to_latest_data = if self.started_to_vote(server) {
             LatestData::StartedToVote
         } else {
@@ -256,11 +255,19 @@ impl Marker {
             return false;
         };
         let recorded_node_id = self.node_ids.get(server).map(String::as_str);
-        let has_different_node_id =
-            node_id.is_some() && recorded_node_id.is_some() && node_id != recorded_node_id;
+        let has_different_node_id = node_id.is_some()
+            && recorded_node_id.is_some()
+            && node_id != recorded_node_id
+            && !self.has_lost_id_of(server, state);
         let is_outdated =
             state.is_outdated || node_id.is_some_and(|id| self.outdated_ids.contains(id));
         self.is_of_another_cluster(state) || has_different_node_id || is_outdated
+    }
+
+    /// Whether the recorded node ID is the one that this volume had before it lost its `node-id`
+    /// file, so that the volume still holds the server's latest data.
+    pub(super) fn has_lost_id_of(&self, server: &str, state: &PersistedState) -> bool {
+        state.lost_node_id.is_some() && state.lost_node_id.as_ref() == self.node_ids.get(server)
     }
 
     /// Whether the volume's cluster ID differs from the marker's. Between `convene recover` and the

@@ -1,5 +1,6 @@
 //! Tests for the start decision. Server N has the address 10.0.0.N, and this server is number 2.
 
+mod lost_node_id;
 mod without_marker;
 
 use super::*;
@@ -97,6 +98,8 @@ struct StartScenario {
     state: Option<PersistedState>,
     has_data: bool,
     node_id: Option<&'static str>,
+    node_id_file: NodeIdFile,
+    node_id_setting: NodeIdSetting,
     peer_on_old_claim: Option<&'static str>,
     has_peers_json: bool,
     adopt_volume: Option<AdoptVolume>,
@@ -119,6 +122,8 @@ impl Default for StartScenario {
             state: None,
             has_data: false,
             node_id: None,
+            node_id_file: NodeIdFile::default(),
+            node_id_setting: NodeIdSetting::default(),
             peer_on_old_claim: None,
             has_peers_json: false,
             adopt_volume: None,
@@ -174,6 +179,8 @@ impl StartScenario {
             adopt_volume: self.adopt_volume,
             forces_bootstrap: self.forces_bootstrap,
             state_file_error: self.state_file_error.map(str::to_owned),
+            node_id_file: self.node_id_file,
+            node_id_setting: self.node_id_setting,
             overridden_node_id: None,
             deleted_claims: self.deleted_claims,
             volume: VolumeRecord {

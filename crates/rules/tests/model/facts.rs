@@ -48,6 +48,8 @@ pub fn start_facts<'a>(
         volume,
         peer_on_old_claim: None,
         marker: MarkerStatus::Unused,
+        node_id_file: Default::default(),
+        node_id_setting: Default::default(),
         overridden_node_id: None,
         deleted_claims: [].into(),
         discovery,
@@ -66,6 +68,7 @@ pub fn agent_start(
         archive: start.archive,
         votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
         node_id: NodeIdSource::Chosen { new, inherited },
+        lost_node_id: None,
         cluster_id,
         settings: PersistedState {
             bootstrap_expect: start.bootstrap_expect,
