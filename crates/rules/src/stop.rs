@@ -81,6 +81,7 @@ pub mod observation;
 pub mod progress;
 pub mod restore;
 mod revert;
+pub mod siblings;
 pub mod stall;
 pub mod timing;
 mod unchanged;
