@@ -33,13 +33,11 @@ mod variables;
 mod version;
 
 use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};
-use crate::settings::{Environment, Resolved};
+use crate::settings::{Environment, Resolved, StartedAgent};
 use crate::volume::{self, DataDir};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::{AgentCommand, running_agent};
-use convene_report::{Failure, Reason};
-use convene_rules::volume::PersistedState;
-use std::path::{Path, PathBuf};
+use convene_report::{Code, Failure, Reason};
 use std::process::ExitCode;
 use tracing::warn;
 
@@ -98,36 +96,28 @@ fn log_config_warnings(resolved: &Resolved) {
     }
 }
 
-/// An agent that another process started.
-struct StartedAgent {
-    resolved: Resolved,
-    state: Option<PersistedState>,
-    /// The problem to report if the running agent does not use what `convene init` prepared.
-    init_mismatch: Option<Failure>,
-}
-
-fn load_started_agent(args: &DataDirArg) -> Result<StartedAgent, Failure> {
-    let (data_dir, running_command) = find_agent(args);
-    let data = DataDir::open(&data_dir).map_err(|error| match args.data_dir {
+/// Loads an agent that another process started, and resolves its config.
+fn load_started_agent(args: &DataDirArg) -> Result<(StartedAgent, Resolved), Failure> {
+    let mut agent = find_agent(args);
+    let data = DataDir::open(&agent.data_dir).map_err(|error| match args.data_dir {
         Some(_) => error.into(),
-        None => data_dir_not_found(running_command.as_ref(), error),
+        None => data_dir_not_found(agent.command.as_ref(), error),
     })?;
-    let state = data.state()?;
-    let env = Environment::read(Some(&data_dir));
-    Ok(StartedAgent {
-        init_mismatch: init_mismatch(running_command.as_ref(), state.as_ref(), &data_dir),
-        resolved: Resolved::for_started_agent(running_command, state.as_ref(), &data_dir, &env),
-        state,
-    })
+    agent.state = data.state()?;
+    let resolved = agent.resolve(&Environment::read(Some(&agent.data_dir)));
+    Ok((agent, resolved))
 }
 
-fn init_mismatch(
-    running_command: Option<&AgentCommand>,
-    state: Option<&PersistedState>,
-    data_dir: &Path,
-) -> Option<Failure> {
-    let is_prepared_by_init = state.is_some_and(|state| state.is_prepared_by_init);
-    running_command?.check_loads_rendered_config(data_dir, is_prepared_by_init)
+/// Returns the problem if the running agent does not use what `convene init` prepared.
+fn init_mismatch(agent: &StartedAgent) -> Option<Failure> {
+    let is_prepared_by_init = agent
+        .state
+        .as_ref()
+        .is_some_and(|state| state.is_prepared_by_init);
+    agent
+        .command
+        .as_ref()?
+        .check_loads_rendered_config(&agent.data_dir, is_prepared_by_init)
 }
 
 /// Explains why no data directory was found. `error` is from opening the agent's `data_dir` or, if
@@ -148,8 +138,22 @@ fn data_dir_not_found(running_command: Option<&AgentCommand>, error: volume::Err
 
 /// Returns the agent's data directory, and its command if it is running. Without `--data-dir`,
 /// looks for the agent in this container.
-fn find_agent(args: &DataDirArg) -> (PathBuf, Option<AgentCommand>) {
-    let (agent_data_dir, running_command) = running_agent(args.data_dir.as_deref()).unzip();
+fn find_agent(args: &DataDirArg) -> StartedAgent {
+    let (agent_data_dir, command) = running_agent(args.data_dir.as_deref()).unzip();
     let data_dir = args.data_dir.clone().or(agent_data_dir);
-    (data_dir.unwrap_or(DEFAULT_DATA_DIR.into()), running_command)
+    StartedAgent {
+        data_dir: data_dir.unwrap_or(DEFAULT_DATA_DIR.into()),
+        command,
+        state: None,
+    }
+}
+
+/// The exit code of a command that answers a question.
+fn exit_code(is_positive: bool) -> ExitCode {
+    if is_positive {
+        Code::Success
+    } else {
+        Code::Negative
+    }
+    .into()
 }

@@ -3,8 +3,8 @@
 //! There are no flags for what convene can detect: the Pod name is the hostname, the namespace is
 //! in resolv.conf, and the ports and addresses are in the agent's config.
 //!
-//! [`Environment`] does all the reading. The constructors of [`Resolved`] are pure functions, and
-//! the [`Config`] that they return cannot be changed.
+//! [`Environment`] does all the reading. [`Resolved`] is computed from it by pure functions, and its
+//! [`Config`] cannot be changed.
 
 mod access;
 mod address;
@@ -16,6 +16,7 @@ mod started;
 pub use address::Advertise;
 pub use environment::{Environment, is_on_volume};
 pub use resolve::{Resolved, data_dir_of};
+pub use started::StartedAgent;
 
 use convene_consul::AgentClient;
 use convene_consul::config::AgentConfig;

@@ -7,7 +7,7 @@
 //! server reports no leader, the check joins that server to its peers (`lifecycle::rejoin`) and
 //! logs any misconfiguration that prevents the join (`lifecycle::wiring`).
 
-use super::{StartedAgent, load_started_agent};
+use super::{init_mismatch, load_started_agent};
 use crate::cli::CheckArgs;
 use crate::lifecycle::clients::Clients;
 use crate::lifecycle::cluster::confirm::confirm_ready;
@@ -18,9 +18,8 @@ use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
 use crate::lifecycle::rejoin::join_running_servers;
 use crate::lifecycle::wiring;
-use crate::settings::{Config, Resolved, Role};
+use crate::settings::{Resolved, Role};
 use crate::volume::DataDir;
-use convene_consul::AgentClient;
 use convene_kubernetes::pod;
 use convene_report::{Code, Failure, Reason, error_chain};
 use convene_rules::monitor::state::{UNREADY_AFTER, log_stalled_failure};
@@ -46,30 +45,19 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let start_time = Instant::now();
-    let StartedAgent {
-        resolved,
-        state,
-        init_mismatch,
-    } = load_started_agent(&args.data_dir)?;
-    let Resolved {
-        config, mut consul, ..
-    } = resolved;
+    let (agent, mut resolved) = load_started_agent(&args.data_dir)?;
+    let Resolved { config, consul, .. } = &mut resolved;
     // With ACLs, Consul reports voter status only to requests that carry a token.
-    if args.what == Probe::Ready && config.bootstrap_token_secret(&consul).is_some() {
-        let clients = async {
-            Clients::new(
-                &config,
-                KubeApi::new(config.namespace()).await,
-                consul.clone(),
-            )
-            .await
-        };
-        if let Ok(clients) = timeout(TOKEN_TIMEOUT, clients).await {
-            consul = clients.consul;
+    if args.what == Probe::Ready && config.bootstrap_token_secret(consul).is_some() {
+        let kube = KubeApi::new(config.namespace()).await;
+        if let Ok(clients) =
+            timeout(TOKEN_TIMEOUT, Clients::new(config, kube, consul.clone())).await
+        {
+            *consul = clients.consul;
         }
     }
-    let observer = AgentObserver::new(&config, &consul, DiskWatcher::default());
-    let advertise = state.as_ref().and_then(|state| state.advertise);
+    let observer = AgentObserver::new(config, consul, DiskWatcher::default());
+    let advertise = agent.state.as_ref().and_then(|state| state.advertise);
     observer.state().address.record_current(advertise);
     observer.refresh(args.what).await;
     match evaluate_probe(args.what, &observer).await {
@@ -77,7 +65,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
             print_line!("{line}");
             if observer.state().voter.is_verified() {
                 // After a failure or timeout, the next probe retries.
-                record_readiness(config, consul, state.unwrap_or_default(), start_time)
+                record_readiness(resolved, agent.state.unwrap_or_default(), start_time)
                     .await
                     .unwrap_or_else(|_| warn!("{CONFIRM_TIMED_OUT}"));
             }
@@ -86,14 +74,16 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         Err(failure) if failure.reason == Reason::AgentNotLocal => Err(failure),
         Err(failure) => {
             print_line!("{}: {failure}", failure.reason);
-            if let Some(mismatch) = init_mismatch {
+            if let Some(mismatch) = init_mismatch(&agent) {
                 warn!(reason = %mismatch.reason, "{mismatch}");
             }
             if args.what == Probe::Ready
                 && failure.reason == Reason::NoLeader
-                && state.is_some_and(|state| state.server && state.discovery.is_some())
+                && agent
+                    .state
+                    .is_some_and(|state| state.server && state.discovery.is_some())
             {
-                let _ = timeout_at(start_time + DEFAULT_TIME_BUDGET, rejoin(config, consul)).await;
+                let _ = timeout_at(start_time + DEFAULT_TIME_BUDGET, rejoin(resolved)).await;
             }
             Ok(Code::Negative.into())
         }
@@ -161,8 +151,8 @@ async fn is_log_stalled(local_agent: &LocalAgent, leader: SocketAddr, data: &Dat
 }
 
 /// Joins a server that has no leader to its running peers, and logs what may prevent the join.
-async fn rejoin(config: Config, consul: AgentClient) {
-    let Ok(context) = Context::new(config, consul).await else {
+async fn rejoin(resolved: Resolved) {
+    let Ok(context) = Context::new(resolved).await else {
         return;
     };
     // If `convene run` holds the data directory lock, leave discovery to it.
@@ -185,11 +175,11 @@ async fn rejoin(config: Config, consul: AgentClient) {
 /// Releases the restart lock and records that the server is ready, within the time budget of the
 /// probe that started at `start_time`. After a failure, the next probe starts over.
 async fn record_readiness(
-    config: Config,
-    consul: AgentClient,
+    resolved: Resolved,
     state: PersistedState,
     start_time: Instant,
 ) -> Result<(), Elapsed> {
+    let config = &resolved.config;
     let is_recent =
         DataDir::open(config.data_dir()).is_ok_and(|data| data.state_is_recent(CONFIRM_INTERVAL));
     // A ready server has a leader, so a pending `convene recover` must be cancelled immediately.
@@ -198,11 +188,7 @@ async fn record_readiness(
     if config.role() == Role::Client || is_recorded && is_recent {
         return Ok(());
     }
-    let Ok(context) = timeout_at(
-        start_time + DEFAULT_TIME_BUDGET,
-        Context::new(config, consul),
-    )
-    .await?
+    let Ok(context) = timeout_at(start_time + DEFAULT_TIME_BUDGET, Context::new(resolved)).await?
     else {
         return Ok(());
     };

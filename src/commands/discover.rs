@@ -2,7 +2,7 @@
 //! are none. Alongside a running agent, it also reports misconfigurations of its discovery and
 //! its ACL token (`lifecycle::wiring`). `convene doctor` parses these reports.
 
-use super::{find_agent, init_mismatch, log_config_warnings};
+use super::{exit_code, find_agent, init_mismatch, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
 use crate::lifecycle::clients::Clients;
 use crate::lifecycle::kubernetes::KubeApi;
@@ -12,26 +12,18 @@ use crate::settings::{Config, Environment, Resolved, Role};
 use crate::volume::DataDir;
 use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
-use convene_report::{Code, Failure, Reason};
+use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer};
 use convene_rules::volume::PersistedState;
 use serde_json::json;
 use std::process::ExitCode;
 
 pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
-    let (data_dir, running_command) = find_agent(&args.data_dir);
-    let state = DataDir::open(&data_dir).and_then(|data| data.state());
-    let state = state.ok().flatten();
-    let is_agent_running = running_command.is_some();
-    let mismatch = init_mismatch(running_command.as_ref(), state.as_ref(), &data_dir);
-    let env = Environment::read(Some(&data_dir));
-    let resolved = Resolved::for_discovery(
-        &args.discovery,
-        running_command,
-        state.as_ref(),
-        &data_dir,
-        &env,
-    );
+    let mut agent = find_agent(&args.data_dir);
+    let state = DataDir::open(&agent.data_dir).and_then(|data| data.state());
+    agent.state = state.ok().flatten();
+    let env = Environment::read(Some(&agent.data_dir));
+    let resolved = agent.resolve_for_discovery(&args.discovery, &env);
     log_config_warnings(&resolved);
     let Resolved { config, consul, .. } = resolved;
     let clients = Clients {
@@ -48,11 +40,11 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .chain(service.addresses)
         .collect();
     let mut discovery = peers::discover(&config, &clients, &own_addresses).await;
-    let mut problems = Vec::from_iter(mismatch);
+    let mut problems = Vec::from_iter(init_mismatch(&agent));
     // Diagnose the agent only if discovery used the sources that the agent itself uses. They come
     // from the state file, unless `--discover` overrides them.
-    if let Some(state) = state.filter(|state| state.discovery.is_some())
-        && is_agent_running
+    if let Some(state) = agent.state.filter(|state| state.discovery.is_some())
+        && agent.command.is_some()
         && args.discovery.discover.is_empty()
     {
         problems.extend(diagnose_agent(&config, &clients, &discovery, &state).await);
@@ -89,12 +81,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
             print_line!("{report:#}");
         }
     }
-    let code = if discovery.peers.is_empty() {
-        Code::Negative
-    } else {
-        Code::Success
-    };
-    Ok(code.into())
+    Ok(exit_code(!discovery.peers.is_empty()))
 }
 
 /// Looks for misconfigurations that keep the local agent from joining the cluster or, once it has

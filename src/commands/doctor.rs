@@ -6,7 +6,7 @@ use crate::cli::tools::{ClusterArgs, DoctorArgs};
 use convene_doctor::checks::examine;
 use convene_doctor::collect::{Collector, Target};
 use convene_doctor::show;
-use convene_report::{Code, Failure};
+use convene_report::Failure;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,12 +27,7 @@ pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
         Output::Table => print_line!("{}", show::report(&view, &report)),
         Output::Json => print_line!("{:#}", show::report_json(&view, &report)),
     }
-    let code = if report.findings.is_empty() {
-        Code::Success
-    } else {
-        Code::Negative
-    };
-    Ok(code.into())
+    Ok(super::exit_code(report.findings.is_empty()))
 }
 
 /// Creates a collector for the servers that the flags select. Shared with `rescue`.

@@ -69,7 +69,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
             .as_ref()
             .and_then(|pod| Some(Agent::read(pod, agent_container(pod, &[])?, &[])));
         let resolved = Resolved::for_init(&args.start, &command, &env, agent.as_ref());
-        let context = Context::with_kube(resolved.config, resolved.consul, kube).await?;
+        let context = Context::with_kube(resolved, kube).await?;
         if let Some(agent) = &agent {
             check_agent_container(&context, agent).await;
         }

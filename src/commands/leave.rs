@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 pub(super) async fn leave(args: &LeaveArgs) -> Result<ExitCode, Failure> {
     let start_time = Instant::now();
-    let resolved = load_started_agent(&args.data_dir)?.resolved;
-    let context = Context::new(resolved.config, resolved.consul).await?;
+    let (_, resolved) = load_started_agent(&args.data_dir)?;
+    let context = Context::new(resolved).await?;
     let outcome = shut_down(&context, &args.shutdown, start_time, Trigger::PreStop).await;
     outcome.result?;
     Ok(ExitCode::SUCCESS)

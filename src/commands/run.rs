@@ -4,6 +4,7 @@
 use super::{log_config_warnings, variables};
 use crate::cli::RunArgs;
 use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::monitor::queries::AgentObserver;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::run::probes::{ProbePort, Probes};
@@ -13,15 +14,13 @@ use crate::lifecycle::run::{
 };
 use crate::lifecycle::worker::VolumeWorker;
 use crate::settings::args::StartArgs;
-use crate::settings::{Config, Environment, Resolved, Role, data_dir_of};
+use crate::settings::{Config, Environment, Resolved, Role, StartedAgent, data_dir_of};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::AgentCommand;
-use convene_kubernetes::Kube;
 use convene_kubernetes::events::{EventType, Events};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::auto_repair::AutoRepair;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -79,7 +78,7 @@ async fn open_context(args: &StartArgs, command: &AgentCommand) -> Result<Contex
     let env = Environment::read(Some(data_dir_of(&command.config)));
     let resolved = Resolved::for_run(args, command, &env);
     log_config_warnings(&resolved);
-    Context::new(resolved.config, resolved.consul).await
+    Context::new(resolved).await
 }
 
 /// Starts a command that persists no data, or that convene cannot parse. convene manages neither
@@ -90,9 +89,11 @@ async fn run_unchanged(
     must_exec: bool,
     probe_port: Option<ProbePort>,
 ) -> Result<ExitCode, Failure> {
-    let env = Environment::read(None);
-    let Resolved { config, consul, .. } =
-        Resolved::for_started_agent(None, None, Path::new(DEFAULT_DATA_DIR), &env);
+    let agent = StartedAgent {
+        data_dir: DEFAULT_DATA_DIR.into(),
+        ..StartedAgent::default()
+    };
+    let Resolved { config, consul, .. } = agent.resolve(&Environment::read(None));
     let mut event_task = None;
     if !command.read_errors.is_empty() {
         let message = format!(
@@ -124,12 +125,8 @@ async fn run_unchanged(
 
 /// Publishes an Event to report that convene starts the command without managing it.
 async fn publish_unmanaged_event(config: Config, message: String) {
-    let Some(namespace) = config.namespace() else {
-        return;
-    };
-    if let Ok(kube) = Kube::new(Some(namespace), true).await {
-        let events = Events::new(&kube, config.pod_name());
-        events
+    if let Ok(kube) = KubeApi::new(config.namespace()).await.client() {
+        Events::new(kube, config.pod_name())
             .publish(EventType::Warning, Reason::ConfigurationUnclear, &message)
             .await;
     }

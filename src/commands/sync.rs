@@ -4,7 +4,7 @@
 use crate::cli::DataDirArg;
 use crate::lifecycle::run::process::SignalReceiver;
 use crate::lifecycle::run::unless_terminated;
-use crate::settings::{Environment, Resolved};
+use crate::settings::{Environment, Resolved, StartedAgent};
 use crate::volume::DataDir;
 use convene_consul::AgentClient;
 use convene_consul::config::DEFAULT_DATA_DIR;
@@ -96,6 +96,12 @@ fn read_config(data_dir: &Path, env: &Environment) -> Result<Resolved, Failure> 
         .and_then(|data| data.state())
         .ok()
         .flatten();
-    Resolved::for_sync(state.as_ref(), data_dir, env)
+    let agent = StartedAgent {
+        data_dir: data_dir.to_owned(),
+        command: None,
+        state,
+    };
+    agent
+        .resolve_for_sync(env)
         .map_err(|error| Failure::new(Reason::InvalidConfiguration, error))
 }

@@ -8,7 +8,7 @@ mod pvc;
 use crate::lifecycle::clients::Clients;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::own_pod::OwnPod;
-use crate::settings::{Advertise, Config, Role};
+use crate::settings::{Advertise, Config, Resolved, Role};
 use crate::volume::{DataDir, create};
 use convene_consul::AgentClient;
 use convene_consul::config::command::RunningAgent;
@@ -49,16 +49,13 @@ pub struct Context<Volume = DataDir> {
 
 impl Context {
     /// Opens the agent's data directory, and creates a Kubernetes client if credentials exist.
-    pub async fn new(config: Config, consul: AgentClient) -> Result<Self, Failure> {
-        let kube = KubeApi::new(config.namespace()).await;
-        Self::with_kube(config, consul, kube).await
+    pub async fn new(resolved: Resolved) -> Result<Self, Failure> {
+        let kube = KubeApi::new(resolved.config.namespace()).await;
+        Self::with_kube(resolved, kube).await
     }
 
-    pub async fn with_kube(
-        config: Config,
-        consul: AgentClient,
-        kube: KubeApi,
-    ) -> Result<Self, Failure> {
+    pub async fn with_kube(resolved: Resolved, kube: KubeApi) -> Result<Self, Failure> {
+        let Resolved { config, consul, .. } = resolved;
         let create_result = if config.create_data_dir() {
             create(config.data_dir(), config.is_started_indirectly())
         } else {

@@ -34,7 +34,8 @@ pub async fn discover_in(
     clients: &Clients,
     own_ips: &BTreeSet<IpAddr>,
 ) -> Discovery {
-    let mut discovery = find_and_query(search, config, clients, own_ips, Duration::MAX).await;
+    let mut discovery =
+        discover_with_timeout(search, config, clients, own_ips, Duration::MAX).await;
     let views = discovery.peers.iter().filter_map(Peer::view);
     let raft_peer_ips: BTreeSet<IpAddr> = views
         .flat_map(|view| &view.raft_peers)
@@ -65,15 +66,6 @@ pub async fn discover_in(
 
 /// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
 pub async fn discover_with_timeout(
-    config: &Config,
-    clients: &Clients,
-    own_ips: &BTreeSet<IpAddr>,
-    limit: Duration,
-) -> Discovery {
-    find_and_query(config.into(), config, clients, own_ips, limit).await
-}
-
-async fn find_and_query(
     search: Search<'_>,
     config: &Config,
     clients: &Clients,

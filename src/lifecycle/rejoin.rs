@@ -25,7 +25,8 @@ pub async fn join_running_servers(context: &Context) -> Discovery {
         config, clients, ..
     } = context;
     let own_ips = context.own_addresses();
-    let discovery = discover_with_timeout(config, clients, &own_ips, PEER_TIMEOUT).await;
+    let discovery =
+        discover_with_timeout(config.into(), config, clients, &own_ips, PEER_TIMEOUT).await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()

@@ -48,8 +48,12 @@ fn resolve(flags: &str, env: &Environment) -> Resolved {
 }
 
 fn started(command: Option<AgentCommand>, state: &PersistedState) -> Resolved {
-    let env = pod("consul-server-0");
-    Resolved::for_started_agent(command, Some(state), Path::new("/data"), &env)
+    let agent = StartedAgent {
+        command,
+        state: Some(state.clone()),
+        ..StartedAgent::default()
+    };
+    agent.resolve(&pod("consul-server-0"))
 }
 
 /// Returns the config of an agent with these flags in the Pod `consul-0`.

@@ -65,7 +65,7 @@ impl Monitor {
             .map(SocketAddr::ip)
             .collect();
         // A per-Pod Service does not expose the probe port, so use the Pod's address instead.
-        for peer in discover_with_timeout(config, clients, &own_ips, Duration::ZERO)
+        for peer in discover_with_timeout(config.into(), config, clients, &own_ips, Duration::ZERO)
             .await
             .peers
         {

@@ -114,6 +114,7 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
     loop {
         let discovery = if starts_regardless_of_peers(facts) {
             discover_with_timeout(
+                config.into(),
                 config,
                 &context.clients,
                 &facts.own_addresses,
