@@ -15,14 +15,13 @@
 //! share: the cluster marker (a ConfigMap that records that a cluster exists, and where each
 //! server's data is), and the removal of Raft peers. If convene does not supervise the agent, the
 //! readiness probe uses [`rejoin`] to connect servers that failed to discover each other.
-//! [`wiring`] diagnoses mistakes in the manifest, and [`context`] holds the config and the
-//! [`clients`] that all steps share.
+//! [`wiring`] diagnoses mistakes in the manifest, and [`context`] holds the config and the API
+//! clients that all steps share.
 //!
 //! A server's *per-Pod Service* is a Service with the name of its Pod, which gives the server an
 //! address that survives Pod replacement. Its *siblings* are the other servers of its StatefulSet.
 //! The *state file* is convene's own file on the server's volume.
 
-pub mod clients;
 pub mod context;
 pub mod executor;
 mod gossip;

@@ -9,10 +9,8 @@
 
 use super::{init_mismatch, load_started_agent};
 use crate::cli::CheckArgs;
-use crate::lifecycle::clients::Clients;
 use crate::lifecycle::cluster::confirm::confirm_ready;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::monitor::queries::{AgentObserver, Probe};
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
@@ -46,17 +44,18 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(300);
 pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let start_time = Instant::now();
     let (agent, mut resolved) = load_started_agent(&args.data_dir)?;
-    let Resolved { config, consul, .. } = &mut resolved;
-    // With ACLs, Consul reports voter status only to requests that carry a token.
-    if args.what == Probe::Ready && config.bootstrap_token_secret(consul).is_some() {
-        let kube = KubeApi::new(config.namespace()).await;
-        if let Ok(clients) =
-            timeout(TOKEN_TIMEOUT, Clients::new(config, kube, consul.clone())).await
-        {
-            *consul = clients.consul;
-        }
+    // With ACLs, Consul reports voter status only to requests that carry a token. `Context::new`
+    // loads the bootstrap token of HashiCorp's Helm chart from its Secret.
+    if args.what == Probe::Ready
+        && resolved
+            .config
+            .bootstrap_token_secret(&resolved.consul)
+            .is_some()
+        && let Ok(Ok(context)) = timeout(TOKEN_TIMEOUT, Context::new(resolved.clone())).await
+    {
+        resolved.consul = context.consul;
     }
-    let observer = AgentObserver::new(config, consul, DiskWatcher::default());
+    let observer = AgentObserver::new(&resolved.config, &resolved.consul, DiskWatcher::default());
     let advertise = agent.state.as_ref().and_then(|state| state.advertise);
     observer.state().address.record_current(advertise);
     observer.refresh(args.what).await;
@@ -196,7 +195,7 @@ async fn record_readiness(
     let Ok(Some(_lock)) = context.data.try_lock() else {
         return Ok(());
     };
-    let pod_request = context.clients.kube.get::<Pod>(context.config.pod_name());
+    let pod_request = context.kube.get::<Pod>(context.config.pod_name());
     let budget = match timeout_at(start_time + DEFAULT_TIME_BUDGET, pod_request).await? {
         Ok(Some(own_pod)) if !pod::is_terminating(&own_pod) => time_budget(&own_pod),
         // Without RBAC permissions there is no restart lock, so it is safe to continue even though

@@ -4,11 +4,11 @@
 
 use super::{exit_code, find_agent, init_mismatch, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
-use crate::lifecycle::clients::Clients;
+use crate::lifecycle::context::{Context, DisklessContext};
 use crate::lifecycle::kubernetes::KubeApi;
-use crate::lifecycle::peers;
+use crate::lifecycle::peers::{self, Search};
 use crate::lifecycle::wiring;
-use crate::settings::{Config, Environment, Resolved, Role};
+use crate::settings::{Environment, Role};
 use crate::volume::DataDir;
 use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
@@ -25,13 +25,11 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let env = Environment::read(Some(&agent.data_dir));
     let resolved = agent.resolve_for_discovery(&args.discovery, &env);
     log_config_warnings(&resolved);
-    let Resolved { config, consul, .. } = resolved;
-    let clients = Clients {
-        kube: KubeApi(Kube::new(config.namespace(), true).await),
-        dns: Dns::for_cli(config.nameservers()),
-        consul,
-    };
-    let service = peers::service_addresses(&config, &clients, config.pod_name())
+    let kube = KubeApi(Kube::new(resolved.config.namespace(), true).await);
+    let mut context = Context::with_volume(resolved, kube, ()).await;
+    context.dns = Dns::for_cli(context.config.nameservers());
+    let config = &context.config;
+    let service = peers::service_addresses(&context, &context.kube, config.pod_name())
         .await
         .unwrap_or_default();
     let own_addresses = config
@@ -39,7 +37,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .into_iter()
         .chain(service.addresses)
         .collect();
-    let mut discovery = peers::discover(&config, &clients, &own_addresses).await;
+    let mut discovery = peers::discover(Search::new(&context), &own_addresses).await;
     let mut problems = Vec::from_iter(init_mismatch(&agent));
     // Diagnose the agent only if discovery used the sources that the agent itself uses. They come
     // from the state file, unless `--discover` overrides them.
@@ -47,10 +45,10 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         && agent.command.is_some()
         && args.discovery.discover.is_empty()
     {
-        problems.extend(diagnose_agent(&config, &clients, &discovery, &state).await);
+        problems.extend(diagnose_agent(&context, &discovery, &state).await);
     }
-    peers::merge_by_pod(&config, &clients, &mut discovery).await;
-    let hints = peers::hints(&discovery, &config);
+    peers::merge_by_pod(&context, &mut discovery).await;
+    let hints = peers::hints(&discovery, config);
     match args.output {
         Output::Table => {
             print_table(&discovery.peers);
@@ -87,28 +85,31 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
 /// Looks for misconfigurations that keep the local agent from joining the cluster or, once it has
 /// joined, that will do harm at its next restart or lost disk.
 async fn diagnose_agent(
-    config: &Config,
-    clients: &Clients,
+    context: &DisklessContext,
     discovery: &Discovery,
     state: &PersistedState,
 ) -> Vec<Failure> {
+    let Context {
+        config,
+        kube,
+        consul,
+        ..
+    } = context;
     let mut problems = Vec::new();
     if config.role() == Role::Server {
-        problems.extend(wiring::api_unavailable(config, &clients.kube).await);
+        problems.extend(wiring::api_unavailable(config, kube).await);
     }
     // In HashiCorp's chart, the token comes from the Kubernetes API.
-    let is_token_readable =
-        problems.is_empty() || config.bootstrap_token_secret(&clients.consul).is_none();
+    let is_token_readable = problems.is_empty() || config.bootstrap_token_secret(consul).is_none();
     if config.role() == Role::Server && problems.is_empty() {
-        problems.extend(wiring::role_incomplete(config, &clients.kube).await);
+        problems.extend(wiring::role_incomplete(config, kube).await);
     }
-    if let Ok(Some(_)) = clients.consul.leader().await {
+    if let Ok(Some(_)) = consul.leader().await {
         if config.role() == Role::Server {
-            let agent = clients.consul_with_token(config).await;
             if is_token_readable {
-                problems.extend(wiring::diagnose_token(&agent).await);
+                problems.extend(wiring::diagnose_token(consul).await);
             }
-            if let Ok(raft_peers) = agent.raft_peers().await {
+            if let Ok(raft_peers) = consul.raft_peers().await {
                 problems.extend(wiring::diagnose_sources(
                     config,
                     discovery,

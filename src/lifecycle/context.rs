@@ -4,8 +4,8 @@
 //! Kubernetes objects are read on demand, so an API outage at startup is not permanent.
 
 mod pvc;
+mod token;
 
-use crate::lifecycle::clients::Clients;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::own_pod::OwnPod;
 use crate::settings::{Advertise, Config, Resolved, Role};
@@ -14,6 +14,7 @@ use convene_consul::AgentClient;
 use convene_consul::config::command::RunningAgent;
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
+use convene_network::dns::Dns;
 use convene_report::log::LogRateLimiter;
 use convene_report::{Failure, Reason, error_chain};
 use convene_rules::volume::PersistedState;
@@ -21,20 +22,23 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use tokio::sync::{OnceCell, watch};
 use tracing::info;
 
-/// Stands for the data directory on the main thread of `convene run`, which must not block.
-pub struct NoVolume;
+/// A [`Context`] whose data directory is hidden, for code that must not block on a hung disk. Every
+/// context coerces to this type.
+pub type DisklessContext = Context<dyn Send + Sync>;
 
 /// Everything that convene needs to manage one agent. It lives as long as the process.
-pub struct Context<Volume = DataDir> {
+pub struct Context<Volume: ?Sized = DataDir> {
     pub config: Config,
-    pub data: Volume,
-    pub clients: Clients,
-    pub pod: Arc<OwnPod>,
+    pub kube: KubeApi,
+    pub dns: Dns,
+    /// Reaches the local agent's HTTP API, and the servers' RPC ports.
+    pub consul: AgentClient,
+    pub pod: OwnPod,
     pub events: Events,
     /// What currently blocks the agent's start. Set during startup, and reported by the probes.
     pub start_blocker: watch::Sender<Option<Failure>>,
@@ -44,7 +48,8 @@ pub struct Context<Volume = DataDir> {
     /// Whether this process started the agent with an address that outlives the Pod.
     has_stable_address: AtomicBool,
     /// Rate-limits the log messages about retried calls.
-    log_limit: Arc<Mutex<LogRateLimiter>>,
+    log_limit: Mutex<LogRateLimiter>,
+    pub data: Volume,
 }
 
 impl Context {
@@ -55,7 +60,7 @@ impl Context {
     }
 
     pub async fn with_kube(resolved: Resolved, kube: KubeApi) -> Result<Self, Failure> {
-        let Resolved { config, consul, .. } = resolved;
+        let config = &resolved.config;
         let create_result = if config.create_data_dir() {
             create(config.data_dir(), config.is_started_indirectly())
         } else {
@@ -70,37 +75,7 @@ impl Context {
                     format!("{}; {fix}", error_chain(&error)),
                 )
             })?;
-        // Clients have no RBAC permissions, so they publish no Events.
-        let server_kube = kube.client().ok().filter(|_| config.role() == Role::Server);
-        let events = server_kube
-            .map(|kube| Events::new(kube, config.pod_name()))
-            .unwrap_or_default();
-        Ok(Self {
-            pod: OwnPod::new(kube.clone(), config.pod_name()).into(),
-            clients: Clients::new(&config, kube, consul).await,
-            config,
-            data,
-            events,
-            start_blocker: watch::Sender::new(None),
-            pvc: OnceCell::new(),
-            has_stable_address: AtomicBool::new(false),
-            log_limit: Arc::default(),
-        })
-    }
-
-    /// Returns a context that shares everything with this one, except for the volume.
-    pub fn without_volume(&self) -> Context<NoVolume> {
-        Context {
-            config: self.config.clone(),
-            data: NoVolume,
-            clients: self.clients.clone(),
-            pod: Arc::clone(&self.pod),
-            events: self.events.clone(),
-            start_blocker: self.start_blocker.clone(),
-            pvc: OnceCell::new(),
-            has_stable_address: AtomicBool::new(false),
-            log_limit: Arc::clone(&self.log_limit),
-        }
+        Ok(Self::with_volume(resolved, kube, data).await)
     }
 
     /// Returns the contents of the state file, `convene/state.json`. If the file was corrupted or
@@ -148,6 +123,33 @@ impl Context {
 }
 
 impl<Volume> Context<Volume> {
+    /// Commands that need no data directory pass `()` as `data`.
+    pub async fn with_volume(resolved: Resolved, kube: KubeApi, data: Volume) -> Self {
+        let Resolved { config, consul, .. } = resolved;
+        // Clients have no RBAC permissions, so they publish no Events.
+        let events = match kube.client() {
+            Ok(kube) if config.role() == Role::Server => Events::new(kube, config.pod_name()),
+            _ => Events::default(),
+        };
+        let mut this = Self {
+            pod: OwnPod::new(kube.clone(), config.pod_name()),
+            dns: Dns::new(config.nameservers()),
+            config,
+            kube,
+            consul,
+            events,
+            start_blocker: watch::Sender::new(None),
+            pvc: OnceCell::new(),
+            has_stable_address: AtomicBool::new(false),
+            log_limit: Mutex::default(),
+            data,
+        };
+        this.consul = this.agent_client().await;
+        this
+    }
+}
+
+impl<Volume: ?Sized> Context<Volume> {
     /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
     /// Logs a failure, after which the monitor calls this again.
     pub async fn add_to_service(&self) {
@@ -171,17 +173,12 @@ impl<Volume> Context<Volume> {
                 "this Pod does not belong to a StatefulSet".to_owned(),
             ));
         };
-        Ok((self.clients.kube.client()?, &ordinal.stateful_set))
+        Ok((self.kube.client()?, &ordinal.stateful_set))
     }
 
     /// Reads this server's StatefulSet. Fails as forbidden if the Pod does not belong to one.
     pub async fn stateful_set(&self) -> Result<Option<StatefulSet>, Error> {
         let (kube, name) = self.kube_and_stateful_set_name()?;
         kube.get(name).await
-    }
-
-    /// Calls [`Clients::consul_with_token`].
-    pub async fn agent_client(&self) -> AgentClient {
-        self.clients.consul_with_token(&self.config).await
     }
 }

@@ -17,7 +17,7 @@ mod search;
 mod step_down;
 mod tasks;
 
-use crate::lifecycle::context::{Context, NoVolume};
+use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::worker::VolumeWorker;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor as rules;
@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// The monitor for one run of the agent, which lasts until the agent exits or is restarted.
 #[derive(Clone)]
 pub struct Monitor {
-    pub context: Arc<Context<NoVolume>>,
+    pub context: Arc<DisklessContext>,
     pub observer: Arc<AgentObserver>,
     /// Shared with startup and shutdown, so that their writes never overlap with the monitor's.
     pub worker: VolumeWorker,

@@ -11,7 +11,7 @@ pub mod vote;
 
 pub use local_agent::{LocalAgent, REPLICATION_TIMEOUT, classify_leader_result};
 
-use crate::lifecycle::context::Context;
+use crate::lifecycle::context::DisklessContext;
 use convene_consul::{AgentClient, AgentSelf, Error, Member};
 use convene_kubernetes::{self as kubernetes, stateful_set::pod_names};
 use convene_report::{Failure, Reason};
@@ -58,7 +58,7 @@ pub async fn is_leaving(agent: &AgentClient) -> bool {
 }
 
 /// Reads this server's StatefulSet and its Pods.
-pub async fn replicas<Volume>(context: &Context<Volume>) -> Result<Replicas, kubernetes::Error> {
+pub async fn replicas(context: &DisklessContext) -> Result<Replicas, kubernetes::Error> {
     let (kube, name) = context.kube_and_stateful_set_name()?;
     let stateful_set = kube.get(name).await?.ok_or(kubernetes::Error::Missing {
         name: name.to_owned(),

@@ -10,9 +10,8 @@ mod query;
 pub use candidates::{PerPodService, Search, service_addresses, service_by_api};
 pub use query::{EMPTY_GREETING, GREETING, greeting};
 
-use crate::lifecycle::clients::Clients;
+use crate::lifecycle::context::DisklessContext;
 use crate::settings::Config;
-use convene_consul::AgentClient;
 use convene_consul::config::source::Source;
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use futures_util::future::join_all;
@@ -23,19 +22,8 @@ use tokio::time::timeout;
 
 /// Discovers and queries the other servers, including any that appear only as their Raft peers.
 /// `own_ips` holds this server's addresses.
-pub async fn discover(config: &Config, clients: &Clients, own_ips: &BTreeSet<IpAddr>) -> Discovery {
-    discover_in(config.into(), config, clients, own_ips).await
-}
-
-/// Like [`discover`], but with other sources than the configured ones.
-pub async fn discover_in(
-    search: Search<'_>,
-    config: &Config,
-    clients: &Clients,
-    own_ips: &BTreeSet<IpAddr>,
-) -> Discovery {
-    let mut discovery =
-        discover_with_timeout(search, config, clients, own_ips, Duration::MAX).await;
+pub async fn discover(search: Search<'_>, own_ips: &BTreeSet<IpAddr>) -> Discovery {
+    let mut discovery = discover_with_timeout(search, own_ips, Duration::MAX).await;
     let views = discovery.peers.iter().filter_map(Peer::view);
     let raft_peer_ips: BTreeSet<IpAddr> = views
         .flat_map(|view| &view.raft_peers)
@@ -52,7 +40,7 @@ pub async fn discover_in(
     join_all(
         undiscovered
             .iter_mut()
-            .map(|peer| query_each_address(peer, config, &clients.consul)),
+            .map(|peer| query_each_address(peer, search.context)),
     )
     .await;
     for peer in &mut undiscovered {
@@ -67,12 +55,10 @@ pub async fn discover_in(
 /// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
 pub async fn discover_with_timeout(
     search: Search<'_>,
-    config: &Config,
-    clients: &Clients,
     own_ips: &BTreeSet<IpAddr>,
     limit: Duration,
 ) -> Discovery {
-    let mut discovery = candidates::find(search, config, clients, own_ips).await;
+    let mut discovery = candidates::find(search, own_ips).await;
     let mut seen_ips = own_ips.clone();
     discovery.peers.retain_mut(|peer| {
         // Skip this server, and duplicates from an earlier source.
@@ -87,7 +73,7 @@ pub async fn discover_with_timeout(
         discovery
             .peers
             .iter_mut()
-            .map(|peer| query_with_timeout(peer, config, &clients.consul, limit)),
+            .map(|peer| query_with_timeout(peer, search.context, limit)),
     )
     .await;
     discovery
@@ -95,14 +81,15 @@ pub async fn discover_with_timeout(
 
 /// Discovers the servers for a client, without querying them. Hostnames are left unresolved,
 /// because Consul resolves them on every join attempt.
-pub async fn find_for_client(config: &Config, clients: &Clients) -> Discovery {
+pub async fn find_for_client(context: &DisklessContext) -> Discovery {
+    let config = &context.config;
     let mut sources = config.sources().to_vec();
     sources.retain(|source| source.hosts().is_empty());
     let search = Search {
         sources: &sources,
-        ..config.into()
+        ..Search::new(context)
     };
-    let mut discovery = candidates::find(search, config, clients, &BTreeSet::new()).await;
+    let mut discovery = candidates::find(search, &BTreeSet::new()).await;
     let hosts = config.sources().iter().flat_map(Source::hosts);
     discovery
         .dynamic_join_targets
@@ -112,8 +99,8 @@ pub async fn find_for_client(config: &Config, clients: &Clients) -> Discovery {
 
 /// Merges duplicate entries of the same server. They arise because DNS and selectors return a
 /// server's Pod IP, while the Raft configuration has the address of its per-Pod Service.
-pub async fn merge_by_pod(config: &Config, clients: &Clients, discovery: &mut Discovery) {
-    for mut pod in candidates::pods_with_services(config, clients, discovery).await {
+pub async fn merge_by_pod(context: &DisklessContext, discovery: &mut Discovery) {
+    for mut pod in candidates::pods_with_services(context, discovery).await {
         let Some(first_index) = discovery.peers.iter().position(|peer| pod.is_same(peer)) else {
             continue;
         };
@@ -167,13 +154,8 @@ pub fn hints(discovery: &Discovery, config: &Config) -> Vec<String> {
 }
 
 /// Queries the server with a timeout of `limit`.
-async fn query_with_timeout(
-    peer: &mut Peer,
-    config: &Config,
-    consul: &AgentClient,
-    limit: Duration,
-) {
-    if timeout(limit, query_each_address(peer, config, consul))
+async fn query_with_timeout(peer: &mut Peer, context: &DisklessContext, limit: Duration) {
+    if timeout(limit, query_each_address(peer, context))
         .await
         .is_err()
     {
@@ -182,10 +164,10 @@ async fn query_with_timeout(
 }
 
 /// Tries the server's addresses in order until one responds.
-async fn query_each_address(peer: &mut Peer, config: &Config, consul: &AgentClient) {
+async fn query_each_address(peer: &mut Peer, context: &DisklessContext) {
     for ip in &peer.addresses {
-        let serf_port = peer.serf_port.unwrap_or(config.serf_port());
-        (peer.status, peer.node_name) = query::query_peer(config, consul, *ip, serf_port).await;
+        let serf_port = peer.serf_port.unwrap_or(context.config.serf_port());
+        (peer.status, peer.node_name) = query::query_peer(context, *ip, serf_port).await;
         if !matches!(
             peer.status,
             PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)

@@ -4,7 +4,7 @@
 //! gossip pools. `convene run` detects such a split while it supervises the agent. With `convene
 //! init` or `convene run --exec`, nothing supervises the agent, so the readiness probe detects it.
 
-use super::peers::discover_with_timeout;
+use super::peers::{Search, discover_with_timeout};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::is_leaving;
 use convene_consul::rpc::connect;
@@ -21,23 +21,20 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs discovery once, joins the servers that are running, and returns the discovery result.
 pub async fn join_running_servers(context: &Context) -> Discovery {
-    let Context {
-        config, clients, ..
-    } = context;
+    let config = &context.config;
     let own_ips = context.own_addresses();
-    let discovery =
-        discover_with_timeout(config.into(), config, clients, &own_ips, PEER_TIMEOUT).await;
+    let discovery = discover_with_timeout(Search::new(context), &own_ips, PEER_TIMEOUT).await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()
         .filter(|peer| peer.is_running())
         .filter_map(|peer| peer.join_address(config.serf_port()))
         .collect();
-    if !addresses.is_empty() && !is_leaving(&clients.consul).await {
+    if !addresses.is_empty() && !is_leaving(&context.consul).await {
         join_all(
             addresses
                 .iter()
-                .map(|address| join(&clients.consul, address)),
+                .map(|address| join(&context.consul, address)),
         )
         .await;
     }

@@ -36,7 +36,6 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::pin::{Pin, pin};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
@@ -154,8 +153,8 @@ pub async fn run(
 ) -> Result<ExitCode, Failure> {
     let context = worker.context();
     let mut monitor = Monitor {
-        observer: AgentObserver::new(&context.config, &context.clients.consul, disk.clone()),
-        context: Arc::new(context),
+        observer: AgentObserver::new(&context.config, &context.consul, disk.clone()),
+        context,
         worker,
         probe_port: probe_port.map(|probe_port| probe_port.port),
     };
@@ -214,7 +213,7 @@ pub async fn run(
         }
         monitor.observer = AgentObserver::new(
             &monitor.context.config,
-            &monitor.context.clients.consul,
+            &monitor.context.consul,
             disk.clone(),
         );
         probes.observer.send_replace(monitor.observer.clone());
@@ -365,10 +364,7 @@ impl Supervisor<'_> {
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
             self.process = Process::start(argv, self.launch)?;
-            let responding = timeout_at(
-                deadline,
-                until_responding(&self.monitor.context.clients.consul),
-            );
+            let responding = timeout_at(deadline, until_responding(&self.monitor.context.consul));
             if self.while_stopping(pin!(responding)).await.is_none() {
                 break;
             }

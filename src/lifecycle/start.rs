@@ -117,7 +117,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
     if facts.discovery.replicas.is_none()
         && !matches!(facts.marker, MarkerStatus::Unreadable(_))
-        && let Some(problem) = wiring::role_incomplete(&context.config, &context.clients.kube).await
+        && let Some(problem) = wiring::role_incomplete(&context.config, &context.kube).await
     {
         context.events.warn(problem.reason, &problem.message).await;
     }
@@ -196,11 +196,9 @@ async fn wait_for_start<'a>(
 
 /// Looks for a misconfiguration that explains why the server is waiting for `reason`.
 async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -> Option<Failure> {
-    let Context {
-        config, clients, ..
-    } = context;
+    let config = &context.config;
     match reason {
-        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, &clients.kube).await,
+        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, &context.kube).await,
         Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
         // These waits end only when discovery finds a server of the existing cluster.
         Reason::ClusterMarkerExists | Reason::NoLeader | Reason::VolumeOutdated => {
@@ -213,7 +211,7 @@ async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -
 /// Warns about the features that are unavailable without an ACL token.
 fn warn_if_token_missing(context: &Context) {
     let config = &context.config;
-    if !config.lacks_token(&context.clients.consul) {
+    if !config.lacks_token(&context.consul) {
         return;
     }
     let fix = if config.container() == Container::Init {
@@ -256,7 +254,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     let mut progress = WaitReporter::new(context);
     loop {
         let state = data.state()?;
-        let blocker = match advertise::find(config, &context.clients, state.as_ref()).await {
+        let blocker = match advertise::find(context, state.as_ref()).await {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
             result => return result,
         };
@@ -354,17 +352,14 @@ async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
 /// server. That is safe, because a client cannot harm the cluster.
 async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
-    let discovery = find_for_client(&context.config, &context.clients).await;
+    let discovery = find_for_client(context).await;
     let address = advertise::for_client(&context.config);
     let write_result = update_volume(context, |volume| {
         // Prefer the configured node ID, then the stored one, then one derived from the node name.
         // With none of these, Consul chooses its own.
         let stored_id = volume.node_id.take();
-        let fallback_id = stored_id.or_else(|| {
-            context
-                .config
-                .client_node_id(context.clients.consul.datacenter())
-        });
+        let fallback_id =
+            stored_id.or_else(|| context.config.client_node_id(context.consul.datacenter()));
         volume.node_id = context.config.agent().node_id().or(fallback_id);
         volume.state = Some(state_to_persist(context, &address, None));
     });

@@ -1,12 +1,12 @@
 //! The only way from the main thread of `convene run` to the volume.
 
-use super::context::{Context, NoVolume};
+use super::context::{Context, DisklessContext};
 use super::executor::SerialExecutor;
 use convene_report::Failure;
 use std::sync::Arc;
 
 /// Owns the [`Context`] that has the data directory, and lends it only to jobs on another thread.
-/// The main thread gets a `Context<NoVolume>`, so code that would block it on a hung disk does not
+/// The main thread gets a [`DisklessContext`], so code that would block it on a hung disk does not
 /// compile.
 #[derive(Clone)]
 pub struct VolumeWorker {
@@ -24,8 +24,8 @@ impl VolumeWorker {
         Ok(Self { context, executor })
     }
 
-    pub fn context(&self) -> Context<NoVolume> {
-        self.context.without_volume()
+    pub fn context(&self) -> Arc<DisklessContext> {
+        self.context.clone()
     }
 
     /// Returns a worker whose jobs do not wait for those of this one.

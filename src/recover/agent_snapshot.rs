@@ -55,7 +55,7 @@ pub async fn save(context: &Context, this_server: &ThisServer) -> String {
 /// Streams the snapshot to a file instead of buffering it, because this process shares the
 /// container's memory limit with the agent.
 async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
-    let mut snapshot = context.clients.consul.snapshot(TIMEOUT).await?;
+    let mut snapshot = context.consul.snapshot(TIMEOUT).await?;
     // Snapshots contain secrets, so only the owner may read the file.
     let mut file = context.data.create_private(name)?;
     while let Some(chunk) = snapshot.chunk().await? {

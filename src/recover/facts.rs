@@ -3,7 +3,7 @@
 use super::others::PeerInspector;
 use super::this_server::{is_same_cluster, read_this_server};
 use crate::lifecycle::context::Context;
-use crate::lifecycle::peers::{Search, discover_in};
+use crate::lifecycle::peers::{Search, discover};
 use convene_consul::config::source::{Host, Source};
 use convene_consul::rpc::Connection;
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
@@ -22,7 +22,7 @@ pub async fn gather_facts(
     let Some(this_server) = read_this_server(context).await? else {
         return Ok(RecoveryFacts::default());
     };
-    let agent = &context.clients.consul;
+    let agent = &context.consul;
     let raft_peers: Vec<&RaftPeer> = this_server
         .raft_peers
         .iter()
@@ -56,9 +56,7 @@ pub async fn gather_facts(
 /// refused while such a cluster has a leader. `raft_peers` excludes this server.
 pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     let state = context.state();
-    let Context {
-        config, clients, ..
-    } = context;
+    let config = &context.config;
     // Set the number of servers to look for if the StatefulSet is unreadable or scaled to 0.
     // Outside a Pod the servers' DNS names do not resolve, so don't count `raft_peers` there.
     let saved_server_count = state.raft_peers.map(|peers| peers.len());
@@ -77,10 +75,11 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
         sources.insert(0, Source::StatefulSet);
     }
     let search = Search {
+        context,
         sources: &sources,
         expect,
     };
-    discover_in(search, config, clients, &context.own_addresses()).await
+    discover(search, &context.own_addresses()).await
 }
 
 /// Returns the leader that the local agent reports, unless the agent is a candidate. The Raft state
@@ -102,7 +101,7 @@ async fn other_leader(
     let mut leader_status = OtherLeader::Unconfirmed;
     for (_, view) in discovery.peers_with_cluster() {
         let Some(leader) = view.leader else { continue };
-        let Ok(mut connection) = Connection::connect(&context.clients.consul, leader).await else {
+        let Ok(mut connection) = Connection::connect(&context.consul, leader).await else {
             continue;
         };
         if !matches!(connection.leader().await, Ok(Some(_))) {

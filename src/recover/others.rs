@@ -228,8 +228,7 @@ impl PeerInspector<'_> {
 
     /// Returns the status of a server that responds and has data.
     async fn status_with_data(&self, view: &PeerView, address: SocketAddr) -> DataStatus {
-        let Ok(mut connection) = Connection::connect(&self.context.clients.consul, address).await
-        else {
+        let Ok(mut connection) = Connection::connect(&self.context.consul, address).await else {
             return DataStatus::Intact(None);
         };
         let last_log = connection

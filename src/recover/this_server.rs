@@ -40,7 +40,7 @@ pub async fn is_same_cluster(
 /// Queries the local agent, falling back to the data directory. Returns `None` if there is no data.
 pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
     let data = &context.data;
-    let (agent_self, is_running) = match query_agent_self(&context.clients.consul).await {
+    let (agent_self, is_running) = match query_agent_self(&context.consul).await {
         Ok(agent_self) => (Some(agent_self), true),
         Err(error) if error.is_refused() => (None, false),
         // The agent is running, but ACLs deny the request. Fall back to the volume.
@@ -101,7 +101,7 @@ async fn query_agent_self(agent: &AgentClient) -> Result<AgentSelf, Error> {
 async fn query_own_last_log(context: &Context) -> Option<LogPosition> {
     for ip in context.own_addresses() {
         let address = SocketAddr::new(ip, context.config.server_port());
-        if let Ok(mut connection) = Connection::connect(&context.clients.consul, address).await {
+        if let Ok(mut connection) = Connection::connect(&context.consul, address).await {
             return connection.stats().await.ok()?.last_log_position();
         }
     }

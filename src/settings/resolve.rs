@@ -13,6 +13,7 @@ use convene_pod::{Agent, checks};
 use std::path::Path;
 
 /// An agent's config, with what else follows from its inputs.
+#[derive(Clone)]
 pub struct Resolved {
     pub config: Config,
     /// The client for the agent's HTTP API and for the servers' RPC ports.

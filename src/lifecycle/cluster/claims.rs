@@ -18,13 +18,7 @@ pub async fn deleted_claim(
     let Some(claim) = marker.claim_of(server) else {
         return Ok(None);
     };
-    let lookup = if_allowed(
-        context
-            .clients
-            .kube
-            .get::<PersistentVolumeClaim>(&claim.name)
-            .await,
-    )?;
+    let lookup = if_allowed(context.kube.get::<PersistentVolumeClaim>(&claim.name).await)?;
     let exists = match lookup {
         Some(Some(pvc)) => pvc.metadata.uid.as_ref() == Some(&claim.uid),
         Some(None) => false,

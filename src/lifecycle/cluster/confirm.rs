@@ -51,7 +51,7 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
         // Leadership only matters while the marker has not yet recorded a `convene recover` on this
         // volume, so skip the query otherwise.
         is_leader: state.recovery.is_some_and(|recovery| recovery.unrecorded)
-            && LocalAgent::new(&context.config, &context.clients.consul, state.advertise)
+            && LocalAgent::new(&context.config, &context.consul, state.advertise)
                 .own_view()
                 .await
                 .is_leader(),
@@ -122,11 +122,7 @@ async fn warn_if_pvc_terminating(context: &Context) {
     let Some(claim) = context.pvc().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
         return;
     };
-    let pvc = context
-        .clients
-        .kube
-        .get::<PersistentVolumeClaim>(&claim.name)
-        .await;
+    let pvc = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
     let Ok(Some(pvc)) = pvc else { return };
     if pvc.metadata.deletion_timestamp.is_none() || HAS_WARNED.swap(true, Relaxed) {
         return;

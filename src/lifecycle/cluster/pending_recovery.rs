@@ -19,7 +19,7 @@ pub async fn cancel_if_leader_exists(context: &Context) -> Result<(), Error> {
     }
     // Query the leader after checking for the file: `convene recover` only runs without a leader,
     // so a leader found now was elected after the file was written.
-    if let Ok(Some(leader)) = context.clients.consul.leader().await {
+    if let Ok(Some(leader)) = context.consul.leader().await {
         cancel(context, &format!("this server reports leader {leader}"))?;
     }
     Ok(())

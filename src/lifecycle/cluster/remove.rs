@@ -61,7 +61,7 @@ async fn try_remove_predecessor(
     leader: IpAddr,
 ) -> Result<bool, Failure> {
     let name = context.config.node_name();
-    let agent = &context.clients.consul;
+    let agent = &context.consul;
     let leader = SocketAddr::new(leader, context.config.server_port());
     // Do nothing until gossip has detected that the old server is gone. If this server joined
     // before that, the leader could take up to 60 s to notice the new server, and the catalog would

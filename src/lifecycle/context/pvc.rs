@@ -37,11 +37,7 @@ impl Context {
             .and_then(|object| object.spec)
             .unwrap_or_default();
         if let Some(name) = pod::pvc_for_directory(&spec, self.config.pod_name(), &self.data.path) {
-            let claim = self
-                .clients
-                .kube
-                .get::<PersistentVolumeClaim>(&name)
-                .await?;
+            let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
             let owner = owner.ok_or(Error::Missing { name })?;
             if let Some(mistake) = data_in_image_volume(&spec, &self.data.path) {

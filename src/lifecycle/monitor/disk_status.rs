@@ -4,9 +4,8 @@
 
 use super::Monitor;
 use super::queries::AgentObserver;
-use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::peer_disk::{self, FSYNC_TIMEOUT};
-use crate::lifecycle::peers::discover_with_timeout;
+use crate::lifecycle::peers::{Search, discover_with_timeout};
 use convene_report::{Failure, Reason};
 use convene_rules::monitor as rules;
 use convene_rules::view::PeerDiskStatus;
@@ -47,9 +46,6 @@ impl Monitor {
     /// the same probe port as this server.
     pub(super) async fn query_peer_disks(&self) {
         let Some(port) = self.probe_port else { return };
-        let Context {
-            config, clients, ..
-        } = &*self.context;
         let own_ips = self
             .observer
             .local_agent()
@@ -65,7 +61,7 @@ impl Monitor {
             .map(SocketAddr::ip)
             .collect();
         // A per-Pod Service does not expose the probe port, so use the Pod's address instead.
-        for peer in discover_with_timeout(config.into(), config, clients, &own_ips, Duration::ZERO)
+        for peer in discover_with_timeout(Search::new(&self.context), &own_ips, Duration::ZERO)
             .await
             .peers
         {

@@ -8,8 +8,7 @@ use super::Monitor;
 use crate::lifecycle::cluster::marker;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::{classify_leader_result, is_leaving};
-use crate::lifecycle::peers::discover;
-use crate::lifecycle::peers::hints;
+use crate::lifecycle::peers::{Search, discover, hints};
 use crate::lifecycle::rejoin::join;
 use crate::lifecycle::wiring;
 use crate::settings::Role;
@@ -26,9 +25,7 @@ use tracing::warn;
 impl Monitor {
     /// Runs one search: discovers the servers, and then joins them, waits, or requests a restart.
     pub(super) async fn search(&self, context: &Context) {
-        let Context {
-            config, clients, ..
-        } = context;
+        let config = &context.config;
         if let Some(restart_cause) = bootstrap_expect_changed(context).await {
             return self.state().request_restart(restart_cause);
         }
@@ -39,10 +36,10 @@ impl Monitor {
         };
         let waited_s = self.state().agent.disconnected_for().as_secs();
         warn!(reason = %failure.reason, waited_s, "{failure}; searching for servers");
-        let discovery = discover(config, clients, &context.own_addresses()).await;
+        let discovery = discover(Search::new(context), &context.own_addresses()).await;
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
-        let leader_result = clients.consul.leader_with_long_timeout().await;
+        let leader_result = context.consul.leader_with_long_timeout().await;
         // `Some(true)` if any server reports a leader, and `None` if no server is in a cluster.
         let peers_report_leader = discovery
             .peers_with_cluster()
@@ -67,7 +64,7 @@ impl Monitor {
                 return;
             }
         }
-        if next_step == AfterSearch::Wait || is_leaving(&clients.consul).await {
+        if next_step == AfterSearch::Wait || is_leaving(&context.consul).await {
             return self.state().record_search(cluster_has_leader, false);
         }
         let addresses = discovery.join_addresses(config.serf_port());
@@ -76,7 +73,7 @@ impl Monitor {
         // Service that routes back to this server.
         let joins = addresses
             .iter()
-            .map(|address| join(&clients.consul, address));
+            .map(|address| join(&context.consul, address));
         for result in join_all(joins).await {
             match result {
                 Some(Ok(())) => {

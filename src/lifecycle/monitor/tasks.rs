@@ -121,12 +121,7 @@ impl Monitor {
     /// shuts down its gossip. It still reaches the leader, but its services are not discoverable.
     async fn query_catalog(&self) {
         let config = &self.context.config;
-        let listing_result = self
-            .context
-            .clients
-            .consul
-            .lists_as_alive(config.node_name())
-            .await;
+        let listing_result = self.context.consul.lists_as_alive(config.node_name()).await;
         let message = "the servers do not list this client as alive, although its agent is running";
         let failure = matches!(listing_result, Ok(Some(false)))
             .then(|| Failure::new(Reason::NotAMember, message));
@@ -204,7 +199,7 @@ impl Monitor {
         let Some((pod, address)) = self.state().failover.pod_to_mark() else {
             return Ok(());
         };
-        let kube = self.context.clients.kube.client()?;
+        let kube = self.context.kube.client()?;
         let reason = Reason::ServerSilent;
         kube.set_not_ready(&pod, &reason.to_string()).await?;
         self.state().failover.record_marked(address);
@@ -264,7 +259,7 @@ async fn new_service_address(context: &Context) -> Option<IpAddr> {
     let advertised = state
         .advertise
         .filter(|_| state.has_stable_address && config.advertise() == Advertise::Auto)?;
-    let service = service_by_api(config, &context.clients, config.pod_name())
+    let service = service_by_api(config, &context.kube, config.pod_name())
         .await
         .ok()?;
     if service.problem.is_some() || service.addresses.contains(&advertised) {

@@ -1,6 +1,6 @@
 //! Resolves the discovery sources to candidate peer addresses, without connecting to them.
 
-use crate::lifecycle::clients::Clients;
+use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::settings::Config;
 use convene_consul::config::source::{Host, Selector, Source};
@@ -33,32 +33,31 @@ type AnyError = Box<dyn Error>;
 /// What discovery looks for.
 #[derive(Clone, Copy)]
 pub struct Search<'a> {
+    pub context: &'a DisklessContext,
     pub sources: &'a [Source],
     /// The number of servers, in case the StatefulSet is unreadable or scaled to 0.
     pub expect: Option<u32>,
 }
 
-impl<'a> From<&'a Config> for Search<'a> {
-    fn from(config: &'a Config) -> Self {
+impl<'a> Search<'a> {
+    /// Returns the search that the config describes.
+    pub fn new(context: &'a DisklessContext) -> Self {
         Self {
-            sources: config.sources(),
-            expect: config.expect(),
+            context,
+            sources: context.config.sources(),
+            expect: context.config.expect(),
         }
     }
 }
 
 /// Resolves all sources, such as the StatefulSet and DNS. `own_ips` holds this server's addresses.
-pub(super) async fn find(
-    search: Search<'_>,
-    config: &Config,
-    clients: &Clients,
-    own_ips: &BTreeSet<IpAddr>,
-) -> Discovery {
+pub(super) async fn find(search: Search<'_>, own_ips: &BTreeSet<IpAddr>) -> Discovery {
+    let context = search.context;
     let lookups = search.sources.iter().map(async |source| match source {
-        Source::StatefulSet => siblings(config, clients, search.expect).await,
-        Source::Pods(selector) => Ok(find_by_selector(config, clients, selector).await),
-        Source::Srv(name) => resolve_srv(config, clients, name, own_ips).await,
-        Source::Hosts(hosts) => Ok(resolve_hosts(config, clients, hosts, own_ips).await),
+        Source::StatefulSet => siblings(search).await,
+        Source::Pods(selector) => Ok(find_by_selector(context, selector).await),
+        Source::Srv(name) => resolve_srv(context, name, own_ips).await,
+        Source::Hosts(hosts) => Ok(resolve_hosts(context, hosts, own_ips).await),
     });
     let mut merged = Discovery::default();
     let mut stateful_set_ips = own_ips.clone();
@@ -89,13 +88,13 @@ pub(super) async fn find(
 /// Returns the other servers' Pods with their per-Pod Service addresses, so that a server that
 /// `discovery` lists at both its Pod IP and its Service IP can be recognized as one.
 pub(super) async fn pods_with_services(
-    config: &Config,
-    clients: &Clients,
+    context: &DisklessContext,
     discovery: &Discovery,
 ) -> Vec<Peer> {
+    let config = &context.config;
     let mut pods = Vec::new();
     if config.ordinal().is_some()
-        && let Ok(siblings) = siblings(config, clients, config.expect()).await
+        && let Ok(siblings) = siblings(Search::new(context)).await
     {
         pods = siblings.peers;
         pods.retain(|pod| pod.address().is_some());
@@ -106,7 +105,7 @@ pub(super) async fn pods_with_services(
             continue;
         }
         let mut pod = peer.clone();
-        if let Ok(service) = service_by_api(config, clients, &pod.name).await {
+        if let Ok(service) = service_by_api(config, &context.kube, &pod.name).await {
             pod.service = service.addresses;
         }
         pods.push(pod);
@@ -125,25 +124,23 @@ fn are_outside_stateful_set(peers: &[Peer], stateful_set_ips: &BTreeSet<IpAddr>)
 /// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the number of servers
 /// must come from `--expect`.
 async fn siblings(
-    config: &Config,
-    clients: &Clients,
-    expect: Option<u32>,
+    Search {
+        context, expect, ..
+    }: Search<'_>,
 ) -> Result<Discovery, AnyError> {
+    let config = &context.config;
     let ordinal = config
         .ordinal()
         .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
     // Look up the Pods through the Kubernetes API only if the StatefulSet can be read. Otherwise,
     // `sibling` gets a client that fails every request, and falls back to DNS.
-    let mut pod_clients = &Clients {
-        kube: KubeApi::without_credentials(),
-        ..clients.clone()
-    };
+    let mut pod_api = &KubeApi::without_credentials();
     let (mut first_ordinal, mut error_suffix) = (0, String::new());
     let mut discovery = Discovery::default();
-    match clients.kube.get(&ordinal.stateful_set).await {
+    match context.kube.get(&ordinal.stateful_set).await {
         Ok(Some(stateful_set)) => {
             let (start, count) = start_and_replicas(&stateful_set);
-            (first_ordinal, pod_clients) = (start, clients);
+            (first_ordinal, pod_api) = (start, &context.kube);
             discovery.replicas = Some(count);
             discovery.includes_self = true;
         }
@@ -163,7 +160,7 @@ async fn siblings(
         .collect();
     let lookups = pods
         .iter()
-        .map(|pod| sibling(config, pod_clients, ordinal, pod));
+        .map(|pod| sibling(context, pod_api, ordinal, pod));
     let peers = join_all(lookups).await;
     for (pod, peer) in pods.iter().zip(peers) {
         // Give the agent the peer's hostname, unless the peer has a per-Pod Service and so a stable
@@ -184,26 +181,23 @@ async fn siblings(
 /// Finds a Pod of the StatefulSet. Uses the Kubernetes API if possible, since a new Pod appears
 /// there earlier than in DNS.
 async fn sibling(
-    config: &Config,
-    clients: &Clients,
+    context: &DisklessContext,
+    kube: &KubeApi,
     ordinal: &Ordinal,
     name: &str,
 ) -> Result<Peer, AnyError> {
     let name = name.to_owned();
-    let (pod, service) = tokio::join!(
-        clients.kube.get(&name),
-        service_addresses(config, clients, &name)
-    );
+    let (pod, service) = tokio::join!(kube.get(&name), service_addresses(context, kube, &name));
     let mut peer = match pod {
         Ok(None) => Peer::new(name, [], "has no Pod"),
         Ok(Some(pod)) if has_terminated(&pod) => Peer::new(name, [], "has terminated"),
         Ok(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
         Err(_) => {
             // The headless Service usually has the name of the StatefulSet.
-            let host = pod_dns_name(config, &name).unwrap_or_else(|| {
-                cluster_dns_name(config, clients, &format!("{name}.{}", ordinal.stateful_set))
+            let host = pod_dns_name(&context.config, &name).unwrap_or_else(|| {
+                cluster_dns_name(context, &format!("{name}.{}", ordinal.stateful_set))
             });
-            let addresses = resolve(clients, &host).await?;
+            let addresses = resolve(context, &host).await?;
             Peer::new(name, addresses, "has no address in DNS")
         }
     };
@@ -215,9 +209,9 @@ async fn sibling(
 
 /// Resolves `host`. Fails with a hint if a Service name has no address because the nameserver does
 /// not resolve Kubernetes Services at all.
-async fn resolve(clients: &Clients, host: &str) -> Result<BTreeSet<IpAddr>, AnyError> {
-    let addresses = clients.dns.addresses(host).await?;
-    if addresses.is_empty() && host.contains(".svc") && !clients.dns.resolves_services().await {
+async fn resolve(context: &DisklessContext, host: &str) -> Result<BTreeSet<IpAddr>, AnyError> {
+    let addresses = context.dns.addresses(host).await?;
+    if addresses.is_empty() && host.contains(".svc") && !context.dns.resolves_services().await {
         return Err(
             "the nameserver does not resolve Kubernetes Services: with hostNetwork, set \
              dnsPolicy: ClusterFirstWithHostNet"
@@ -242,17 +236,18 @@ pub struct PerPodService {
 
 /// Looks up a per-Pod Service through the Kubernetes API, falling back to DNS.
 pub async fn service_addresses(
-    config: &Config,
-    clients: &Clients,
+    context: &DisklessContext,
+    kube: &KubeApi,
     pod: &str,
 ) -> Result<PerPodService, dns::Error> {
-    let api_failed = match service_by_api(config, clients, pod).await {
+    let config = &context.config;
+    let api_failed = match service_by_api(config, kube, pod).await {
         Ok(service) => return Ok(service),
         Err(error) => !error.is_forbidden(),
     };
-    let dns_addresses = clients
+    let dns_addresses = context
         .dns
-        .addresses(&cluster_dns_name(config, clients, pod))
+        .addresses(&cluster_dns_name(context, pod))
         .await?;
     Ok(PerPodService {
         addresses: sort_by_family(
@@ -272,10 +267,10 @@ pub async fn service_addresses(
 /// Looks up a per-Pod Service through the Kubernetes API only.
 pub async fn service_by_api(
     config: &Config,
-    clients: &Clients,
+    kube: &KubeApi,
     pod: &str,
 ) -> Result<PerPodService, kubernetes::Error> {
-    let service = clients.kube.get::<Service>(pod).await?;
+    let service = kube.get::<Service>(pod).await?;
     let mut service = service.as_ref().map(parse_service).unwrap_or_default();
     service.addresses = sort_by_family(config, service.addresses);
     Ok(service)
@@ -336,9 +331,9 @@ fn parse_service(service: &Service) -> PerPodService {
     }
 }
 
-fn cluster_dns_name(config: &Config, clients: &Clients, name: &str) -> String {
-    let namespace = config.namespace().unwrap_or("default");
-    format!("{name}.{namespace}.svc.{}.", clients.dns.cluster_domain())
+fn cluster_dns_name(context: &DisklessContext, name: &str) -> String {
+    let namespace = context.config.namespace().unwrap_or("default");
+    format!("{name}.{namespace}.svc.{}.", context.dns.cluster_domain())
 }
 
 /// Returns a sibling Pod's DNS name. The headless Service in that name is taken from this Pod's
@@ -352,9 +347,10 @@ fn pod_dns_name(config: &Config, pod: &str) -> Option<String> {
 }
 
 /// Finds the Pods that match a selector.
-async fn find_by_selector(config: &Config, clients: &Clients, selector: &Selector) -> Discovery {
+async fn find_by_selector(context: &DisklessContext, selector: &Selector) -> Discovery {
+    let config = &context.config;
     let mut discovery = Discovery::default();
-    match list_pods(config, clients, selector).await {
+    match list_pods(context, selector).await {
         Ok(pods) => {
             let namespace = selector.namespace.as_deref().or(config.namespace());
             let is_own_namespace = namespace.is_some() && namespace == config.namespace();
@@ -390,13 +386,9 @@ async fn find_by_selector(config: &Config, clients: &Clients, selector: &Selecto
 
 /// Lists the Pods that match a selector. Outside a Pod, the credentials come from a kubeconfig, so
 /// the errors do not mention a ServiceAccount.
-async fn list_pods(
-    config: &Config,
-    clients: &Clients,
-    selector: &Selector,
-) -> Result<Vec<Pod>, AnyError> {
-    let is_in_pod = config.namespace().is_some();
-    let kube = match clients.kube.client() {
+async fn list_pods(context: &DisklessContext, selector: &Selector) -> Result<Vec<Pod>, AnyError> {
+    let is_in_pod = context.config.namespace().is_some();
+    let kube = match context.kube.client() {
         Err(error) if is_in_pod => {
             let fix = "A selector needs the API: set automountServiceAccountToken: true";
             return Err(format!("{error}. {fix}").into());
@@ -452,26 +444,24 @@ fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
 }
 
 async fn resolve_srv(
-    config: &Config,
-    clients: &Clients,
+    context: &DisklessContext,
     name: &str,
     own_ips: &BTreeSet<IpAddr>,
 ) -> Result<Discovery, AnyError> {
-    let targets = clients.dns.srv_targets(name).await?.into_iter();
+    let targets = context.dns.srv_targets(name).await?.into_iter();
     let hosts: Vec<Host> = targets.map(|name| Host { name, port: None }).collect();
-    Ok(resolve_hosts(config, clients, &hosts, own_ips).await)
+    Ok(resolve_hosts(context, &hosts, own_ips).await)
 }
 
 /// Resolves hosts to peers, one per address.
 async fn resolve_hosts(
-    config: &Config,
-    clients: &Clients,
+    context: &DisklessContext,
     hosts: &[Host],
     own_ips: &BTreeSet<IpAddr>,
 ) -> Discovery {
     let lookups = join_all(hosts.iter().map(async |host| match host.name.parse() {
         Ok(ip) => Ok(BTreeSet::from([ip])),
-        Err(_) => resolve(clients, &host.name).await,
+        Err(_) => resolve(context, &host.name).await,
     }));
     let mut discovery = Discovery::default();
     for (host, addresses) in hosts.iter().zip(lookups.await) {
@@ -485,7 +475,8 @@ async fn resolve_hosts(
         // resolves only to this server. This server is then the first to start, and later servers
         // join it through that name.
         let resolves_only_to_self = !addresses.is_empty() && addresses.is_subset(own_ips);
-        let is_pod_name = host.name.split('.').next() == config.pod_name().split('.').next();
+        let is_pod_name =
+            host.name.split('.').next() == context.config.pod_name().split('.').next();
         let is_own_hostname = is_pod_name || hosts.len() > 1 && resolves_only_to_self;
         // The Pod's own name is in /etc/hosts, so it resolves even without a Service, and does not
         // prove that discovery works.

@@ -1,9 +1,10 @@
 //! Queries a discovered server for its cluster membership. If its agent has not started yet,
 //! convene responds in the agent's place with a [greeting](GREETING).
 
+use crate::lifecycle::context::{Context, DisklessContext};
 use crate::settings::Config;
 use convene_consul::rpc::{Connection, connect};
-use convene_consul::{AgentClient, Error, RaftServer};
+use convene_consul::{Error, RaftServer};
 use convene_rules::discovery::{PeerStatus, PeerView};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -24,13 +25,13 @@ const MAX_GREETING_BYTES: u64 = 1024;
 
 /// Returns a server's status and, for an empty server, the node name from its greeting.
 pub async fn query_peer(
-    config: &Config,
-    consul: &AgentClient,
+    context: &DisklessContext,
     ip: IpAddr,
     serf_port: u16,
 ) -> (PeerStatus, Option<String>) {
+    let config = &context.config;
     let address = SocketAddr::new(ip, config.server_port());
-    let status = match query_agent(config, consul, address).await {
+    let status = match query_agent(context, address).await {
         Ok(status) => status,
         Err(Error::Refused { .. }) => {
             PeerStatus::NotRunning("is not listening on the server port".to_owned())
@@ -44,11 +45,8 @@ pub async fn query_peer(
     (status, None)
 }
 
-async fn query_agent(
-    config: &Config,
-    consul: &AgentClient,
-    address: SocketAddr,
-) -> Result<PeerStatus, Error> {
+async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<PeerStatus, Error> {
+    let Context { config, consul, .. } = context;
     let mut connection = Connection::connect(consul, address).await?;
     let raft_peers: BTreeSet<SocketAddr> = connection.raft_peers().await?.into_iter().collect();
     if raft_peers.is_empty() {

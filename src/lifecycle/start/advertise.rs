@@ -1,7 +1,7 @@
 //! Chooses the address to advertise: that of the per-Pod Service, which outlives the Pod, or else
 //! the Pod IP.
 
-use crate::lifecycle::clients::Clients;
+use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::peers::{
     EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses,
 };
@@ -43,10 +43,10 @@ pub struct Advertised {
 /// leader must be able to reach itself, because autopilot connects to every server's advertised
 /// address, including the leader's own.
 pub async fn find(
-    config: &Config,
-    clients: &Clients,
+    context: &DisklessContext,
     state: Option<&PersistedState>,
 ) -> Result<Advertised, Failure> {
+    let config = &context.config;
     // Outside a StatefulSet, a Service with the Pod's name is a coincidence.
     if config.ordinal().is_none() || config.advertise() != Advertise::Auto {
         return Ok(without_service(config, Vec::new()));
@@ -54,7 +54,7 @@ pub async fn find(
     let previous_ip = state
         .filter(|state| state.has_stable_address)
         .and_then(|state| state.advertise);
-    let service_ips = match service_addresses(config, clients, config.pod_name()).await {
+    let service_ips = match service_addresses(context, &context.kube, config.pod_name()).await {
         // A Service without an address is fatal only at the first start. Later, the server keeps
         // its previous address.
         Ok(PerPodService {

@@ -128,7 +128,7 @@ pub(super) fn state_to_persist(
         restarting: config.role() == Role::Server,
         is_prepared_by_init: config.container() == Container::Init,
         server_port: is_port_known.then_some(config.server_port()),
-        agent_client: is_config_complete.then(|| context.clients.consul.clone()),
+        agent_client: is_config_complete.then(|| context.consul.clone()),
         agent: config.saved_agent_config(),
         discovery: Some(config.saved_discovery()),
         ..PersistedState::default()

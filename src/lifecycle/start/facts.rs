@@ -6,7 +6,7 @@ use crate::lifecycle::cluster::claims::{self, deleted_claim};
 use crate::lifecycle::cluster::record::read_volume;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
-use crate::lifecycle::peers::{discover, discover_with_timeout, service_by_api};
+use crate::lifecycle::peers::{Search, discover, discover_with_timeout, service_by_api};
 use crate::settings::Config;
 use crate::volume::StateFile;
 use convene_consul::config::source::Source;
@@ -114,15 +114,13 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
     loop {
         let discovery = if starts_regardless_of_peers(facts) {
             discover_with_timeout(
-                config.into(),
-                config,
-                &context.clients,
+                Search::new(context),
                 &facts.own_addresses,
                 QUICK_DISCOVERY_TIMEOUT,
             )
             .await
         } else {
-            discover(config, &context.clients, &facts.own_addresses).await
+            discover(Search::new(context), &facts.own_addresses).await
         };
         if !should_wait_for_pod_ips(config, &discovery) || start_time.elapsed() >= POD_IP_TIMEOUT {
             return discovery;
@@ -223,7 +221,7 @@ async fn mark_podless_server_empty(
     server: &str,
     discovery: &mut Discovery,
 ) -> bool {
-    let service = service_by_api(&context.config, &context.clients, server).await;
+    let service = service_by_api(&context.config, &context.kube, server).await;
     let addresses = service.map(|service| service.addresses).unwrap_or_default();
     let peer = discovery
         .peers

@@ -114,8 +114,7 @@ pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leav
 
 /// Determines from the StatefulSet why this Pod is being deleted.
 async fn cause_of_deletion(context: &Context, pod: &Pod) -> Result<Cause, kubernetes::Error> {
-    let (Some(ordinal), Ok(kube)) = (context.config.ordinal(), context.clients.kube.client())
-    else {
+    let (Some(ordinal), Ok(kube)) = (context.config.ordinal(), context.kube.client()) else {
         return Ok(Cause::PodDeleted);
     };
     let cause = match context.stateful_set().await {

@@ -23,11 +23,7 @@ const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(15 * 60);
 /// [`QUICK_TIMEOUT`] of the shutdown that started at `started`.
 pub(super) async fn until_stalled(context: &Context, stall: &mut StallDetector, started: Instant) {
     sleep_until(started + QUICK_TIMEOUT).await;
-    let local = LocalAgent::new(
-        &context.config,
-        &context.clients.consul,
-        context.state().advertise,
-    );
+    let local = LocalAgent::new(&context.config, &context.consul, context.state().advertise);
     let mut observed = Observation::default();
     loop {
         observed = observe_commits(context, &local, &observed, true).await;

@@ -7,7 +7,7 @@ use crate::lifecycle::cluster::remove::scaled_down_peers;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
 use crate::lifecycle::observe::{port, replicas};
-use crate::lifecycle::peers::discover;
+use crate::lifecycle::peers::{Search, discover};
 use convene_consul::Member;
 use convene_kubernetes::Error;
 use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
@@ -57,11 +57,7 @@ impl Shutdown<'_> {
     /// accepting the token of a deleted ServiceAccount for 10 s. That requires a cluster marker ID
     /// on the volume, which proves that this server once had permissions.
     async fn is_uninstalled(&self) -> bool {
-        let pod = self
-            .context
-            .clients
-            .kube
-            .get::<Pod>(self.context.config.pod_name());
+        let pod = self.context.kube.get::<Pod>(self.context.config.pod_name());
         let lost_access = match timeout(POLL_INTERVAL, pod).await {
             Ok(Err(Error::Unauthorized(_))) => true,
             Ok(Err(Error::Forbidden(_))) => self.state.marker_id.is_some(),
@@ -91,12 +87,11 @@ impl Shutdown<'_> {
 
     /// Determines whether the other servers of this StatefulSet are shutting down too.
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
-        let Context {
-            config, clients, ..
-        } = self.context;
+        let config = &self.context.config;
         let params = self.progress.params();
         if params.address_changed && !cluster.allows_restart() {
-            let discovery = discover(config, clients, &self.context.own_addresses()).await;
+            let discovery =
+                discover(Search::new(self.context), &self.context.own_addresses()).await;
             if discovery.peers_with_cluster().count() > cluster.voters_with_leader().len() {
                 return Siblings::AddressesChanged;
             }

@@ -141,7 +141,6 @@ impl Shutdown<'_> {
         // per-Pod Services.
         let kube = self
             .context
-            .clients
             .kube
             .client()
             .ok()
