@@ -14,8 +14,8 @@ mod resolve;
 mod started;
 
 pub use address::Advertise;
-pub use environment::{Environment, is_on_volume};
-pub use resolve::{Resolved, data_dir_of};
+pub use environment::{Environment, data_dir_of, is_on_volume};
+pub use resolve::Resolved;
 pub use started::StartedAgent;
 
 use convene_consul::AgentClient;
@@ -26,19 +26,9 @@ use convene_rules::start::{AdoptVolume, Identity};
 use convene_rules::volume::SavedDiscovery;
 use nix::sys::signal::Signal;
 use ring::digest::{SHA256, digest};
-use serde_json::{Map, Value};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use uuid::Uuid;
-
-/// Where convene runs when it prepares the agent's start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Container {
-    /// In the agent's container, or on its host.
-    Agent,
-    /// In an init container. It may lack the agent's files, and cannot override the agent's flags.
-    Init,
-}
 
 /// The agent's role. Servers vote and store the data; clients forward requests to them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,13 +65,21 @@ pub struct Config {
     data_dir: PathBuf,
     create_data_dir: bool,
     is_started_indirectly: bool,
-    container: Container,
+    is_init_container: bool,
     adopt_volume: Option<AdoptVolume>,
 }
 
 impl Config {
     pub fn role(&self) -> Role {
         self.role
+    }
+
+    pub fn is_server(&self) -> bool {
+        self.role == Role::Server
+    }
+
+    pub fn is_client(&self) -> bool {
+        self.role == Role::Client
     }
 
     /// The Consul node name.
@@ -110,9 +108,10 @@ impl Config {
         &self.pod_ips
     }
 
-    /// The IPv6 address of a dual-stack Pod, which peers may get from DNS.
-    pub fn dual_stack_ipv6(&self) -> Option<IpAddr> {
-        self.dual_stack_ipv6
+    /// Like [`Config::pod_ips`], plus the IPv6 address of a dual-stack Pod, which peers may get from
+    /// DNS.
+    pub fn all_pod_ips(&self) -> Vec<IpAddr> {
+        [&self.pod_ips, self.dual_stack_ipv6.as_slice()].concat()
     }
 
     pub fn advertise(&self) -> Advertise {
@@ -179,8 +178,10 @@ impl Config {
         self.is_started_indirectly
     }
 
-    pub fn container(&self) -> Container {
-        self.container
+    /// Whether convene runs in an init container, which may lack the agent's files and cannot
+    /// override the agent's flags.
+    pub fn is_init_container(&self) -> bool {
+        self.is_init_container
     }
 
     /// What to do with a volume that belongs to another server.
@@ -192,22 +193,6 @@ impl Config {
     /// container.
     pub fn may_be_incomplete(&self) -> bool {
         self.has_unread_files || self.has_hidden_config
-    }
-
-    /// The agent settings to persist in the state file for other processes. `None` if they may be
-    /// incomplete.
-    pub fn saved_agent_config(&self) -> Option<Map<String, Value>> {
-        (!self.has_unread_files).then(|| self.agent.without_secrets())
-    }
-
-    /// Whether this is an init container that cannot read all of the agent's config files.
-    pub fn lacks_agent_files(&self) -> bool {
-        self.container == Container::Init && self.has_unread_files
-    }
-
-    /// Whether an agent flag makes an empty server bootstrap alone.
-    pub fn forces_bootstrap(&self) -> bool {
-        self.overrides.bootstraps_alone()
     }
 
     /// Whether the config shows that ACLs will deny convene's requests for lack of a token.
@@ -288,7 +273,7 @@ impl Config {
     /// StatefulSet server with a per-Pod Service returns at the same address
     /// (`has_stable_address`), whereas any other failed server may never return.
     pub fn keeps_dead_servers(&self, has_stable_address: bool) -> bool {
-        self.role == Role::Server
+        self.is_server()
             && has_stable_address
             && self.ordinal.is_some()
             && !self.has_unread_files

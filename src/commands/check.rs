@@ -16,7 +16,7 @@ use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
 use crate::lifecycle::rejoin::join_running_servers;
 use crate::lifecycle::wiring;
-use crate::settings::{Resolved, Role};
+use crate::settings::Resolved;
 use crate::volume::DataDir;
 use convene_kubernetes::pod;
 use convene_report::{Code, Failure, Reason, error_chain};
@@ -184,7 +184,7 @@ async fn record_readiness(
     // A ready server has a leader, so a pending `convene recover` must be cancelled immediately.
     // Readiness therefore does not count as recorded while a recovery is pending.
     let is_recorded = state.in_cluster && !state.restarting && state.recovery.is_none();
-    if config.role() == Role::Client || is_recorded && is_recent {
+    if config.is_client() || is_recorded && is_recent {
         return Ok(());
     }
     let Ok(context) = timeout_at(start_time + DEFAULT_TIME_BUDGET, Context::new(resolved)).await?

@@ -8,7 +8,7 @@ use crate::lifecycle::context::{Context, DisklessContext};
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{self, Search};
 use crate::lifecycle::wiring;
-use crate::settings::{Environment, Role};
+use crate::settings::Environment;
 use crate::volume::DataDir;
 use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
@@ -37,7 +37,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .into_iter()
         .chain(service.addresses)
         .collect();
-    let mut discovery = peers::discover(Search::new(&context), &own_addresses).await;
+    let mut discovery = Search::new(&context).discover(&own_addresses).await;
     let mut problems = Vec::from_iter(init_mismatch(&agent));
     // Diagnose the agent only if discovery used the sources that the agent itself uses. They come
     // from the state file, unless `--discover` overrides them.
@@ -89,23 +89,18 @@ async fn diagnose_agent(
     discovery: &Discovery,
     state: &PersistedState,
 ) -> Vec<Failure> {
-    let Context {
-        config,
-        kube,
-        consul,
-        ..
-    } = context;
+    let Context { config, consul, .. } = context;
     let mut problems = Vec::new();
-    if config.role() == Role::Server {
-        problems.extend(wiring::api_unavailable(config, kube).await);
+    if config.is_server() {
+        problems.extend(wiring::api_unavailable(context).await);
     }
     // In HashiCorp's chart, the token comes from the Kubernetes API.
     let is_token_readable = problems.is_empty() || config.bootstrap_token_secret(consul).is_none();
-    if config.role() == Role::Server && problems.is_empty() {
-        problems.extend(wiring::role_incomplete(config, kube).await);
+    if config.is_server() && problems.is_empty() {
+        problems.extend(wiring::role_incomplete(context).await);
     }
     if let Ok(Some(_)) = consul.leader().await {
-        if config.role() == Role::Server {
+        if config.is_server() {
             if is_token_readable {
                 problems.extend(wiring::diagnose_token(consul).await);
             }
@@ -119,7 +114,7 @@ async fn diagnose_agent(
         }
         return problems;
     }
-    if config.role() == Role::Client
+    if config.is_client()
         && config.expect().is_some()
         && !discovery.peers.iter().any(Peer::is_running)
     {

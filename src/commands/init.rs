@@ -52,7 +52,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     let config = &preliminary.config;
     // Only fail if `--expect` was passed as a flag, because clients may inherit CONVENE_EXPECT from
     // an environment that they share with the servers.
-    if config.role() == Role::Client && args.start.expect.is_some() && args.has_expect_flag {
+    if config.is_client() && args.start.expect.is_some() && args.has_expect_flag {
         return Err(Failure::new(
             Reason::NotAServer,
             "--expect is for servers, but the init container's command describes a client. Add \

@@ -8,7 +8,7 @@ mod token;
 
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::own_pod::OwnPod;
-use crate::settings::{Advertise, Config, Resolved, Role};
+use crate::settings::{Advertise, Config, Resolved};
 use crate::volume::{DataDir, create};
 use convene_consul::AgentClient;
 use convene_consul::config::command::RunningAgent;
@@ -92,13 +92,16 @@ impl Context {
         let advertised = settings
             .text("advertise_addr")
             .and_then(|ip| ip.parse().ok());
+        // If convene chose the address and it is not a Pod IP, it is that of the per-Pod Service.
+        let is_service_address = self.config.advertise() == Advertise::Auto
+            && advertised.is_some_and(|ip| !self.config.pod_ips().contains(&ip));
         PersistedState {
             node_name: Some(self.config.node_name().to_owned()),
             advertise: state.advertise.or(advertised),
             has_stable_address: state.has_stable_address
                 || self.config.namespace().is_none()
                 || self.has_stable_address.load(Relaxed)
-                || advertised.is_some_and(|ip| self.is_service_address(ip)),
+                || is_service_address,
             ..state
         }
     }
@@ -106,12 +109,6 @@ impl Context {
     /// Remembers whether the advertised address outlives the Pod, in case the state file is lost.
     pub fn set_stable_address(&self, is_stable: bool) {
         self.has_stable_address.store(is_stable, Relaxed);
-    }
-
-    /// Whether `advertised` must be the address of the per-Pod Service, because convene chose the
-    /// address and it is not a Pod IP.
-    fn is_service_address(&self, advertised: IpAddr) -> bool {
-        self.config.advertise() == Advertise::Auto && !self.config.pod_ips().contains(&advertised)
     }
 
     /// This server's addresses, including the one it advertised at its last start.
@@ -128,7 +125,7 @@ impl<Volume> Context<Volume> {
         let Resolved { config, consul, .. } = resolved;
         // Clients have no RBAC permissions, so they publish no Events.
         let events = match kube.client() {
-            Ok(kube) if config.role() == Role::Server => Events::new(kube, config.pod_name()),
+            Ok(kube) if config.is_server() => Events::new(kube, config.pod_name()),
             _ => Events::default(),
         };
         let mut this = Self {

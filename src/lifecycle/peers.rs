@@ -20,63 +20,65 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Discovers and queries the other servers, including any that appear only as their Raft peers.
-/// `own_ips` holds this server's addresses.
-pub async fn discover(search: Search<'_>, own_ips: &BTreeSet<IpAddr>) -> Discovery {
-    let mut discovery = discover_with_timeout(search, own_ips, Duration::MAX).await;
-    let views = discovery.peers.iter().filter_map(Peer::view);
-    let raft_peer_ips: BTreeSet<IpAddr> = views
-        .flat_map(|view| &view.raft_peers)
-        .map(SocketAddr::ip)
-        .collect();
-    let mut undiscovered: Vec<Peer> = raft_peer_ips
-        .difference(own_ips)
-        .filter(|ip| !discovery.peers.iter().any(|peer| peer.is_at(**ip)))
-        .map(|ip| Peer {
-            is_discovered: false,
-            ..Peer::at(*ip)
-        })
-        .collect();
-    join_all(
-        undiscovered
-            .iter_mut()
-            .map(|peer| query_each_address(peer, search.context)),
-    )
-    .await;
-    for peer in &mut undiscovered {
-        if peer.view().is_some_and(|view| discovery.is_foreign(view)) {
-            peer.status = PeerStatus::Foreign("is in another cluster".to_owned());
+impl Search<'_> {
+    /// Discovers and queries the other servers, including any that appear only as their Raft peers.
+    /// `own_ips` holds this server's addresses.
+    pub async fn discover(self, own_ips: &BTreeSet<IpAddr>) -> Discovery {
+        let mut discovery = self.discover_with_timeout(own_ips, Duration::MAX).await;
+        let views = discovery.peers.iter().filter_map(Peer::view);
+        let raft_peer_ips: BTreeSet<IpAddr> = views
+            .flat_map(|view| &view.raft_peers)
+            .map(SocketAddr::ip)
+            .collect();
+        let mut undiscovered: Vec<Peer> = raft_peer_ips
+            .difference(own_ips)
+            .filter(|ip| !discovery.peers.iter().any(|peer| peer.is_at(**ip)))
+            .map(|ip| Peer {
+                is_discovered: false,
+                ..Peer::at(*ip)
+            })
+            .collect();
+        join_all(
+            undiscovered
+                .iter_mut()
+                .map(|peer| query_each_address(peer, self.context)),
+        )
+        .await;
+        for peer in &mut undiscovered {
+            if peer.view().is_some_and(|view| discovery.is_foreign(view)) {
+                peer.status = PeerStatus::Foreign("is in another cluster".to_owned());
+            }
         }
-    }
-    discovery.peers.extend(undiscovered);
-    discovery
-}
-
-/// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
-pub async fn discover_with_timeout(
-    search: Search<'_>,
-    own_ips: &BTreeSet<IpAddr>,
-    limit: Duration,
-) -> Discovery {
-    let mut discovery = candidates::find(search, own_ips).await;
-    let mut seen_ips = own_ips.clone();
-    discovery.peers.retain_mut(|peer| {
-        // Skip this server, and duplicates from an earlier source.
-        if !peer.addresses.is_empty() && peer.addresses.is_subset(&seen_ips) {
-            return false;
-        }
-        peer.addresses.retain(|ip| !seen_ips.contains(ip));
-        seen_ips.extend(peer.addresses.iter().chain(&peer.service));
-        true
-    });
-    join_all(
+        discovery.peers.extend(undiscovered);
         discovery
-            .peers
-            .iter_mut()
-            .map(|peer| query_with_timeout(peer, search.context, limit)),
-    )
-    .await;
-    discovery
+    }
+
+    /// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
+    pub async fn discover_with_timeout(
+        self,
+        own_ips: &BTreeSet<IpAddr>,
+        limit: Duration,
+    ) -> Discovery {
+        let mut discovery = candidates::find(self, own_ips).await;
+        let mut seen_ips = own_ips.clone();
+        discovery.peers.retain_mut(|peer| {
+            // Skip this server, and duplicates from an earlier source.
+            if !peer.addresses.is_empty() && peer.addresses.is_subset(&seen_ips) {
+                return false;
+            }
+            peer.addresses.retain(|ip| !seen_ips.contains(ip));
+            seen_ips.extend(peer.addresses.iter().chain(&peer.service));
+            true
+        });
+        join_all(
+            discovery
+                .peers
+                .iter_mut()
+                .map(|peer| query_with_timeout(peer, self.context, limit)),
+        )
+        .await;
+        discovery
+    }
 }
 
 /// Discovers the servers for a client, without querying them. Hostnames are left unresolved,
@@ -168,10 +170,7 @@ async fn query_each_address(peer: &mut Peer, context: &DisklessContext) {
     for ip in &peer.addresses {
         let serf_port = peer.serf_port.unwrap_or(context.config.serf_port());
         (peer.status, peer.node_name) = query::query_peer(context, *ip, serf_port).await;
-        if !matches!(
-            peer.status,
-            PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
-        ) {
+        if peer.responds() {
             break;
         }
     }

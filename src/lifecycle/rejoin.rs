@@ -4,7 +4,7 @@
 //! gossip pools. `convene run` detects such a split while it supervises the agent. With `convene
 //! init` or `convene run --exec`, nothing supervises the agent, so the readiness probe detects it.
 
-use super::peers::{Search, discover_with_timeout};
+use super::peers::Search;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::is_leaving;
 use convene_consul::rpc::connect;
@@ -23,7 +23,9 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 pub async fn join_running_servers(context: &Context) -> Discovery {
     let config = &context.config;
     let own_ips = context.own_addresses();
-    let discovery = discover_with_timeout(Search::new(context), &own_ips, PEER_TIMEOUT).await;
+    let discovery = Search::new(context)
+        .discover_with_timeout(&own_ips, PEER_TIMEOUT)
+        .await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()

@@ -105,7 +105,7 @@ pub async fn prepare_start(
     let command = command.clone();
     let steps = worker.run(async move |context| {
         let prepared = prepare(context).await?;
-        if context.config.role() == Role::Client || !peers_json::exists(&context.data)? {
+        if context.config.is_client() || !peers_json::exists(&context.data)? {
             return Ok(Preparation::Done(prepared));
         }
         info!(
@@ -417,9 +417,7 @@ impl Supervisor<'_> {
                 self.shut_down(Instant::now(), Trigger::AddressChanged)
                     .await;
             }
-            _ if config.role() == Role::Client => {
-                self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await
-            }
+            _ if config.is_client() => self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await,
             // A server must keep its vote, even if it is configured to leave on SIGTERM, so kill it
             // instead.
             _ if config.leaves_on(Signal::SIGTERM) => self.stop(Signal::SIGKILL, KILL_AFTER).await,
@@ -446,7 +444,7 @@ impl Supervisor<'_> {
                         // Skip the second signal for a server in Kubernetes (where the namespace is
                         // set). It exits on SIGTERM anyway, and could leave the cluster on SIGINT.
                         let config = &self.monitor.context.config;
-                        if config.role() == Role::Client || config.namespace().is_none() {
+                        if config.is_client() || config.namespace().is_none() {
                             self.process.signal(Signal::SIGINT);
                         }
                     }

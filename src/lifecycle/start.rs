@@ -32,7 +32,7 @@ use crate::lifecycle::cluster::remove::remove_predecessor;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::find_for_client;
 use crate::lifecycle::wiring;
-use crate::settings::{Config, Container, Role};
+use crate::settings::Config;
 use crate::volume::START_NOW;
 use advertise::Advertised;
 use commit::{record_start, state_to_persist};
@@ -69,7 +69,7 @@ pub struct Prepared {
 /// Waits until the agent can start safely, and renders its config. Fails if manual intervention is
 /// needed.
 pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
-    if context.config.role() == Role::Client {
+    if context.config.is_client() {
         return prepare_client(context).await;
     }
     let lock = lock_data_dir(context).await?;
@@ -117,7 +117,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
     if facts.discovery.replicas.is_none()
         && !matches!(facts.marker, MarkerStatus::Unreadable(_))
-        && let Some(problem) = wiring::role_incomplete(&context.config, &context.kube).await
+        && let Some(problem) = wiring::role_incomplete(context).await
     {
         context.events.warn(problem.reason, &problem.message).await;
     }
@@ -198,7 +198,7 @@ async fn wait_for_start<'a>(
 async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -> Option<Failure> {
     let config = &context.config;
     match reason {
-        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, &context.kube).await,
+        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(context).await,
         Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
         // These waits end only when discovery finds a server of the existing cluster.
         Reason::ClusterMarkerExists | Reason::NoLeader | Reason::VolumeOutdated => {
@@ -214,7 +214,7 @@ fn warn_if_token_missing(context: &Context) {
     if !config.lacks_token(&context.consul) {
         return;
     }
-    let fix = if config.container() == Container::Init {
+    let fix = if config.is_init_container() {
         "Unless the agent's container has a token, set CONSUL_HTTP_TOKEN_FILE in both containers"
     } else {
         "Set CONSUL_HTTP_TOKEN_FILE"
@@ -395,7 +395,7 @@ fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
 /// client or a server with data.
 fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
     let failure = error.into();
-    if context.config.role() == Role::Server && !context.data.has_raft_log()? {
+    if context.config.is_server() && !context.data.has_raft_log()? {
         let fix =
             "free space on the volume, or let the Pod's user write to it (runAsUser, fsGroup)";
         return Err(Failure::new(

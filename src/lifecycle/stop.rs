@@ -28,7 +28,6 @@ use crate::lifecycle::cluster::record::update_volume;
 use crate::lifecycle::cluster::remove::external_voters;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::LocalAgent;
-use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use cause::{FoundCause, find_cause, leave_override};
 use commits::until_stalled;
@@ -133,9 +132,7 @@ pub async fn shut_down(
 ) -> ShutdownOutcome {
     let signal = trigger.signal();
     // These agents leave the cluster on their own, so they need none of the steps below.
-    if context.config.role() == Role::Client
-        || signal.is_some_and(|signal| context.config.leaves_on(signal))
-    {
+    if context.config.is_client() || signal.is_some_and(|signal| context.config.leaves_on(signal)) {
         let signal = signal.unwrap_or(Signal::SIGTERM);
         let until = started + args.grace_period.saturating_sub(REPORT_TIMEOUT);
         self_leave::leave_before_signal(context, signal, until).await;

@@ -9,9 +9,9 @@ mod token;
 
 pub use token::diagnose_token;
 
-use crate::lifecycle::kubernetes::KubeApi;
+use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::peers::hints;
-use crate::settings::{Config, Role};
+use crate::settings::Config;
 use convene_consul::config::SERVER_PORT;
 use convene_consul::config::source::Source;
 use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
@@ -44,7 +44,7 @@ pub async fn diagnose(
     was_in_cluster: bool,
 ) -> Option<Failure> {
     match diagnose_discovery(config, discovery, was_in_cluster) {
-        None if config.role() == Role::Server => gossip_blocked(config, discovery).await,
+        None if config.is_server() => gossip_blocked(config, discovery).await,
         diagnosis => diagnosis,
     }
 }
@@ -55,7 +55,7 @@ pub fn diagnose_discovery(
     discovery: &Discovery,
     was_in_cluster: bool,
 ) -> Option<Failure> {
-    if config.role() == Role::Client {
+    if config.is_client() {
         return None;
     }
     if let Some(failure) = wrong_gossip_port(config, discovery) {
@@ -64,20 +64,20 @@ pub fn diagnose_discovery(
     let expected = bootstrap_expect(config.expect(), discovery.replicas);
     // Report nothing if this is the only server, if Consul's cloud auto-join may find other
     // servers, or if a peer that is in a cluster proves that discovery works.
-    if expected == Some(1)
-        || config.has_unresolved_joins()
-        || discovery.peers_with_cluster().next().is_some()
-    {
+    if expected == Some(1) || config.has_unresolved_joins() || discovery.has_cluster() {
         return None;
     }
-    let has_address = |peer: &&Peer| !peer.addresses.is_empty();
     // Count this server too.
-    let found_count = 1 + discovery.peers.iter().filter(has_address).count();
+    let found_count = 1 + discovery
+        .peers
+        .iter()
+        .filter(|peer| !peer.addresses.is_empty())
+        .count();
     let has_enough = expected.map_or(found_count > 1, |expected| found_count >= expected as usize);
     if !has_enough && !discovery.failures.is_empty() {
         return Some(discovery_failed(discovery));
     }
-    if !discovery.includes_self && !discovery.peers.iter().any(responds) {
+    if !discovery.includes_self && !discovery.peers.iter().any(Peer::responds) {
         return Some(no_server_found(config, discovery));
     }
     if let Some(failure) = peers_unreachable(config, discovery) {
@@ -129,8 +129,9 @@ pub fn diagnose_sources(
 
 /// Tests whether this Pod can use the Kubernetes API. Missing RBAC permissions and a missing
 /// ServiceAccount token are supported setups, so neither is reported as a failure.
-pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure> {
-    let Err(error @ Error::Failed(_)) = kube.get::<Pod>(config.pod_name()).await else {
+pub async fn api_unavailable(context: &DisklessContext) -> Option<Failure> {
+    let Err(error @ Error::Failed(_)) = context.kube.get::<Pod>(context.config.pod_name()).await
+    else {
         return None;
     };
     let message = format!(
@@ -142,8 +143,8 @@ pub async fn api_unavailable(config: &Config, kube: &KubeApi) -> Option<Failure>
 
 /// Reports a server that has part of its Role, but may not read its StatefulSet. Running without
 /// the Role, or with one that only covers Pods, is a supported setup.
-pub async fn role_incomplete(config: &Config, kube: &KubeApi) -> Option<Failure> {
-    let name = &config.ordinal()?.stateful_set;
+pub async fn role_incomplete(context: &DisklessContext) -> Option<Failure> {
+    let (kube, name) = context.kube_and_stateful_set_name().ok()?;
     // In this order, a Role that is created between the requests is not reported.
     let has_role = kube.get::<Lease>(&lock_name(name)).await.is_ok()
         || kube.get::<ConfigMap>(&marker_name(name)).await.is_ok();
@@ -156,14 +157,6 @@ pub async fn role_incomplete(config: &Config, kube: &KubeApi) -> Option<Failure>
          resourceNames: kustomize rewrites them if it generates a ConfigMap or Secret of that name"
     );
     Some(Failure::new(Reason::RoleIncomplete, message))
-}
-
-/// Whether Consul or convene responded at the peer's server port.
-fn responds(peer: &Peer) -> bool {
-    !matches!(
-        peer.status,
-        PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
-    )
 }
 
 /// Reports a join address whose port is one of Consul's other ports instead of the gossip port.
@@ -246,7 +239,7 @@ fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {
 
 /// Reports peers that time out, unless another peer responds.
 fn peers_unreachable(config: &Config, discovery: &Discovery) -> Option<Failure> {
-    if discovery.peers.iter().any(responds) {
+    if discovery.peers.iter().any(Peer::responds) {
         return None;
     }
     let mut peers = discovery.peers.iter();

@@ -3,7 +3,7 @@
 use super::others::PeerInspector;
 use super::this_server::{is_same_cluster, read_this_server};
 use crate::lifecycle::context::Context;
-use crate::lifecycle::peers::{Search, discover};
+use crate::lifecycle::peers::Search;
 use convene_consul::config::source::{Host, Source};
 use convene_consul::rpc::Connection;
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
@@ -79,7 +79,7 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
         sources: &sources,
         expect,
     };
-    discover(search, &context.own_addresses()).await
+    search.discover(&context.own_addresses()).await
 }
 
 /// Returns the leader that the local agent reports, unless the agent is a candidate. The Raft state

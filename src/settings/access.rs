@@ -1,10 +1,10 @@
 //! Determines how to reach the agent's HTTP API, from the agent's config and the Consul CLI
 //! environment variables that override it.
 
-use super::Environment;
 use super::address::parse_address;
+use super::{Environment, data_dir_of};
 use convene_consul::AgentClient;
-use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
+use convene_consul::config::{AgentConfig, parse_bool};
 use convene_consul::credentials::{Secret, TokenSource};
 use convene_consul::http::{Endpoint, HTTP_PORT, HTTPS_PORT, Route};
 use convene_network::dns::Host;
@@ -31,8 +31,7 @@ pub(super) fn agent_client(agent: &AgentConfig, env: &Environment) -> AgentClien
             // Only Consul can evaluate this address template, so have the client look up the
             // address on which the agent with this data directory listens.
             if ip.is_none() {
-                data_dir_for_lookup =
-                    Some(agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into());
+                data_dir_for_lookup = Some(data_dir_of(agent).to_owned());
             }
             let name = ip.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string();
             let port = agent

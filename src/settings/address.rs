@@ -1,6 +1,6 @@
 //! Parses the addresses in the agent's config, and detects the Pod IPs.
 
-use super::{Config, Environment, Role};
+use super::{Config, Environment};
 use convene_consul::config::AgentConfig;
 use convene_consul::sockets::Listeners;
 use std::collections::BTreeSet;
@@ -49,7 +49,7 @@ impl Config {
         warnings: &mut Vec<String>,
     ) {
         // On IPv6, Consul needs `advertise_addr` to start without `bind_addr`.
-        let can_start_without_bind = self.role == Role::Server
+        let can_start_without_bind = self.is_server()
             && self.uses_ipv6()
             && self.agent.get("advertise_addr").is_some()
             && self.agent.get("bind_addr").is_none();

@@ -2,6 +2,7 @@
 //! volume.
 
 use crate::volume::{DataDir, RENDERED_CONFIG};
+use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR};
 use convene_consul::env_var;
 use convene_kubernetes::this_pod::{is_in_pod, is_on_host_network};
 use convene_network::dns::Dns;
@@ -89,6 +90,10 @@ fn namespace() -> Option<String> {
         .or_else(|| Some(is_in_pod().then(|| Dns::new(&[]))?.namespace()?.to_owned()))
 }
 
+pub fn data_dir_of(agent: &AgentConfig) -> &Path {
+    agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).as_ref()
+}
+
 /// Whether a path is on a mounted volume rather than the container's root filesystem. The path need
 /// not exist.
 pub fn is_on_volume(path: &Path) -> bool {
@@ -97,22 +102,18 @@ pub fn is_on_volume(path: &Path) -> bool {
 }
 
 fn interfaces() -> Vec<(String, IpAddr)> {
-    let addresses = nix::ifaddrs::getifaddrs()
+    nix::ifaddrs::getifaddrs()
         .into_iter()
         .flatten()
         .filter_map(|interface| {
             let address = interface.address?;
-            let v4 = address
-                .as_sockaddr_in()
-                .map(|address| IpAddr::V4(address.ip()));
-            let ip = v4.or_else(|| {
-                address
-                    .as_sockaddr_in6()
-                    .map(|address| IpAddr::V6(address.ip()))
-            })?;
+            let ip = match address.as_sockaddr_in() {
+                Some(v4) => v4.ip().into(),
+                None => address.as_sockaddr_in6()?.ip().into(),
+            };
             Some((interface.interface_name, ip))
-        });
-    addresses.collect()
+        })
+        .collect()
 }
 
 /// Link-local addresses are excluded: on IPv6 EKS clusters, Pods have one only for Internet

@@ -3,14 +3,13 @@
 use super::access::{agent_client, http_addr};
 use super::address::{advertise, bound_ips, parse_address, pod_ips_from_env};
 use super::args::{DiscoveryArgs, StartArgs};
-use super::{Advertise, Config, Container, Environment, Role};
+use super::{Advertise, Config, Environment, Role, data_dir_of};
 use convene_consul::AgentClient;
 use convene_consul::config::command::AgentCommand;
 use convene_consul::config::source::Source;
-use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, SERF_PORT, SERVER_PORT};
+use convene_consul::config::{AgentConfig, SERF_PORT, SERVER_PORT};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_pod::{Agent, checks};
-use std::path::Path;
 
 /// An agent's config, with what else follows from its inputs.
 #[derive(Clone)]
@@ -20,10 +19,6 @@ pub struct Resolved {
     pub consul: AgentClient,
     /// Warnings about settings that could not be read or detected.
     pub warnings: Vec<String>,
-}
-
-pub fn data_dir_of(agent: &AgentConfig) -> &Path {
-    agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).as_ref()
 }
 
 impl Resolved {
@@ -52,7 +47,7 @@ impl Resolved {
     ) -> Self {
         let mut this = Self::for_start(args, command, env);
         let config = &mut this.config;
-        config.container = Container::Init;
+        config.is_init_container = true;
         config.overrides = command.flags.clone();
         let Some(container) = container else {
             return this;
@@ -60,10 +55,10 @@ impl Resolved {
         config.has_hidden_config = checks::hides_config_from_init(container.pod);
         // The agent's container may have `-bootstrap` or `-bootstrap-expect=1`, although `init` was
         // not given that flag. It matters only for a server without data.
-        if config.role == Role::Server
+        if config.is_server()
             && env.data_dir.has_raft_log == Some(false)
             && container.overrides.bootstraps_alone()
-            && !config.forces_bootstrap()
+            && !config.overrides.bootstraps_alone()
         {
             config.overrides.put("bootstrap_expect", 1.into());
             config.expect.get_or_insert(1);
@@ -88,7 +83,7 @@ impl Resolved {
         // Create a missing data directory as Consul does, except for a server in a Pod whose
         // directory is not on a volume: its data would be lost with the Pod.
         config.create_data_dir = args.create_data_dir
-            || config.role == Role::Client
+            || config.is_client()
             || config.namespace.is_none()
             || env.data_dir.is_on_volume;
         config.has_unread_files = !command.read_errors.is_empty();
@@ -173,7 +168,7 @@ impl Resolved {
             data_dir: data_dir_of(&agent).to_owned(),
             create_data_dir: false,
             is_started_indirectly: false,
-            container: Container::Agent,
+            is_init_container: false,
             adopt_volume: None,
             has_unread_files: false,
             has_hidden_config: false,

@@ -6,6 +6,7 @@ use super::environment::DataDirFacts;
 use super::*;
 use convene_consul::config::command::AgentCommand;
 use convene_rules::volume::PersistedState;
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 

@@ -2,6 +2,7 @@
 //! lock.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use std::ops::Range;
 
 /// The largest name suffix that is treated as an ordinal. The random suffix of a Deployment's or
 /// DaemonSet's Pod can be all digits too, but it has five characters, so this limit excludes it.
@@ -31,22 +32,22 @@ impl Ordinal {
     }
 }
 
-/// Returns a StatefulSet's first ordinal and its number of replicas.
-pub fn start_and_replicas(stateful_set: &StatefulSet) -> (u32, u32) {
+/// The ordinals of the Pods that a StatefulSet should have.
+pub fn ordinals(stateful_set: &StatefulSet) -> Range<u32> {
     let spec = stateful_set.spec.as_ref();
     let start = spec
         .and_then(|spec| spec.ordinals.as_ref()?.start)
-        .and_then(|start| start.try_into().ok());
+        .and_then(|start| u32::try_from(start).ok())
+        .unwrap_or(0);
     let replicas = spec
         .and_then(|spec| spec.replicas)
         .and_then(|count| count.try_into().ok());
-    (start.unwrap_or(0), replicas.unwrap_or(1))
+    start..start.saturating_add(replicas.unwrap_or(1))
 }
 
 /// The names of the Pods that the StatefulSet `name` should have.
 pub fn pod_names(name: &str, stateful_set: &StatefulSet) -> Vec<String> {
-    let (start, replicas) = start_and_replicas(stateful_set);
-    (start..start.saturating_add(replicas))
+    ordinals(stateful_set)
         .map(|ordinal| format!("{name}-{ordinal}"))
         .collect()
 }

@@ -74,6 +74,11 @@ pub struct PeerView {
 }
 
 impl Discovery {
+    /// Whether any peer is in a cluster.
+    pub fn has_cluster(&self) -> bool {
+        self.peers_with_cluster().next().is_some()
+    }
+
     /// Returns the servers that report Raft peers. They have data, but not necessarily a leader.
     pub fn peers_with_cluster(&self) -> impl Iterator<Item = (&Peer, &PeerView)> {
         self.peers
@@ -125,13 +130,10 @@ impl Discovery {
         let mut own_address = None;
         for (server, ip) in addresses {
             // Only use an address that is unresponsive and that no other server has taken over.
-            let index = self.peers.iter().position(|peer| {
-                let is_unresponsive = matches!(
-                    peer.status,
-                    PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
-                );
-                is_unresponsive && peer.name == ip.to_string()
-            });
+            let index = self
+                .peers
+                .iter()
+                .position(|peer| !peer.responds() && peer.name == ip.to_string());
             let Some(index) = index else {
                 continue;
             };
@@ -170,6 +172,14 @@ impl Discovery {
 }
 
 impl Peer {
+    /// Whether the server, or convene in its place, has responded.
+    pub fn responds(&self) -> bool {
+        !matches!(
+            self.status,
+            PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
+        )
+    }
+
     /// Creates a peer that has not been queried yet. If it has no address to query, its status
     /// stays `NotRunning` with `no_address_message`.
     pub fn new(
@@ -177,18 +187,14 @@ impl Peer {
         addresses: impl IntoIterator<Item = IpAddr>,
         no_address_message: &str,
     ) -> Self {
-        let (addresses, status) = (
-            addresses.into_iter().collect(),
-            PeerStatus::NotRunning(no_address_message.to_owned()),
-        );
         Self {
             name,
-            addresses,
+            addresses: addresses.into_iter().collect(),
             service: Vec::new(),
             serf_port: None,
             is_discovered: true,
             node_name: None,
-            status,
+            status: PeerStatus::NotRunning(no_address_message.to_owned()),
         }
     }
 

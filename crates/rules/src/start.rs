@@ -184,6 +184,11 @@ pub struct StartPlan {
 }
 
 impl StartFacts<'_> {
+    /// The volume's state file.
+    pub fn state(&self) -> Option<&PersistedState> {
+        self.volume.state.as_ref()
+    }
+
     /// Whether a Raft peer has one of this server's addresses.
     fn is_own_address(&self, peer: &SocketAddr) -> bool {
         self.own_addresses.contains(&peer.ip())
@@ -266,11 +271,7 @@ pub fn decide(facts: &StartFacts<'_>) -> Decision {
 /// wait for unresponsive ones. `facts.waited` must be zero, so that no timeout has expired. False
 /// during a pending recovery, because a peer's response can cancel the recovery.
 pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
-    facts
-        .volume
-        .state
-        .as_ref()
-        .is_some_and(|state| state.in_cluster)
+    facts.state().is_some_and(|state| state.in_cluster)
         && !facts.volume.has_peers_json
         && decide(facts) == Decision::Start(Rule::Data.start())
 }
@@ -297,7 +298,7 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
     {
         return with_unreadable_marker(facts, reason);
     }
-    let peer_has_cluster = facts.discovery.peers_with_cluster().next().is_some();
+    let peer_has_cluster = facts.discovery.has_cluster();
     match (facts.volume.has_data, peer_has_cluster) {
         (true, _) if is_stale(facts) => with_stale_data(facts),
         (true, _) => Decision::Start(with_data(facts, peer_has_cluster)),
@@ -394,7 +395,7 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
     let would_help = match blocker.reason {
         Reason::ClusterMarkerExists => false,
         Reason::PeerUnknown | Reason::DiscoveryFailed => {
-            facts.marker.has_cluster() || facts.discovery.peers_with_cluster().next().is_some()
+            facts.marker.has_cluster() || facts.discovery.has_cluster()
         }
         Reason::NoLeader => inherits_vote(facts) && vote::completes_majority(facts),
         _ => true,
@@ -440,9 +441,7 @@ pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
         MarkerStatus::Unused => discovery.listed_id(facts.node_name).is_some(),
         MarkerStatus::Unreadable(_) => false,
     };
-    can_reuse_node_id
-        && discovery.peers_with_cluster().next().is_some()
-        && discovery.leader().is_none()
+    can_reuse_node_id && discovery.has_cluster() && discovery.leader().is_none()
 }
 
 /// Returns the node ID that an empty server inherits from its predecessor when there is no marker
@@ -544,7 +543,7 @@ fn with_damaged_state_file(facts: &StartFacts<'_>, damage: &str) -> Decision {
 
 /// `--adopt-volume=fresh`: archives the data, and joins as an empty server.
 fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
-    if facts.discovery.peers_with_cluster().next().is_none() {
+    if !facts.discovery.has_cluster() {
         return wait(
             Reason::NoLeader,
             "waiting until there is a cluster that this server can join \
@@ -611,7 +610,7 @@ fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
 /// cluster forms, so a server with a log may still need to bootstrap. Setting `bootstrap_expect` is
 /// harmless, because Consul ignores it once the log has entries.
 fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> StartPlan {
-    let state = facts.volume.state.as_ref();
+    let state = facts.state();
     let was_in_cluster = state.is_some_and(|state| state.in_cluster);
     let bootstrap_expect = if was_in_cluster || peer_has_cluster || facts.marker.has_cluster() {
         None

@@ -87,6 +87,7 @@ pub mod timing;
 mod unchanged;
 
 pub use next_leader::NextLeader;
+use progress::KeepVoteReason;
 
 /// What a shutdown does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +95,10 @@ pub enum ShutdownStep {
     Wait,
     TransferLeadership(NextLeader),
     TakeLock,
+    /// Wait, and stay the leader for now, so that other servers can be removed.
+    WaitForOthersToLeave,
+    /// Observe again. The leave is abandoned, and the shutdown continues as a restart.
+    KeepVote(KeepVoteReason),
     Finish(Verdict),
 }
 

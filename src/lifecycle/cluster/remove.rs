@@ -13,7 +13,7 @@ use crate::lifecycle::gossip::suspect;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::port;
 use convene_consul::{AgentClient, Error, RaftServer};
-use convene_kubernetes::stateful_set::start_and_replicas;
+use convene_kubernetes::stateful_set::ordinals;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::peers::{PartitionedPeers, Sibling, find_predecessor, is_at};
 use convene_rules::start::StartFacts;
@@ -99,7 +99,7 @@ pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option
         marker.as_ref(),
         servers.ok()?,
     );
-    Some(peers.scaled_down(start_and_replicas(&stateful_set)))
+    Some(peers.scaled_down(ordinals(&stateful_set)))
 }
 
 /// Returns the voters outside this StatefulSet, if their quorum shrinks when this StatefulSet's

@@ -5,7 +5,7 @@
 use super::Monitor;
 use super::queries::AgentObserver;
 use crate::lifecycle::observe::peer_disk::{self, FSYNC_TIMEOUT};
-use crate::lifecycle::peers::{Search, discover_with_timeout};
+use crate::lifecycle::peers::Search;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor as rules;
 use convene_rules::view::PeerDiskStatus;
@@ -61,7 +61,8 @@ impl Monitor {
             .map(SocketAddr::ip)
             .collect();
         // A per-Pod Service does not expose the probe port, so use the Pod's address instead.
-        for peer in discover_with_timeout(Search::new(&self.context), &own_ips, Duration::ZERO)
+        for peer in Search::new(&self.context)
+            .discover_with_timeout(&own_ips, Duration::ZERO)
             .await
             .peers
         {

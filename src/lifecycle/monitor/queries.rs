@@ -118,10 +118,8 @@ impl AgentObserver {
         use Query::{Cluster, Forwarding, Leader, Live, Members, Voter};
         let queries: &[Query] = match probe {
             Probe::Live => &[Live],
-            Probe::Ready if self.config.role() == Role::Server => &[Leader, Voter, Forwarding],
-            Probe::Serving if self.config.role() == Role::Server => {
-                &[Leader, Voter, Forwarding, Cluster]
-            }
+            Probe::Ready if self.config.is_server() => &[Leader, Voter, Forwarding],
+            Probe::Serving if self.config.is_server() => &[Leader, Voter, Forwarding, Cluster],
             _ => &[Leader, Members],
         };
         for &query in queries {
@@ -180,7 +178,7 @@ impl AgentObserver {
         // as after a rate limit or a TLS error. If the API times out or refuses connections, it is
         // down for all clients, and a leader reported by the RPC port must not hide that.
         if leader_status.is_unknown()
-            && self.config.role() == Role::Server
+            && self.config.is_server()
             && let Some(status) = self.local_agent().server_status().await
         {
             leader_status = status.leader.into();

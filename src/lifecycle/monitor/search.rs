@@ -8,12 +8,11 @@ use super::Monitor;
 use crate::lifecycle::cluster::marker;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::{classify_leader_result, is_leaving};
-use crate::lifecycle::peers::{Search, discover, hints};
+use crate::lifecycle::peers::{Search, hints};
 use crate::lifecycle::rejoin::join;
 use crate::lifecycle::wiring;
-use crate::settings::Role;
 use convene_consul::quorum::bootstrap_expect;
-use convene_kubernetes::stateful_set::start_and_replicas;
+use convene_kubernetes::stateful_set::ordinals;
 use convene_report::Reason;
 use convene_report::metrics::METRICS;
 use convene_rules::monitor::certificate::servers_have_leader;
@@ -36,7 +35,9 @@ impl Monitor {
         };
         let waited_s = self.state().agent.disconnected_for().as_secs();
         warn!(reason = %failure.reason, waited_s, "{failure}; searching for servers");
-        let discovery = discover(Search::new(context), &context.own_addresses()).await;
+        let discovery = Search::new(context)
+            .discover(&context.own_addresses())
+            .await;
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
         let leader_result = context.consul.leader_with_long_timeout().await;
@@ -80,7 +81,7 @@ impl Monitor {
                     METRICS.joins.inc();
                     has_joined = true;
                 }
-                Some(Err(error)) if config.role() == Role::Client && error.is_serf_shut_down() => {
+                Some(Err(error)) if config.is_client() && error.is_serf_shut_down() => {
                     self.state().request_restart(RestartCause::GossipShutDown);
                 }
                 _ => {}
@@ -119,7 +120,7 @@ async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     {
         return None;
     }
-    let (_, replicas) = start_and_replicas(&context.stateful_set().await.ok()??);
-    let new = bootstrap_expect(context.config.expect(), Some(replicas))?;
+    let replicas = ordinals(&context.stateful_set().await.ok()??).len();
+    let new = bootstrap_expect(context.config.expect(), replicas.try_into().ok())?;
     (new != old).then_some(RestartCause::ExpectChanged { old, new })
 }

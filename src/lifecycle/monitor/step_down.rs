@@ -1,11 +1,12 @@
 //! Gives up leadership when this leader holds back the cluster.
 
 use super::Monitor;
-use crate::lifecycle::stop::leadership::{NextLeader, transfer};
+use crate::lifecycle::stop::leadership::transfer;
 use convene_consul::Error;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor as rules;
 use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::stop::NextLeader;
 use convene_rules::view::ServerAddrs;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -54,11 +54,6 @@ pub fn was_ready_before(local: &LocalAgent, data: &DataDir) -> bool {
     })
 }
 
-/// Discards the progress, so that a server that lost its vote has to pass the check again.
-pub(super) fn reset_progress(data: &DataDir) {
-    let _ = data.delete_file(LOG_APPLIED);
-}
-
 fn listening_sockets(local: &LocalAgent) -> Vec<String> {
     local
         .own_addresses

@@ -6,7 +6,7 @@ use crate::settings::Config;
 use convene_consul::config::source::{Host, Selector, Source};
 use convene_kubernetes as kubernetes;
 use convene_kubernetes::pod::{addresses, annotation, has_terminated, is_terminating};
-use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
+use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_network::dns;
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer};
@@ -16,6 +16,7 @@ use kube::ResourceExt;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::IpAddr;
+use std::ops::Range;
 
 /// The Pod annotation that holds the Serf port, as a number or a port name. Consul's go-discover
 /// reads it too.
@@ -139,9 +140,9 @@ async fn siblings(
     let mut discovery = Discovery::default();
     match context.kube.get(&ordinal.stateful_set).await {
         Ok(Some(stateful_set)) => {
-            let (start, count) = start_and_replicas(&stateful_set);
+            let Range { start, end } = ordinals(&stateful_set);
             (first_ordinal, pod_api) = (start, &context.kube);
-            discovery.replicas = Some(count);
+            discovery.replicas = Some(end - start);
             discovery.includes_self = true;
         }
         Ok(None) => {}
@@ -254,9 +255,7 @@ pub async fn service_addresses(
             config,
             dns_addresses
                 .into_iter()
-                .filter(|ip| {
-                    !config.pod_ips().contains(ip) && config.dual_stack_ipv6() != Some(*ip)
-                })
+                .filter(|ip| !config.all_pod_ips().contains(ip))
                 .collect(),
         ),
         problem: None,

@@ -8,7 +8,7 @@
 
 use super::http::serve;
 use super::process::Launch;
-use crate::settings::{Config, Role};
+use crate::settings::Config;
 use convene_consul::config::command::AgentCommand;
 use convene_report::{Failure, Reason};
 use hyper::{Response, StatusCode, http};
@@ -50,7 +50,7 @@ impl StandIn {
     /// script check would inherit and mistake for the real API. Returns `None` if the command may
     /// run any of those, if the agent is a client, or if no port can be bound.
     pub async fn for_start(command: &AgentCommand, config: &Config) -> Option<Self> {
-        if config.role() == Role::Client || command.runs_other_programs() {
+        if config.is_client() || command.runs_other_programs() {
             log_start_without_stand_in(config);
             return None;
         }
@@ -73,7 +73,7 @@ impl Drop for StandIn {
 /// Does nothing for a client.
 pub fn log_start_without_stand_in(config: &Config) {
     static REPORTED: Once = Once::new();
-    if config.role() == Role::Client {
+    if config.is_client() {
         return;
     }
     REPORTED.call_once(|| {

@@ -168,12 +168,7 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     };
     let addresses = match config.advertise().configured_ip() {
         Some(configured_ip) => vec![configured_ip],
-        None => config
-            .pod_ips()
-            .iter()
-            .copied()
-            .chain(config.dual_stack_ipv6())
-            .collect(),
+        None => config.all_pod_ips(),
     };
     let greetings = addresses.into_iter().map(async |ip| {
         let Ok(listener) = TcpListener::bind((ip, config.server_port())).await else {

@@ -7,11 +7,9 @@ use crate::lifecycle::cluster::record::{
     self, RecordOutcome, archive, record_from_marker, try_record,
 };
 use crate::lifecycle::context::Context;
-use crate::settings::{Container, Role};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::{AgentStart, NodeIdSource};
 use convene_rules::cluster::marker::MarkerStatus;
-use convene_rules::discovery::Discovery;
 use convene_rules::start::commit::{recheck, requires_marker_write, votes};
 use convene_rules::start::node_id::lost_id;
 use convene_rules::start::{Decision, StartFacts, StartPlan, inherited_node_id, wait};
@@ -35,7 +33,7 @@ pub(super) async fn record_start(
     let agent_start = AgentStart {
         archive: start.archive,
         votes: votes(start, facts),
-        node_id: node_id_source(context, start, &facts.discovery),
+        node_id: node_id_source(context, start, facts),
         lost_node_id: lost_id(facts, start).map(str::to_owned),
         cluster_id: new_id(),
         settings: state_to_persist(context, address, start.bootstrap_expect),
@@ -90,7 +88,7 @@ async fn try_record_start(
 }
 
 /// Returns the source of this server's node ID if it starts empty.
-fn node_id_source(context: &Context, start: StartPlan, discovery: &Discovery) -> NodeIdSource {
+fn node_id_source(context: &Context, start: StartPlan, facts: &StartFacts<'_>) -> NodeIdSource {
     let agent = context.config.agent();
     if let Some(id) = agent.node_id() {
         NodeIdSource::Configured(id)
@@ -99,7 +97,7 @@ fn node_id_source(context: &Context, start: StartPlan, discovery: &Discovery) ->
     } else {
         NodeIdSource::Chosen {
             new: new_id(),
-            inherited: inherited_node_id(start, discovery, context.config.node_name()),
+            inherited: inherited_node_id(start, &facts.discovery, facts.node_name),
         }
     }
 }
@@ -111,7 +109,6 @@ pub(super) fn state_to_persist(
     bootstrap_expect: Option<u32>,
 ) -> PersistedState {
     let config = &context.config;
-    let ordinal = config.ordinal();
     // An unreadable config file may override any default, so don't persist settings that rely on a
     // default in that case.
     let is_config_complete = !config.has_unread_files();
@@ -119,17 +116,17 @@ pub(super) fn state_to_persist(
     PersistedState {
         node_name: Some(config.node_name().to_owned()),
         namespace: config.namespace().map(str::to_owned),
-        stateful_set: ordinal.map(|ordinal| ordinal.stateful_set.clone()),
-        server: config.role() == Role::Server,
+        stateful_set: config.ordinal().map(|ordinal| ordinal.stateful_set.clone()),
+        server: config.is_server(),
         advertise: address.ip,
         has_stable_address: address.has_stable_address,
         keeps_dead_servers: config.keeps_dead_servers(address.has_stable_address),
         bootstrap_expect,
-        restarting: config.role() == Role::Server,
-        is_prepared_by_init: config.container() == Container::Init,
+        restarting: config.is_server(),
+        is_prepared_by_init: config.is_init_container(),
         server_port: is_port_known.then_some(config.server_port()),
         agent_client: is_config_complete.then(|| context.consul.clone()),
-        agent: config.saved_agent_config(),
+        agent: is_config_complete.then(|| config.agent().without_secrets()),
         discovery: Some(config.saved_discovery()),
         ..PersistedState::default()
     }

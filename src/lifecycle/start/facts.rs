@@ -6,7 +6,7 @@ use crate::lifecycle::cluster::claims::{self, deleted_claim};
 use crate::lifecycle::cluster::record::read_volume;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
-use crate::lifecycle::peers::{Search, discover, discover_with_timeout, service_by_api};
+use crate::lifecycle::peers::{Search, service_by_api};
 use crate::settings::Config;
 use crate::volume::StateFile;
 use convene_consul::config::source::Source;
@@ -66,7 +66,7 @@ pub(super) async fn observe<'a>(
         expect: Expect::Unknown,
         user_expect: config.expect(),
         adopt_volume: config.adopt_volume(),
-        forces_bootstrap: config.forces_bootstrap(),
+        forces_bootstrap: config.overrides().bootstraps_alone(),
         node_id_file,
         node_id_setting: node_id::setting(config),
         overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
@@ -113,14 +113,11 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
     }
     loop {
         let discovery = if starts_regardless_of_peers(facts) {
-            discover_with_timeout(
-                Search::new(context),
-                &facts.own_addresses,
-                QUICK_DISCOVERY_TIMEOUT,
-            )
-            .await
+            Search::new(context)
+                .discover_with_timeout(&facts.own_addresses, QUICK_DISCOVERY_TIMEOUT)
+                .await
         } else {
-            discover(Search::new(context), &facts.own_addresses).await
+            Search::new(context).discover(&facts.own_addresses).await
         };
         if !should_wait_for_pod_ips(config, &discovery) || start_time.elapsed() >= POD_IP_TIMEOUT {
             return discovery;

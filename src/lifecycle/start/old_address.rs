@@ -11,7 +11,6 @@ use convene_rules::start::StartFacts;
 use convene_rules::start::old_address::{GossipBlocker, GossipStep, MovedServer, decide};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -26,6 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state of an announcement in progress.
 struct Announcement<'a> {
+    context: &'a Context,
     moved_server: MovedServer<'a>,
     /// The latest member list of each peer that may respond, by gossip address.
     member_lists: BTreeMap<SocketAddr, Vec<GossipMember>>,
@@ -45,11 +45,10 @@ pub(super) async fn announce(
     advertise: IpAddr,
     own_ips: &BTreeSet<IpAddr>,
 ) {
-    let Some(mut announcement) = Announcement::new(context, facts, node_id, advertise, own_ips)
-    else {
+    let Some(announcement) = Announcement::new(context, facts, node_id, advertise, own_ips) else {
         return;
     };
-    match announcement.run_with_timeout(context).await {
+    match announcement.run_with_timeout().await {
         Ok(()) => {}
         // Peers that are not running have no member list to update.
         Err(GossipBlocker::NoResponse(_))
@@ -76,10 +75,10 @@ pub(super) async fn announce_dead_predecessor(
     let Some(mut announcement) = Announcement::new(context, facts, None, advertise, own_ips) else {
         return false;
     };
-    if !announcement.finds_dead_predecessor(context).await {
+    if !announcement.finds_dead_predecessor().await {
         return false;
     }
-    let _ = announcement.run_with_timeout(context).await;
+    let _ = announcement.run_with_timeout().await;
     true
 }
 
@@ -92,14 +91,12 @@ impl<'a> Announcement<'a> {
         advertise: IpAddr,
         own_ips: &'a BTreeSet<IpAddr>,
     ) -> Option<Self> {
-        let StartFacts {
-            volume, discovery, ..
-        } = facts;
-        if volume.state.as_ref().and_then(|state| state.advertise) == Some(advertise) {
+        if facts.state().and_then(|state| state.advertise) == Some(advertise) {
             return None;
         }
         let serf_port = context.config.serf_port();
         Some(Self {
+            context,
             moved_server: MovedServer {
                 name: context.config.node_name(),
                 node_id,
@@ -108,7 +105,8 @@ impl<'a> Announcement<'a> {
             },
             // Gossip needs no TLS certificate, so a peer whose status query failed may still
             // respond on its gossip port.
-            member_lists: discovery
+            member_lists: facts
+                .discovery
                 .peers
                 .iter()
                 .filter(|peer| {
@@ -125,8 +123,8 @@ impl<'a> Announcement<'a> {
     }
 
     /// Whether any peer lists this server's name as dead at another address.
-    async fn finds_dead_predecessor(&mut self, context: &Context) -> bool {
-        let Some(encryption) = encryption(context) else {
+    async fn finds_dead_predecessor(&mut self) -> bool {
+        let Some(encryption) = encryption(self.context) else {
             return false;
         };
         self.exchange(&encryption, &BTreeSet::new()).await.is_ok()
@@ -136,12 +134,9 @@ impl<'a> Announcement<'a> {
     }
 
     /// Calls [`Self::run`] with a timeout, and logs the announced addresses if it succeeds.
-    async fn run_with_timeout(&mut self, context: &Context) -> Result<(), GossipBlocker> {
-        let Ok(result) = timeout(TIMEOUT, self.run(context)).await else {
-            return Err(mem::replace(
-                &mut self.timeout_blocker,
-                GossipBlocker::NotConfirmed,
-            ));
+    async fn run_with_timeout(mut self) -> Result<(), GossipBlocker> {
+        let Ok(result) = timeout(TIMEOUT, self.run()).await else {
+            return Err(self.timeout_blocker);
         };
         result?;
         for old in self
@@ -159,11 +154,11 @@ impl<'a> Announcement<'a> {
 
     /// Polls and updates the peers until none of them lists a member that must leave. An entry can
     /// change between a poll and an update, so only the next poll confirms the update.
-    async fn run(&mut self, context: &Context) -> Result<(), GossipBlocker> {
+    async fn run(&mut self) -> Result<(), GossipBlocker> {
         if self.member_lists.is_empty() {
             return Ok(());
         }
-        let encryption = encryption(context).ok_or(GossipBlocker::KeysUnreadable)?;
+        let encryption = encryption(self.context).ok_or(GossipBlocker::KeysUnreadable)?;
         loop {
             self.exchange(&encryption, &BTreeSet::new()).await?;
             let members: Vec<&GossipMember> = self.member_lists.values().flatten().collect();

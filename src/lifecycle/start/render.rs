@@ -9,7 +9,7 @@ use super::handle_unwritable_volume;
 use super::overrides::warn_about_overrides;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::hints;
-use crate::settings::{Config, Role};
+use crate::settings::Config;
 use crate::volume::RENDERED_CONFIG;
 use convene_network::dns::Host;
 use convene_report::{Failure, Reason};
@@ -49,7 +49,7 @@ pub(super) fn write_config(
     }
     // Finding no peers is expected for a single server. It is also normal for the first of several
     // servers, so log the hints at info level.
-    if config.role() == Role::Server && config.expect() != Some(1) {
+    if config.is_server() && config.expect() != Some(1) {
         for hint in hints(discovery, config) {
             info!(reason = %Reason::NoServerFound, "{hint}");
         }
@@ -94,7 +94,7 @@ fn render(
     if let Some(advertise) = address.ip {
         set("advertise_addr", json!(advertise));
     }
-    if config.role() == Role::Server {
+    if config.is_server() {
         set("server", json!(true));
         set("bootstrap", json!(false));
         set("bootstrap_expect", json!(bootstrap_expect.unwrap_or(0)));
@@ -116,17 +116,14 @@ fn render(
     // - Clients: thousands may retry concurrently, and each attempt is logged.
     // - The user has join targets that convene cannot resolve.
     // - The user limits the join attempts, which would run out too soon.
-    if config.role() == Role::Server
-        && !config.has_unresolved_joins()
-        && !is_set_by_user("retry_max")
-    {
+    if config.is_server() && !config.has_unresolved_joins() && !is_set_by_user("retry_max") {
         set_default("retry_interval", json!(JOIN_RETRY_INTERVAL));
     }
     // With the default of 0.0.0.0, Consul looks only for an IPv4 address.
     if config.uses_ipv6() {
         set_default("bind_addr", json!("::"));
     }
-    if config.role() == Role::Client && config.namespace().is_some() {
+    if config.is_client() && config.namespace().is_some() {
         set_default("advertise_reconnect_timeout", json!(RECONNECT_TIMEOUT));
     }
     settings.into()

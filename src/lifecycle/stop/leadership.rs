@@ -2,13 +2,13 @@
 //! timeout.
 
 use crate::lifecycle::observe::{LocalAgent, port};
-use convene_consul::{AgentClient, DataIndexes, Error, RaftServer};
+use convene_consul::{AgentClient, Error, RaftServer};
 use convene_kubernetes::{Kube, pod};
-pub use convene_rules::stop::NextLeader;
-use convene_rules::stop::next_leader::{FollowerHealth, next_leaders};
+use convene_rules::stop::next_leader::{FollowerHealth, NextLeader, next_leaders};
 use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
+use std::iter::zip;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -38,18 +38,12 @@ async fn still_applying(
     let Some(leader_indexes) = port::data_indexes(agent, leader).await else {
         return ServerAddrs::new();
     };
-    let lacks_data = |follower_indexes: DataIndexes| {
-        follower_indexes
-            .into_iter()
-            .zip(leader_indexes)
-            .any(|(follower_index, leader_index)| follower_index < leader_index)
-    };
     // Followers apply the latest writes slightly later than the leader.
     sleep(APPLY_DELAY).await;
     let queries = servers.iter().map(async |server| {
         port::data_indexes(agent, *server)
             .await
-            .is_none_or(lacks_data)
+            .is_none_or(|indexes| zip(indexes, leader_indexes).any(|(own, leader)| own < leader))
             .then_some(*server)
     });
     join_all(queries).await.into_iter().flatten().collect()

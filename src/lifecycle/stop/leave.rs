@@ -1,6 +1,6 @@
 //! Makes the agent leave, waits until it is removed from the Raft configuration, and records that.
 
-use super::leadership::{NextLeader, transfer};
+use super::leadership::transfer;
 use super::{POLL_INTERVAL, Shutdown, leave_failure};
 use crate::lifecycle::cluster::confirm::confirm_removals;
 use crate::lifecycle::cluster::record::record;
@@ -12,8 +12,8 @@ use convene_consul::Error;
 use convene_consul::config::command::RunningAgent;
 use convene_report::{Failure, Reason, error_chain};
 use convene_rules::monitor::check_error::unavailable_failure;
-use convene_rules::stop::StayReason;
 use convene_rules::stop::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
+use convene_rules::stop::{NextLeader, StayReason};
 use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};

@@ -7,10 +7,10 @@ use crate::lifecycle::cluster::remove::scaled_down_peers;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
 use crate::lifecycle::observe::{port, replicas};
-use crate::lifecycle::peers::{Search, discover};
+use crate::lifecycle::peers::Search;
 use convene_consul::Member;
 use convene_kubernetes::Error;
-use convene_kubernetes::stateful_set::{Ordinal, start_and_replicas};
+use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_rules::stop::cause::{Cause, ShutdownMode};
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
 use convene_rules::stop::siblings::{
@@ -73,8 +73,7 @@ impl Shutdown<'_> {
         let holder = self.progress.lock().holder()?;
         let config = &self.context.config;
         let ordinal = Ordinal::of_pod(holder)?.number;
-        let (start, replicas) = start_and_replicas(&self.context.stateful_set().await.ok()??);
-        if (start..start + replicas).contains(&ordinal) {
+        if ordinals(&self.context.stateful_set().await.ok()??).contains(&ordinal) {
             return None;
         }
         let peers = self.progress.observed().cluster.peers.as_ref()?;
@@ -90,8 +89,9 @@ impl Shutdown<'_> {
         let config = &self.context.config;
         let params = self.progress.params();
         if params.address_changed && !cluster.allows_restart() {
-            let discovery =
-                discover(Search::new(self.context), &self.context.own_addresses()).await;
+            let discovery = Search::new(self.context)
+                .discover(&self.context.own_addresses())
+                .await;
             if discovery.peers_with_cluster().count() > cluster.voters_with_leader().len() {
                 return Siblings::AddressesChanged;
             }
@@ -178,7 +178,7 @@ async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Opt
         .find_map(|address| names.get(&address.ip()));
     first_ordinal(
         ordinal,
-        own_name.unwrap_or(config.node_name()),
+        own_name.map_or(config.node_name(), String::as_str),
         peers,
         &names,
     )

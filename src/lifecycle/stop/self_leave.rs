@@ -51,8 +51,7 @@ async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Resu
         Role::Client => api_deadline,
         Role::Server => until,
     };
-    let leave_request = agent.leave(api_deadline - Instant::now());
-    match leave_request.await {
+    match agent.leave(api_deadline - Instant::now()).await {
         // An agent that has left may exit before it responds.
         Ok(()) | Err(Error::Closed { .. }) => {
             let took_ms = started.elapsed().as_millis() as u64;

@@ -1,7 +1,7 @@
 //! The loop of a restart or a leave: observe, apply the [rules](convene_rules::stop), and run the
 //! step.
 
-use super::leadership::{NextLeader, transfer};
+use super::leadership::transfer;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::lifecycle::cluster::remove::remove_scaled_down_peers;
 use crate::lifecycle::cluster::restart_lock;
@@ -13,7 +13,7 @@ use convene_report::Reason;
 use convene_rules::stop::cause::{Cause, ShutdownMode};
 use convene_rules::stop::observation::LockResult;
 use convene_rules::stop::timing::QUICK_TIMEOUT;
-use convene_rules::stop::{ShutdownStep, Verdict};
+use convene_rules::stop::{NextLeader, ShutdownStep, Verdict};
 use convene_rules::view::ServerAddrs;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -28,7 +28,10 @@ impl Shutdown<'_> {
         loop {
             let observed = self.observe().await;
             match self.progress.advance(observed, self.started.elapsed()) {
-                ShutdownStep::Wait => sleep(POLL_INTERVAL).await,
+                ShutdownStep::Wait | ShutdownStep::WaitForOthersToLeave => {
+                    sleep(POLL_INTERVAL).await
+                }
+                ShutdownStep::KeepVote(_) => {}
                 ShutdownStep::TransferLeadership(choice) => {
                     let succeeded = self.transfer_leadership(choice).await;
                     self.progress

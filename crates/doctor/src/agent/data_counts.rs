@@ -112,8 +112,10 @@ async fn count_acls(api: &AgentClient) -> Option<(usize, usize)> {
         Err(_) => return None,
     };
     let caller_policies = caller.policies?;
-    let is_management = |policy: &PolicyRef| policy.id == MANAGEMENT_POLICY;
-    if !caller_policies.iter().any(is_management) {
+    if !caller_policies
+        .iter()
+        .any(|policy| policy.id == MANAGEMENT_POLICY)
+    {
         return None;
     }
     let tokens: Vec<TokenSummary> = get(api, "/v1/acl/tokens").await.ok()?;

@@ -115,8 +115,10 @@ pub fn leader_not_tracked(view: &View) -> Option<Finding> {
     let objects: Vec<_> = (servers.iter())
         .map(|server| format!("pod/{}", server.name))
         .collect();
-    let lacks_leader_in_gossip = |server: &&Server| server.lists_as_alive(leader) == Some(false);
-    let (details, fix) = if servers.iter().any(lacks_leader_in_gossip) {
+    let (details, fix) = if servers
+        .iter()
+        .any(|server| server.lists_as_alive(leader) == Some(false))
+    {
         (
             format!(
                 "gossip does not list {} at its current address",

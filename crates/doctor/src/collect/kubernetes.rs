@@ -9,7 +9,7 @@ use crate::cluster::objects::{Objects, dedicated_claim};
 use crate::cluster::other_pods::keep_if_relevant;
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
-use convene_kubernetes::stateful_set::{lock_name, marker_name, start_and_replicas};
+use convene_kubernetes::stateful_set::{lock_name, marker_name, ordinals};
 use convene_kubernetes::{Error, Kube};
 use convene_pod::volumes::is_temporary;
 use futures_util::future::{OptionFuture, join_all, try_join_all};
@@ -36,7 +36,7 @@ const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// Builds a view from the StatefulSet alone.
 pub fn view_of(object: StatefulSet) -> View {
-    let (name, (first_ordinal, replicas)) = (object.name_any(), start_and_replicas(&object));
+    let (name, ordinals) = (object.name_any(), ordinals(&object));
     let status = object.status.clone().unwrap_or_default();
     let objects = Objects::of(object);
     let strategy = objects.stateful_set.update_strategy.clone();
@@ -44,10 +44,8 @@ pub fn view_of(object: StatefulSet) -> View {
     let has_claim_templates = objects.claim_templates().next().is_some();
     View {
         now: Timestamp::now(),
-        servers: (first_ordinal..first_ordinal.saturating_add(replicas))
-            .map(|ordinal| new_server(&name, ordinal))
-            .collect(),
-        first_ordinal,
+        first_ordinal: ordinals.start,
+        servers: ordinals.map(|ordinal| new_server(&name, ordinal)).collect(),
         has_claim_templates,
         rollout: Rollout {
             current: status.current_revision,
@@ -192,10 +190,11 @@ async fn read_server(
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     let node = OptionFuture::from(node.map(|name| kube.get_cluster_scoped::<Node>(name)));
     let (events, node) = tokio::join!(events(kube, &uid_selector), node);
-    let is_normal = |event: &mut Event| event.type_.as_deref() == Some("Normal");
     server.warning_events = events.into();
     if let Known::Is(events) = &mut server.warning_events {
-        server.normal_events = events.extract_if(.., is_normal).collect();
+        server.normal_events = events
+            .extract_if(.., |event| event.type_.as_deref() == Some("Normal"))
+            .collect();
     }
     pod::read(
         server,

@@ -7,6 +7,7 @@ use convene_consul::{AgentClient, AgentSelf, RaftServer};
 use convene_kubernetes::stateful_set::Ordinal;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::ops::Range;
 
 /// Whether convene can ask the leader to remove a Raft peer. With ACLs this requires a token, which
 /// is only sent to peers over verified TLS.
@@ -58,16 +59,13 @@ pub struct Sibling {
 impl PartitionedPeers {
     /// Partitions `peers` using the cluster marker, or by node name if there is no marker.
     pub fn new(stateful_set: &str, marker: Option<&Marker>, peers: Vec<RaftServer>) -> Self {
-        let sibling_pod_of = |peer: &RaftServer| {
-            let pod = match marker {
-                Some(marker) => marker.pod_of(peer),
-                None => Some(peer.node.as_str()),
-            };
-            Ordinal::of_pod(pod?).filter(|pod| pod.stateful_set == stateful_set)
-        };
         let (mut siblings, mut external_voters) = (Vec::new(), Vec::new());
         for peer in peers {
-            match sibling_pod_of(&peer) {
+            let pod = marker.map_or(Some(peer.node.as_str()), |marker| marker.pod_of(&peer));
+            match pod
+                .and_then(Ordinal::of_pod)
+                .filter(|pod| pod.stateful_set == stateful_set)
+            {
                 Some(pod) => siblings.push(Sibling { pod, peer }),
                 // Consul reports no name for a peer that has been down since before the other
                 // servers restarted. Such a peer does not count as an external voter.
@@ -105,9 +103,8 @@ impl PartitionedPeers {
     /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas,
     /// returns none: all servers remain voters so that they can come back, unless their leaving
     /// shrinks the quorum for the external voters.
-    pub fn scaled_down(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
-        let all_will_return = replicas == 0 && !self.leaving_lowers_quorum();
-        let remaining_ordinals = start..start + replicas;
+    pub fn scaled_down(mut self, remaining_ordinals: Range<u32>) -> Vec<Sibling> {
+        let all_will_return = remaining_ordinals.is_empty() && !self.leaving_lowers_quorum();
         self.siblings
             .retain(|server| !all_will_return && !remaining_ordinals.contains(&server.pod.number));
         self.siblings
@@ -134,7 +131,7 @@ mod tests {
         replicas: u32,
     ) -> Vec<String> {
         let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
-        let siblings = peers.scaled_down((0, replicas)).into_iter();
+        let siblings = peers.scaled_down(0..replicas).into_iter();
         siblings.map(|server| server.peer.node).collect()
     }
 

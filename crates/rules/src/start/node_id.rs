@@ -85,7 +85,7 @@ pub fn warning(facts: &StartFacts<'_>, start: StartPlan) -> Option<Failure> {
 /// Returns the ID that the data had, if the agent starts without it.
 pub fn lost_id<'a>(facts: &'a StartFacts<'_>, start: StartPlan) -> Option<&'a str> {
     damage(facts, start)?;
-    facts.volume.state.as_ref()?.last_node_id()
+    facts.state()?.last_node_id()
 }
 
 /// The damage that matters to this start.
@@ -99,21 +99,21 @@ fn damage(facts: &StartFacts<'_>, start: StartPlan) -> Option<Damage> {
 
 /// Whether the last known Raft configuration has no other server, and no peer has joined since.
 fn is_only_server(facts: &StartFacts<'_>) -> bool {
-    let state = facts.volume.state.as_ref();
     matches!(
-        state.and_then(|state| state.raft_peers.as_deref()),
+        facts.state().and_then(|state| state.raft_peers.as_deref()),
         Some([_])
-    ) && facts.discovery.peers_with_cluster().next().is_none()
+    ) && !facts.discovery.has_cluster()
 }
 
 fn is_in_repair(facts: &StartFacts<'_>) -> bool {
-    let state = facts.volume.state.as_ref();
-    facts.volume.has_peers_json || state.is_some_and(|state| state.lost_node_id.is_some())
+    facts.volume.has_peers_json
+        || facts
+            .state()
+            .is_some_and(|state| state.lost_node_id.is_some())
 }
 
 fn describe(facts: &StartFacts<'_>, damage: Damage, effect: &str) -> Failure {
-    let state = facts.volume.state.as_ref();
-    let fix = match state.and_then(PersistedState::last_node_id) {
+    let fix = match facts.state().and_then(PersistedState::last_node_id) {
         Some(id) => format!("Its ID was {id}: write that into the file, and restart the server"),
         None => "convene has no record of its ID".to_owned(),
     };

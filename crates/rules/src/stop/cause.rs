@@ -23,7 +23,7 @@
 
 use super::revert::is_convene_removed;
 use clap::ValueEnum;
-use convene_kubernetes::stateful_set::start_and_replicas;
+use convene_kubernetes::stateful_set::ordinals;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::fmt;
@@ -72,10 +72,10 @@ pub enum Cause {
 impl Cause {
     /// Determines from its StatefulSet why the Pod with this ordinal is being deleted.
     pub fn of_deletion(pod: &Pod, ordinal: u32, set: &StatefulSet) -> Self {
-        let (start, replicas) = start_and_replicas(set);
-        if set.metadata.deletion_timestamp.is_some() || replicas == 0 {
+        let remaining = ordinals(set);
+        if set.metadata.deletion_timestamp.is_some() || remaining.is_empty() {
             Self::TornDown
-        } else if !(start..start + replicas).contains(&ordinal) {
+        } else if !remaining.contains(&ordinal) {
             Self::ScaledDown
         } else if is_convene_removed(pod, ordinal, set) {
             Self::ConveneRemoved

@@ -13,7 +13,6 @@ use super::timing::{
 };
 use super::{ShutdownStep, Verdict};
 use crate::view::{LeaderStatus, ServerAddrs};
-use rules::{Step, next_step};
 use std::time::Duration;
 
 /// The parameters that are fixed when a shutdown starts.
@@ -146,21 +145,15 @@ impl ShutdownProgress {
     /// Records an observation, and returns the next step.
     pub fn advance(&mut self, observed: Observation, now: Duration) -> ShutdownStep {
         self.record(observed, now);
-        loop {
-            match next_step(self) {
-                Step::KeepVote(why) => self.keep_vote_reason = Some(why),
-                Step::WaitForOthersToLeave => {
-                    self.waiting_for_leaves_since.get_or_insert(now);
-                    return ShutdownStep::Wait;
-                }
-                Step::Wait => return ShutdownStep::Wait,
-                Step::TransferLeadership(choice) => {
-                    return ShutdownStep::TransferLeadership(choice);
-                }
-                Step::TakeLock => return ShutdownStep::TakeLock,
-                Step::Finish(verdict) => return ShutdownStep::Finish(verdict),
+        let step = rules::next_step(self);
+        match step {
+            ShutdownStep::KeepVote(why) => self.keep_vote_reason = Some(why),
+            ShutdownStep::WaitForOthersToLeave => {
+                self.waiting_for_leaves_since.get_or_insert(now);
             }
+            _ => {}
         }
+        step
     }
 
     /// The verdict if the [deadline](super::timing::deadline) passes before the rules reach one.

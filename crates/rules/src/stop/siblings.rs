@@ -120,7 +120,7 @@ mod tests {
         let member = |(host, state): &(u8, MemberState)| GossipMember {
             name: String::new(),
             addr: vec![10, 0, 0, *host].into(),
-            port: SERF_WAN_PORT,
+            port: 8302,
             meta: Vec::new().into(),
             incarnation: 1,
             state: *state,

@@ -1,11 +1,13 @@
 //! Simulates shutdowns second by second, and checks the verdict and when it is reached.
 
-use super::ShutdownStep::{Finish, TakeLock, TransferLeadership, Wait};
+use super::ShutdownStep::{
+    Finish, KeepVote, TakeLock, TransferLeadership, Wait, WaitForOthersToLeave,
+};
 use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
 use super::cause::ShutdownMode;
 use super::observation::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
 use super::observation::{LockResult, Observation, PendingLeave, Siblings};
-use super::progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
+use super::progress::{ShutdownParams, ShutdownProgress};
 use super::stall::StallDetector;
 use super::timing::{KILL_AFTER, deadline};
 use super::*;
@@ -66,7 +68,8 @@ fn simulate(
         }
         loop {
             match progress.advance(observed.clone(), now) {
-                Wait => break,
+                Wait | WaitForOthersToLeave => break,
+                KeepVote(_) => {}
                 TransferLeadership(_) => progress.record_transfer(false, now),
                 TakeLock => {
                     let can_take_over = progress.overdue_holder() == Some(STUCK_LOCK_HOLDER);
@@ -946,6 +949,5 @@ fn api_failures_do_not_delay_the_lock_takeover() {
     }
     assert_eq!(progress.overdue_holder(), Some(STUCK_LOCK_HOLDER));
     let step = progress.advance(healthy(), Duration::from_secs(15));
-    assert_eq!(step, Finish(Restart));
-    assert_eq!(progress.keep_vote_reason(), Some(KeepVoteReason::LockHeld));
+    assert_eq!(step, KeepVote(KeepVoteReason::LockHeld));
 }

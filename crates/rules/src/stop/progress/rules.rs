@@ -7,7 +7,7 @@ use crate::stop::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REMOVAL_TIME,
     STOP_RESERVE,
 };
-use crate::stop::{NextLeader, StayReason, Verdict};
+use crate::stop::{NextLeader, ShutdownStep, StayReason, Verdict};
 use crate::view::{LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
@@ -27,18 +27,6 @@ const EXTERNAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The smallest cluster that keeps its quorum during a restart. In a smaller one, even the server
 /// with the first ordinal leaves.
 const MIN_VOTERS_FOR_RESTART: usize = 3;
-
-/// A [step for the caller](crate::stop::ShutdownStep), or one that changes the shutdown's own state.
-pub(super) enum Step {
-    Wait,
-    TransferLeadership(NextLeader),
-    TakeLock,
-    /// Stay the leader for now, so that other servers can be removed.
-    WaitForOthersToLeave,
-    /// Abandon the leave, and continue as in a restart.
-    KeepVote(KeepVoteReason),
-    Finish(Verdict),
-}
 
 impl ShutdownProgress {
     /// Whether the rest of the grace period is needed for the leave itself.
@@ -90,67 +78,67 @@ impl ShutdownProgress {
 }
 
 /// Applies the first matching rule from the tables in [`crate::stop`].
-pub(super) fn next_step(progress: &ShutdownProgress) -> Step {
+pub(super) fn next_step(progress: &ShutdownProgress) -> ShutdownStep {
     let step = match progress.params.mode {
         _ if progress.keep_vote_reason.is_some() => wait_for_majority(progress),
         ShutdownMode::Leave => leave(progress),
         ShutdownMode::Restart | ShutdownMode::Stop => restart(progress),
     };
     match step {
-        Step::TransferLeadership(_) | Step::Finish(_)
+        ShutdownStep::TransferLeadership(_) | ShutdownStep::Finish(_)
             if progress.restore.is_in_progress() && progress.now < progress.lock_deadline() =>
         {
-            Step::Wait
+            ShutdownStep::Wait
         }
         step => step,
     }
 }
 
 /// The rules under "Restart" in [`crate::stop`].
-fn restart(progress: &ShutdownProgress) -> Step {
+fn restart(progress: &ShutdownProgress) -> ShutdownStep {
     let cluster = &progress.observed.cluster;
     if progress.observed.is_uninstalled {
-        return Step::Finish(Verdict::Stay(StayReason::AllTerminating));
+        return ShutdownStep::Finish(Verdict::Stay(StayReason::AllTerminating));
     }
     if cluster.leader_status == LeaderStatus::Refused
         || cluster.peers.as_ref().is_some_and(ServerAddrs::is_empty)
     {
-        return Step::Finish(Verdict::NoCluster);
+        return ShutdownStep::Finish(Verdict::NoCluster);
     }
     // After this long, another server may have taken the lock over and would now stop too, so the
     // lock must be requested again.
     let takeover_time = (progress.params.grace_period / 2).max(KUBERNETES_TIMEOUT);
     match progress.lock {
         LockPhase::NotRequested => before_restart_lock(progress),
-        LockPhase::Waiting(_) => Step::TakeLock,
+        LockPhase::Waiting(_) => ShutdownStep::TakeLock,
         LockPhase::Finished { at, .. }
             if progress.is_restart_safe() && progress.since(at) >= takeover_time =>
         {
-            Step::TakeLock
+            ShutdownStep::TakeLock
         }
         LockPhase::Finished { .. } => wait_for_majority(progress),
     }
 }
 
 /// The steps of a restart before its first lock request.
-fn before_restart_lock(progress: &ShutdownProgress) -> Step {
+fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
     let ShutdownProgress {
         params, observed, ..
     } = progress;
     if progress.remains_at_most(STOP_RESERVE) || progress.is_waiting_futile() {
-        return Step::TakeLock;
+        return ShutdownStep::TakeLock;
     }
     // Transfer first, because the other servers cannot forward requests to a leader at its previous
     // address.
     if params.address_changed && progress.should_transfer() {
-        return Step::TransferLeadership(NextLeader::FurthestFromRestart);
+        return ShutdownStep::TransferLeadership(NextLeader::FurthestFromRestart);
     }
     if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allows_restart() {
         // Wait briefly, because a leadership transfer can also look like a lost majority.
         if progress.since(progress.waiting_since) < QUICK_TIMEOUT {
-            return Step::Wait;
+            return ShutdownStep::Wait;
         }
-        return Step::Finish(Verdict::Restart);
+        return ShutdownStep::Finish(Verdict::Restart);
     }
     // Let a scaled-down server leave first: one `kubectl apply` can both scale down and start a
     // rollout.
@@ -158,16 +146,16 @@ fn before_restart_lock(progress: &ShutdownProgress) -> Step {
         && progress.since(progress.pending_leave_known_at) < KUBERNETES_TIMEOUT
         && progress.now < params.grace_period / 2
     {
-        return Step::Wait;
+        return ShutdownStep::Wait;
     }
-    Step::TakeLock
+    ShutdownStep::TakeLock
 }
 
 /// Waits until the cluster keeps its quorum without this server.
-fn wait_for_majority(progress: &ShutdownProgress) -> Step {
+fn wait_for_majority(progress: &ShutdownProgress) -> ShutdownStep {
     let cluster = &progress.observed.cluster;
     if progress.is_restart_safe() {
-        return Step::Finish(Verdict::Restart);
+        return ShutdownStep::Finish(Verdict::Restart);
     }
     // Outside Kubernetes, all servers may be shutting down together. Only a new server that is
     // about to become a voter justifies a longer wait there.
@@ -176,13 +164,13 @@ fn wait_for_majority(progress: &ShutdownProgress) -> Step {
         || progress.since(progress.waiting_since) < QUICK_TIMEOUT;
     if others_may_return && progress.can_others_recover() && !progress.remains_at_most(STOP_RESERVE)
     {
-        return Step::Wait;
+        return ShutdownStep::Wait;
     }
-    Step::Finish(Verdict::RestartWithoutQuorum)
+    ShutdownStep::Finish(Verdict::RestartWithoutQuorum)
 }
 
 /// The rules under "Leave" in [`crate::stop`].
-fn leave(progress: &ShutdownProgress) -> Step {
+fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     let ShutdownProgress {
         params,
         observed,
@@ -190,38 +178,38 @@ fn leave(progress: &ShutdownProgress) -> Step {
         ..
     } = progress;
     match &observed.cluster.peers {
-        None if progress.may_wait() => return Step::Wait,
+        None if progress.may_wait() => return ShutdownStep::Wait,
         // Servers that have left but still run need this server to replicate their removal.
         Some(peers) if peers.len() < 2 => {
             if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
-                return Step::WaitForOthersToLeave;
+                return ShutdownStep::WaitForOthersToLeave;
             }
-            return Step::Finish(Verdict::Stay(StayReason::LastServer));
+            return ShutdownStep::Finish(Verdict::Stay(StayReason::LastServer));
         }
         _ => {}
     }
     if progress.is_waiting_futile() {
-        return Step::Finish(Verdict::GiveUp);
+        return ShutdownStep::Finish(Verdict::GiveUp);
     }
     if let Some(step) = check_first_ordinal(progress) {
         return step;
     }
     if progress.should_transfer() {
-        return Step::TransferLeadership(NextLeader::LowerOrdinal);
+        return ShutdownStep::TransferLeadership(NextLeader::LowerOrdinal);
     }
     if progress.is_draining() {
-        return Step::Wait;
+        return ShutdownStep::Wait;
     }
     let all_will_return = params.is_expected_back && observed.siblings == Siblings::AllTerminating;
     let lock_finished_at = match lock {
         LockPhase::NotRequested if all_will_return => {
-            return Step::Finish(Verdict::Stay(StayReason::AllTerminating));
+            return ShutdownStep::Finish(Verdict::Stay(StayReason::AllTerminating));
         }
-        LockPhase::NotRequested | LockPhase::Waiting(_) => return Step::TakeLock,
+        LockPhase::NotRequested | LockPhase::Waiting(_) => return ShutdownStep::TakeLock,
         LockPhase::Finished { at, .. } => *at,
     };
     if params.is_expected_back && lock.holder().is_some() {
-        return Step::KeepVote(KeepVoteReason::LockHeld);
+        return ShutdownStep::KeepVote(KeepVoteReason::LockHeld);
     }
     if let Some(step) = check_external_voters(progress, lock_finished_at) {
         return step;
@@ -234,17 +222,17 @@ fn leave(progress: &ShutdownProgress) -> Step {
         // A leaving server stops responding before it is removed. Quorum then briefly appears to be
         // lost, which must not end the leader's wait.
         _ if leaves_last && progress.waiting_for_leaves_since.is_some() => {
-            Step::WaitForOthersToLeave
+            ShutdownStep::WaitForOthersToLeave
         }
         Some(step) => step,
-        None if leaves_last => Step::WaitForOthersToLeave,
-        None => Step::Finish(Verdict::Leave),
+        None if leaves_last => ShutdownStep::WaitForOthersToLeave,
+        None => ShutdownStep::Finish(Verdict::Leave),
     }
 }
 
 /// Distinguishes a shutdown of all servers from a scale-down without reading the StatefulSet.
 /// `None` defers to the remaining rules.
-fn check_first_ordinal(progress: &ShutdownProgress) -> Option<Step> {
+fn check_first_ordinal(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     let observed = &progress.observed;
     if !progress.params.is_expected_back || observed.cluster.voters().len() < MIN_VOTERS_FOR_RESTART
     {
@@ -252,14 +240,14 @@ fn check_first_ordinal(progress: &ShutdownProgress) -> Option<Step> {
     }
     match observed.siblings {
         Siblings::ThisIsFirst => Some(step_as_first_ordinal(progress)),
-        _ if progress.first_ordinal_was_down && progress.is_draining() => Some(Step::Wait),
-        _ if progress.first_ordinal_was_down => {
-            Some(Step::Finish(Verdict::Stay(StayReason::FirstOrdinalDown)))
-        }
+        _ if progress.first_ordinal_was_down && progress.is_draining() => Some(ShutdownStep::Wait),
+        _ if progress.first_ordinal_was_down => Some(ShutdownStep::Finish(Verdict::Stay(
+            StayReason::FirstOrdinalDown,
+        ))),
         Siblings::FirstRunning
             if may_first_ordinal_be_terminating(progress) && !progress.should_transfer() =>
         {
-            Some(Step::Wait)
+            Some(ShutdownStep::Wait)
         }
         _ => None,
     }
@@ -276,11 +264,11 @@ fn may_first_ordinal_be_terminating(progress: &ShutdownProgress) -> bool {
 
 /// The next step of the server with the first ordinal if it lacks permission to read its
 /// StatefulSet. That server always keeps its vote.
-fn step_as_first_ordinal(progress: &ShutdownProgress) -> Step {
+fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     let observed = &progress.observed;
     // Leaving servers need this server's vote to commit their removal.
     if observed.pending_leave == PendingLeave::InProgress && !progress.must_leave_now() {
-        return Step::Wait;
+        return ShutdownStep::Wait;
     }
     // If this server became the leader during its shutdown, the previous leader is shutting down
     // too. If the voters other than these two are not a majority, waiting to restart is futile, and
@@ -290,13 +278,13 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> Step {
         && progress.has_seen_other_leader
         && !observed.cluster.can_spare_two();
     if progress.should_transfer() && !progress.has_seen_other_leader {
-        Step::TransferLeadership(NextLeader::FurthestFromRestart)
+        ShutdownStep::TransferLeadership(NextLeader::FurthestFromRestart)
     } else if progress.is_draining() {
-        Step::Wait
+        ShutdownStep::Wait
     } else if keeps_leadership {
-        Step::Finish(Verdict::Stay(StayReason::LeaderTerminating))
+        ShutdownStep::Finish(Verdict::Stay(StayReason::LeaderTerminating))
     } else {
-        Step::KeepVote(KeepVoteReason::FirstOrdinal)
+        ShutdownStep::KeepVote(KeepVoteReason::FirstOrdinal)
     }
 }
 
@@ -305,7 +293,10 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> Step {
 ///
 /// Two StatefulSets may watch each other. To break the tie, the one with the lowest voter address
 /// watches for a shorter time and leaves first. The other one observes that leave, and stays.
-fn check_external_voters(progress: &ShutdownProgress, watch_started: Duration) -> Option<Step> {
+fn check_external_voters(
+    progress: &ShutdownProgress,
+    watch_started: Duration,
+) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
     let external_voters = &progress.params.external_voters;
     if external_voters.is_empty() {
@@ -328,14 +319,14 @@ fn check_external_voters(progress: &ShutdownProgress, watch_started: Duration) -
         || progress.since(watch_started) >= EXTERNAL_TIMEOUT
     {
         let reason = StayReason::ExternalVotersTerminating;
-        return Some(Step::Finish(Verdict::Stay(reason)));
+        return Some(ShutdownStep::Finish(Verdict::Stay(reason)));
     }
-    Some(Step::Wait)
+    Some(ShutdownStep::Wait)
 }
 
 /// Waits until the remaining voters would keep a quorum, and until servers that have just joined
 /// are voters too. `None` if this server can leave.
-fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<Step> {
+fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
     let keeps_quorum = cluster.keeps_quorum_after_leave();
     let is_unsettled = !keeps_quorum || cluster.has_non_voters() || progress.has_lagged_recently();
@@ -348,9 +339,9 @@ fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<Step> {
             && progress.can_others_recover()
             && !progress.remains_at_most(STOP_RESERVE)
     {
-        return Some(Step::Wait);
+        return Some(ShutdownStep::Wait);
     }
-    (!keeps_quorum).then_some(Step::Finish(Verdict::GiveUp))
+    (!keeps_quorum).then_some(ShutdownStep::Finish(Verdict::GiveUp))
 }
 
 /// Whether a concurrently terminating server may still need this one to remove it, and there is

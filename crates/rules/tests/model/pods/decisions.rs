@@ -222,7 +222,10 @@ impl PodWorld {
         let now = Duration::from_secs(waited);
         loop {
             match facts.advance(self.observe(server), now) {
-                ShutdownStep::Wait => return Some(ShutdownStage::Deciding(facts)),
+                ShutdownStep::Wait | ShutdownStep::WaitForOthersToLeave => {
+                    return Some(ShutdownStage::Deciding(facts));
+                }
+                ShutdownStep::KeepVote(_) => {}
                 ShutdownStep::TransferLeadership(choice) => {
                     match choice {
                         NextLeader::LowerOrdinal => self.transfer_with_token(server, 0..server),
