@@ -7,6 +7,7 @@
 //! `docs/reference/files.md` is generated from the doc comments of the path constants.
 
 mod no_follow;
+mod serf;
 mod snapshot;
 mod space;
 
@@ -55,6 +56,9 @@ pub const START_NOW: &str = "convene/start-now";
 /// Records whether the server has applied its Raft log since the agent last started. The server is
 /// not ready until it has.
 pub const LOG_APPLIED: &str = "convene/log-applied.json";
+/// Exists while a server that cannot read who votes waits to become a voter, and records when it
+/// became a Raft peer: see [what each probe checks](servers.md#what-each-probe-checks).
+pub const PROMOTION: &str = "convene/promotion";
 /// A file that `convene run` writes and fsyncs every second on a server, to detect a hung disk.
 const DISK_CHECK: &str = "convene/disk-check";
 /// Consul data that convene has moved aside or backed up, in one timestamped directory each time.
@@ -527,8 +531,8 @@ impl DataDir {
     }
 }
 
-/// The current Unix time in seconds, which names an archive.
-fn unix_time() -> u64 {
+/// The current Unix time in seconds.
+pub fn unix_time() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.unwrap_or_default().as_secs()
 }

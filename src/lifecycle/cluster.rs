@@ -4,6 +4,7 @@
 //! ([`confirm`]), was removed ([`remove`]) or lost its PVC ([`claims`]), or a recovery became
 //! obsolete ([`pending_recovery`]).
 
+pub mod autopilot;
 pub mod claims;
 pub mod marker;
 pub mod peers_json;

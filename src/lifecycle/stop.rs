@@ -13,17 +13,19 @@
 //! lock.
 //!
 //! `observe` and `commits` collect what the rules read, and `steps`, `leave` and [`leadership`]
-//! carry out their steps. Clients bypass all of this: see `self_leave`.
+//! carry out their steps. `revert` hands the server back to plain Consul. Clients bypass all of
+//! this: see `self_leave`.
 
 pub mod cause;
 mod commits;
 pub mod leadership;
 mod leave;
 mod observe;
+mod revert;
 mod self_leave;
 mod steps;
 
-use crate::lifecycle::cluster::confirm::disable_autopilot_cleanup;
+use crate::lifecycle::cluster::autopilot::disable_cleanup;
 use crate::lifecycle::cluster::record::update_volume;
 use crate::lifecycle::cluster::remove::external_voters;
 use crate::lifecycle::context::Context;
@@ -53,6 +55,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a change to autopilot's settings may delay the shutdown.
+const AUTOPILOT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What started a shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -300,11 +304,8 @@ impl Shutdown<'_> {
             // Disable dead server cleanup, so that autopilot does not remove this server while it
             // is down. In a new cluster, convene may not have had the ACL token for that until now.
             ShutdownMode::Restart => {
-                let _ = timeout(
-                    POLL_INTERVAL * 2,
-                    disable_autopilot_cleanup(self.context, &self.local.agent),
-                )
-                .await;
+                let disabling = disable_cleanup(self.context, &self.local.agent);
+                let _ = timeout(AUTOPILOT_TIMEOUT, disabling).await;
             }
             ShutdownMode::Leave => self.require_own_agent().await?,
         }
@@ -313,6 +314,9 @@ impl Shutdown<'_> {
         if self.progress.is_waiting_futile() {
             self.steps
                 .push("stopped waiting because the cluster cannot commit writes".to_owned());
+        }
+        if self.cause == Cause::ConveneRemoved {
+            self.restore_autopilot_if_last().await;
         }
         match verdict.unwrap_or(self.progress.verdict_at_deadline()) {
             Verdict::Leave => self.leave().await,

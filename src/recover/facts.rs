@@ -6,7 +6,6 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::Search;
 use convene_consul::config::source::{Host, Source};
 use convene_consul::rpc::Connection;
-use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_consul::{AgentClient, RaftPeer};
 use convene_kubernetes::this_pod::is_in_pod;
 use convene_report::Failure;
@@ -30,14 +29,12 @@ pub async fn gather_facts(
         .collect();
     let discovery = discover_peers(context, &raft_peers).await;
     let members = agent.servers().await.unwrap_or_default();
-    let serf_snapshot =
-        std::fs::read(context.data.path.join(SERF_SNAPSHOT_FILE)).unwrap_or_default();
     let inspector = PeerInspector {
         context,
         this_server: &this_server,
         discovery: &discovery,
         members: &members,
-        past_members: &parse_serf_snapshot(&String::from_utf8_lossy(&serf_snapshot)),
+        past_members: &context.data.known_members(),
         declared_lost,
     };
     let others = inspector.inspect(&raft_peers).await?;

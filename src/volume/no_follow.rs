@@ -60,6 +60,11 @@ impl<'a> PathAt<'a> {
         }
     }
 
+    /// Opens an existing file for reading.
+    pub fn open_read_only(&self) -> io::Result<File> {
+        Ok(self.open(OFlag::O_RDONLY | OFlag::O_NOFOLLOW, Mode::empty())?)
+    }
+
     /// Opens an existing file for writing.
     pub fn open_existing(&self) -> io::Result<File> {
         Ok(self.open(OFlag::O_WRONLY | OFlag::O_NOFOLLOW, Mode::empty())?)

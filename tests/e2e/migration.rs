@@ -1,5 +1,6 @@
 //! Tests the documented steps that add convene to running servers and remove it.
 
+use reqwest::Method;
 use support::command::variable;
 use support::namespace::{SERVERS, TestNamespace, address};
 use support::whole_state::Acls;
@@ -108,6 +109,8 @@ fn reverting_the_manifest_removes_convene() {
     writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);
     servers.assert_whole_state(&state);
+    let autopilot = servers.request_any(Method::GET, "/v1/operator/autopilot/configuration", "");
+    assert_eq!(autopilot["CleanupDeadServers"], true);
     for pod in servers.pods(SERVERS) {
         assert!(pod["spec"]["initContainers"].is_null());
         assert_ne!(pod["spec"]["serviceAccountName"], "consul-convene");

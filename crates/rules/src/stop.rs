@@ -80,7 +80,7 @@ pub mod next_leader;
 pub mod observation;
 pub mod progress;
 pub mod restore;
-mod revert;
+pub mod revert;
 pub mod siblings;
 pub mod stall;
 pub mod timing;

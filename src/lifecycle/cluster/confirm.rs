@@ -4,6 +4,7 @@
 //! `convene run` records readiness while it supervises the agent. For an unsupervised agent,
 //! `convene check ready` does it instead.
 
+use super::autopilot::disable_cleanup;
 use super::marker::new_id;
 use super::record::{Error, record, record_from_marker};
 use super::remove::remove_scaled_down_peers;
@@ -11,17 +12,15 @@ use super::{pending_recovery, restart_lock};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::LocalAgent;
-use convene_consul::{self as consul, AgentClient, RaftPeer};
+use convene_consul::{AgentClient, RaftPeer};
 use convene_report::Reason;
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
 use convene_rules::cluster::ledger::ReadyView;
 use convene_rules::cluster::marker::MarkerStatus;
-use convene_rules::cluster::peers::can_remove_peers;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tracing::info;
 
 /// How long to wait for proof that the Raft configuration is committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +41,7 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     pending_recovery::cancel_if_leader_exists(context).await?;
     let state = context.data.state()?.unwrap_or_default();
     let agent_client = &context.agent_client().await;
-    let _ = disable_autopilot_cleanup(context, agent_client).await;
+    let _ = disable_cleanup(context, agent_client).await;
     remove_scaled_down_peers(context, agent_client).await;
     warn_if_pvc_terminating(context).await;
     let agent = agent_client.agent_self().await.ok();
@@ -92,27 +91,6 @@ async fn poll_committed_peers(agent_client: &AgentClient) -> Option<Vec<RaftPeer
         sleep(COMMIT_POLL_INTERVAL).await;
     }
     None
-}
-
-/// Disables autopilot's dead server cleanup, so that servers remain voters while they are down.
-///
-/// Cleanup stays enabled if convene cannot remove Raft peers itself, because autopilot must then
-/// remove the old peer of a server that lost its volume. Since the cluster also works with cleanup
-/// enabled, callers may ignore errors such as a missing ACL permission.
-pub async fn disable_autopilot_cleanup(
-    context: &Context,
-    agent_client: &AgentClient,
-) -> Result<(), consul::Error> {
-    if !context.state().keeps_dead_servers {
-        return Ok(());
-    }
-    let agent = agent_client.agent_self().await;
-    if can_remove_peers(agent_client, agent.as_ref().ok())
-        && agent_client.disable_dead_server_cleanup().await?
-    {
-        info!("disabled autopilot's cleanup_dead_servers");
-    }
-    Ok(())
 }
 
 /// Warns once if this server's PVC is being deleted. Kubernetes only removes the PVC and its data

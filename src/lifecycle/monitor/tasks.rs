@@ -1,7 +1,8 @@
 //! Executes the tasks that the [rules](convene_rules::monitor) have found to be due.
 
 use super::Monitor;
-use crate::lifecycle::cluster::confirm::{confirm_ready, disable_autopilot_cleanup, save_cluster};
+use crate::lifecycle::cluster::autopilot::disable_cleanup;
+use crate::lifecycle::cluster::confirm::{confirm_ready, save_cluster};
 use crate::lifecycle::cluster::record;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::{port, replicas, temp_snapshot};
@@ -63,7 +64,7 @@ impl Monitor {
             Task::DisableAutopilotCleanup => {
                 let consul = self.context.agent_client().await;
                 let result = serial
-                    .run(async move |context| disable_autopilot_cleanup(context, &consul).await)
+                    .run(async move |context| disable_cleanup(context, &consul).await)
                     .await;
                 let is_token_unknown = result.is_err_and(|error| error.is_unknown_token());
                 self.state()

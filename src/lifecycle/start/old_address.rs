@@ -83,7 +83,8 @@ pub(super) async fn announce_dead_predecessor(
 }
 
 impl<'a> Announcement<'a> {
-    /// Returns `None` if the server's address has not changed.
+    /// Returns `None` if the server's address has not changed. The state file alone cannot show
+    /// that, because Consul may have run without convene since it was written.
     fn new(
         context: &'a Context,
         facts: &StartFacts<'_>,
@@ -91,7 +92,10 @@ impl<'a> Announcement<'a> {
         advertise: IpAddr,
         own_ips: &'a BTreeSet<IpAddr>,
     ) -> Option<Self> {
-        if facts.state().and_then(|state| state.advertise) == Some(advertise) {
+        let last_gossip_address = context.data.last_gossip_address(facts.node_name);
+        if facts.state().and_then(|state| state.advertise) == Some(advertise)
+            && last_gossip_address.is_none_or(|ip| ip == advertise)
+        {
             return None;
         }
         let serf_port = context.config.serf_port();

@@ -12,6 +12,7 @@ use convene_consul::Error;
 use convene_consul::config::command::RunningAgent;
 use convene_report::{Failure, Reason, error_chain};
 use convene_rules::monitor::check_error::unavailable_failure;
+use convene_rules::stop::cause::Cause;
 use convene_rules::stop::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
 use convene_rules::stop::{NextLeader, StayReason};
 use convene_rules::view::ServerAddrs;
@@ -76,6 +77,9 @@ impl Shutdown<'_> {
             let _ = confirm_removals(self.context, &self.local.agent, marker).await;
         }
 
+        if self.cause == Cause::ConveneRemoved {
+            self.preserve_known_peers();
+        }
         let started = Instant::now();
         let until = self.started
             + self

@@ -44,7 +44,7 @@ fn acls_deny_some_requests_and_filter_others() {
             error(async || agent.agent_self().await),
             error(async || agent.raft_configuration().await),
             error(async || agent.transfer_leadership(&node_id(server)).await),
-            error(async || agent.disable_dead_server_cleanup().await),
+            error(async || agent.set_dead_server_cleanup(false).await),
             error(async || agent.snapshot(DEADLINE).await),
             error(async || agent.leave(DEADLINE).await),
         ] {

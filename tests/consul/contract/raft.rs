@@ -39,7 +39,7 @@ fn server_reports_its_raft_state() {
     });
     // This also keeps autopilot from removing the absent peer below.
     eventually("the cleanup to be disabled", async || {
-        Ok(!agent.disable_dead_server_cleanup().await?)
+        Ok(!agent.set_dead_server_cleanup(false).await?)
     });
 
     let absent = SocketAddr::new(new_ip(), 8300);

@@ -43,17 +43,17 @@ impl AgentClient {
             .map(drop)
     }
 
-    /// Disables autopilot's `CleanupDeadServers`, so that servers remain voters while they are
-    /// down. Returns false if the setting was already disabled. Requires `operator:write`.
+    /// Sets autopilot's `CleanupDeadServers`, and returns whether that changed it. Requires
+    /// `operator:write`.
     ///
     /// Consul only reads this setting from its config at bootstrap, so an existing cluster must be
     /// updated through the API.
-    pub async fn disable_dead_server_cleanup(&self) -> Result<bool, Error> {
+    pub async fn set_dead_server_cleanup(&self, is_enabled: bool) -> Result<bool, Error> {
         const PATH: &str = "/v1/operator/autopilot/configuration";
         // Send back the whole config, because Consul resets omitted fields to their defaults.
         let mut configuration: Map<String, Value> = self.get(PATH).await?;
-        if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(false))
-            == Some(Value::Bool(false))
+        if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(is_enabled))
+            == Some(Value::Bool(is_enabled))
         {
             return Ok(false);
         }

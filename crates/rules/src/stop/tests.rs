@@ -186,6 +186,20 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
     assert_eq!(outcome, (Restart, 15));
 }
 
+/// In a revert, the previous server runs plain Consul, which is Ready before it votes and never
+/// releases the lock. Without a token, only this wait gives autopilot the time to promote it.
+#[test]
+fn leave_waits_half_the_grace_period_for_a_lock_that_is_never_released() {
+    for (grace_period, expected_second) in [(60, 32), (120, 62)] {
+        let params = ShutdownParams {
+            grace_period: Duration::from_secs(grace_period),
+            ..leave_in_pod()
+        };
+        let outcome = simulate(params, held_by_other(), &[]);
+        assert_eq!(outcome, (Leave, expected_second));
+    }
+}
+
 #[test]
 fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
     let (restarts, stays) = (Restart, Stay(StayReason::FirstOrdinalDown));
