@@ -6,6 +6,7 @@ pub mod disk;
 mod local_agent;
 pub mod peer_disk;
 pub mod port;
+pub mod promotion;
 pub mod temp_snapshot;
 pub mod vote;
 

@@ -8,9 +8,10 @@
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it.
 //! 5. `old_address` makes the peers' gossip accept a new address.
-//! 6. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
+//! 6. `promotion` records whether the server joins as a non-voter.
+//! 7. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
 //!    and Consul's `server_metadata.json`.
-//! 7. `render` writes the agent's config.
+//! 8. `render` writes the agent's config.
 //!
 //! The steps are idempotent: a second run with the same inputs writes the same files.
 
@@ -30,6 +31,7 @@ use crate::lifecycle::cluster::pending_recovery;
 use crate::lifecycle::cluster::record::{read_marker, record_from_marker, update_volume};
 use crate::lifecycle::cluster::remove::remove_predecessor;
 use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::promotion;
 use crate::lifecycle::peers::find_for_client;
 use crate::lifecycle::wiring;
 use crate::settings::Config;
@@ -39,6 +41,7 @@ use commit::{record_start, state_to_persist};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::cluster::pending_recovery::cancellation_reason;
+use convene_rules::start::promotion::joins_as_non_voter;
 use convene_rules::start::{
     Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, servers_with_data,
     should_suggest_start_now, start_now,
@@ -133,6 +136,11 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
         let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
         old_address::announce(context, &facts, node_id, advertise, &own_ips).await;
     }
+    let last_address = context.data.last_gossip_address(facts.node_name);
+    promotion::record_start(
+        &context.data,
+        !address.has_stable_address && joins_as_non_voter(&facts, start, last_address),
+    );
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
     write_config(context, start, &address, &facts.discovery)
@@ -222,8 +230,7 @@ fn warn_if_token_missing(context: &Context) {
     warn!(
         reason = %Reason::TokenMissing,
         "ACLs are enabled, but convene has no token, so it cannot choose the next leader, rejoin \
-         servers, or remove the Raft peer of a lost disk. This server becomes ready before it is \
-         a voter, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. To leave the \
+         servers, or remove the Raft peer of a lost disk. To leave the \
          cluster, convene must send SIGINT to the agent, and any second signal aborts that leave. \
          `convene run` without --exec restarts the agent to finish an aborted leave, but the \
          other modes cannot. {fix}"

@@ -129,10 +129,7 @@ fn three_without_token(consul: &Path, extra_flags: &[&str]) -> [LocalServer; 3] 
             .set("CONVENE_GRACE_PERIOD", "120s");
         let command = server.consul(consul, &[&["-server", ACLS], extra_flags].concat());
         assert_eq!(init(server, &options, &command), 0);
-        assert_eq!(
-            server.count_mentioning("TokenMissing", "minReadySeconds"),
-            1
-        );
+        assert_eq!(server.count("TokenMissing"), 1);
         start_agent(server, &command);
     };
     std::thread::scope(|scope| {

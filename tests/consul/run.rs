@@ -14,6 +14,8 @@ mod lost_write;
 mod missing_information;
 mod new_address;
 pub mod pods;
+mod promotion;
+mod revert;
 mod stale_data;
 mod stateful_sets;
 mod stuck;

@@ -42,6 +42,7 @@ pub mod commit;
 mod join;
 pub mod node_id;
 pub mod old_address;
+pub mod promotion;
 pub mod state_file;
 mod vote;
 

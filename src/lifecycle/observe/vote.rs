@@ -1,7 +1,7 @@
 //! Checks whether this server is a voter that has applied the log. Also detects when the responding
 //! agent belongs to another server.
 
-use super::{LocalAgent, catch_up, check_members};
+use super::{LocalAgent, catch_up, check_members, promotion};
 use crate::settings::Config;
 use crate::volume::{DataDir, LOG_APPLIED};
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
@@ -33,7 +33,7 @@ pub fn check_agent_is_local(
 
 /// Checks that the leader lists this server as a voter at its current address, and that the server
 /// has applied the leader's log. If the token may not read the Raft configuration, being a Raft
-/// peer is sufficient. Returns a one-line summary for the user.
+/// peer is sufficient, after any wait for its [`promotion`]. Returns a one-line summary.
 pub async fn check(
     config: &Config,
     agent: &AgentClient,
@@ -86,7 +86,14 @@ pub async fn check(
             );
         }
     }
-    let summary = check_membership(agent, &state, agent_self.as_ref(), configuration).await;
+    let summary = check_membership(
+        agent,
+        &state,
+        agent_self.as_ref(),
+        configuration,
+        data.as_ref(),
+    )
+    .await;
     match (&summary, &data) {
         (Ok(_), Some(data)) => {
             let local = LocalAgent::new(config, agent, state.advertise);
@@ -113,6 +120,7 @@ async fn check_membership(
     state: &PersistedState,
     agent_self: Option<&AgentSelf>,
     configuration: Result<Vec<RaftServer>, Error>,
+    data: Option<&DataDir>,
 ) -> Result<String, VoterCheckError> {
     let own_ip = agent_self.and_then(|agent_self| agent_self.member.as_ref()?.ip());
     let own_ip: Option<IpAddr> = own_ip.or(state.advertise);
@@ -132,6 +140,9 @@ async fn check_membership(
     let peers = agent.raft_peers().await?;
     if own_ip.is_some_and(|own_ip| !peers.iter().any(|peer| peer.ip() == own_ip)) {
         return failed(Reason::NotAVoter, "this server is not a Raft peer");
+    }
+    if let Some(data) = data {
+        promotion::check(data)?;
     }
     let hint = if denial.is_unknown_token() {
         "Consul does not know convene's ACL token: after you restore a snapshot, only the \

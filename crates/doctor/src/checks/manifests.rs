@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::fixes::{UPDATE_MANIFEST_HINT, commented_out, quoted_json};
-use super::setup::{has_stable_addresses, lacks_token, required_dns_service};
+use super::setup::required_dns_service;
 use crate::cluster::View;
 use crate::kubectl::quoted;
 use convene_pod::Form;
@@ -88,27 +88,23 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
         .min_ready_seconds
         .unwrap_or_default()
         >= MIN_READY_SECONDS;
-    // Without a token, convene cannot see whether its server is a voter. That is harmless with
-    // per-Pod Services, because the server then remains a voter across restarts.
-    let is_ready_too_early = lacks_token(view) && !has_stable_addresses(view);
     // With convene, a rollout is safe regardless of the probe: each server delays its shutdown
     // until the previously restarted server is a voter again. A cluster marker shows that the
     // servers use convene. If it is unknown whether the marker exists, assume that they do.
     let is_rollout_safe = checks_voter || view.has_marker != Some(false);
-    if has_min_ready_delay || is_rollout_safe && !is_ready_too_early || !has_multiple_servers(view)
-    {
+    if has_min_ready_delay || is_rollout_safe || !has_multiple_servers(view) {
         return None;
     }
-    let fix = view.patch(
+    let patch = view.patch(
         &view.stateful_set_ref(),
         &json!({"spec": {"minReadySeconds": MIN_READY_SECONDS}}),
     );
-    let details = if is_ready_too_early {
-        "with ACLs enabled and no token for convene, a server reports ready before it is a voter"
-    } else {
-        ""
-    };
-    Some(view.finding(details, fix))
+    let fix = format!(
+        "# this needs Kubernetes 1.34 or later, or podManagementPolicy: OrderedReady\n\
+         # from Kubernetes 1.37, do not change the template within {MIN_READY_SECONDS} s of a Pod \
+         becoming ready: all such Pods would be replaced at once\n{patch}"
+    );
+    Some(view.finding("", fix))
 }
 
 /// Finds an HTTP probe that targets convene on a port where convene does not listen.

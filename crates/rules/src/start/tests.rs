@@ -1,6 +1,7 @@
 //! Tests for the start decision. Server N has the address 10.0.0.N, and this server is number 2.
 
 mod lost_node_id;
+mod promotion;
 mod without_marker;
 
 use super::*;

@@ -358,13 +358,10 @@ fn missing_token_is_reported_only_if_convene_needs_one_and_has_none() {
 }
 
 #[test]
-fn without_a_token_a_rollout_needs_min_ready_seconds() {
+fn without_a_token_a_rollout_needs_no_min_ready_seconds() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[]);
         enable_acls(&mut view);
-        assert_eq!(reported_checks(&view), ["TokenMissing", "ReadinessProbe"]);
-        assert!(findings(&view)[1].1.fix.contains(r#""minReadySeconds":30"#));
-        view.objects.stateful_set.min_ready_seconds = Some(30);
         assert_eq!(reported_checks(&view), ["TokenMissing"]);
     }
 }
