@@ -158,6 +158,7 @@ fn remove_convene(life: &mut Lifecycle) {
     );
     life.step("go back to convene", Disruption::LongPause, |life| {
         life.servers.sh(&section("--cascade=orphan"));
-        life.apply_values();
+        life.servers
+            .sh("helm upgrade consul deploy -f my-values.yaml");
     });
 }
