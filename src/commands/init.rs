@@ -77,8 +77,8 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         stand_in::log_start_without_stand_in(&context.config);
         info!(
             role = ?context.config.role(),
-            "the agent's command must end with -config-file={}",
-            context.data.path.join(RENDERED_CONFIG).display()
+            file = %context.data.path.join(RENDERED_CONFIG).display(),
+            "wrote the agent's config"
         );
         archive_log_if_at_risk(&context).await
     };

@@ -14,7 +14,7 @@ use convene_rules::discovery::Discovery;
 use futures_util::future::join_all;
 use std::io::ErrorKind;
 use std::time::Duration;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 /// The timeout for peers to respond, chosen to fit in Kubernetes' default probe timeout of 1 s.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -55,7 +55,8 @@ pub async fn join(agent: &AgentClient, address: &str) -> Option<Result<(), Error
     }
     let result = agent.join(address).await;
     match &result {
-        Ok(()) => info!(address, "joined a server"),
+        // A server at a new address joins repeatedly, until the leader lists it.
+        Ok(()) => debug!(address, "joined a server"),
         Err(error) if error.is_gossip_key_missing() => warn!(
             reason = %Reason::GossipKeyDiffers, address, %error,
             "could not join a server, because only one of the two agents has a gossip key. An \

@@ -1,22 +1,24 @@
 //! Adds convene to the Consul servers in a manifest: `convene inject`.
 //!
-//! Objects are edited as untyped JSON values, because typed structs would drop unknown fields. Only
-//! what is missing gets added, so the command is idempotent.
+//! Each StatefulSet goes through four stages: `read` finds the servers, `plan` decides on the
+//! changes or refuses, `apply` makes them, and `check` examines the output. Objects are edited as
+//! untyped JSON values, because typed structs would drop unknown fields.
 
 // Indexing a JSON value does not panic here: a read yields null if the key is missing, and the code
 // checks a value's type before modifying it. A mutable index inserts a missing key as null, so use
 // a mutable index only for assignment.
 #![allow(clippy::indexing_slicing)]
 
-mod changes;
+mod apply;
+mod check;
 mod documents;
 mod edit;
 mod objects;
 mod options;
-mod placement;
+mod plan;
 mod ports;
-mod script;
-mod stateful_set;
+mod read;
+mod summary;
 mod template;
 mod typed;
 mod values;
@@ -25,12 +27,11 @@ mod yaml;
 
 pub use options::{Options, SecretKey};
 
-use changes::Changes;
 use convene_report::Failure;
 use documents::Manifest;
-use objects::update_generated;
+use plan::Plan;
+use read::Servers;
 use serde_json::Value;
-use stateful_set::ServerSet;
 use typed::TypedObjects;
 use values::name;
 
@@ -58,15 +59,13 @@ pub fn inject_with_options(
     let input: Vec<Value> = manifest.objects().cloned().collect();
     let (mut report, mut summaries) = (Vec::new(), Vec::new());
     // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
-    for position in manifest.positions().into_iter().rev() {
-        let set = manifest.get_mut(position);
-        let Some(set) = set.filter(|object| object["kind"] == "StatefulSet") else {
+    for (position, set) in manifest.positions().into_iter().zip(&input).rev() {
+        if set["kind"] != "StatefulSet" {
             continue;
-        };
+        }
         let title = format!("statefulset/{}", name(set));
-        let before = set.clone();
-        let objects = TypedObjects::read(&before, &input);
-        let Some(servers) = ServerSet::find(&before, &input, &objects)? else {
+        let objects = TypedObjects::read(set, &input);
+        let Some(servers) = Servers::find(set, &input, &objects)? else {
             if !objects.may_run_consul() {
                 continue;
             }
@@ -77,46 +76,19 @@ pub fn inject_with_options(
             ));
             continue;
         };
-        let chosen = servers.with_options(options, image)?;
-        let objects = TypedObjects::read(&chosen, &input);
-        let servers = servers.read_again(&chosen, &objects)?;
-        *set = servers.with_convene(image);
-        let after = set.clone();
-        let mut changes = Changes::between(&before, &after);
-        for position in manifest.positions() {
-            let Some(object) = manifest.get_mut(position) else {
-                continue;
-            };
-            if servers.extend_binding(object) {
-                changes.record_updated(object, ": also binds the new ServiceAccount");
-            }
-            if servers.publish_unready_pods(object) {
-                changes.record_updated(
-                    object,
-                    ": set publishNotReadyAddresses, since a start script may wait for a \
-                     server's DNS name. DNS now also returns unready and terminating Pods",
-                );
-            }
-        }
-        let mut new_objects = Vec::new();
-        for companion in servers.companion_objects()? {
-            match manifest.find(&companion) {
-                None => {
-                    changes.record_created(&companion);
-                    new_objects.push(companion);
-                }
-                Some(existing) => {
-                    if update_generated(existing, &companion) {
-                        changes.record_updated(existing, "");
-                    }
-                }
-            }
-        }
-        manifest.insert(position, new_objects);
+        let plan = Plan::new(&servers, options, image)?;
+        let applied = apply::apply(&plan, &mut manifest, position);
         let output: Vec<Value> = manifest.objects().cloned().collect();
+        let checked = check::check(&applied.set, &output, options)?;
         let mut lines = vec![format!("{title}:")];
-        lines.extend(changes.list());
-        lines.extend(servers.notes(&changes, &TypedObjects::read(&after, &output)));
+        for (label, texts) in [
+            ("-", summary::summarize(set, &plan, &applied)),
+            ("note:", checked.notes),
+            ("warning:", [plan.warnings, checked.warnings].concat()),
+            ("next:", plan.next_steps),
+        ] {
+            lines.extend(texts.iter().map(|text| format!("{label} {text}")));
+        }
         summaries.push(lines.join("\n  "));
     }
     report.reverse();
@@ -151,7 +123,7 @@ pub fn inject_with_options(
 fn deployment_note(object: &Value, input: &[Value]) -> Option<String> {
     if object["kind"] != "Deployment"
         || matches!(
-            ServerSet::find(object, input, &TypedObjects::read(object, input)),
+            Servers::find(object, input, &TypedObjects::read(object, input)),
             Ok(None)
         )
     {

@@ -127,3 +127,16 @@ pub fn remove(object: &mut Value, key: &str) {
         fields.shift_remove(key);
     }
 }
+
+/// Copies a field, or removes it from `target` if `source` lacks it.
+pub fn copy_field(target: &mut Value, source: &Value, field: &str) {
+    match &source[field] {
+        Value::Null => remove(target, field),
+        value => target[field] = value.clone(),
+    }
+}
+
+/// Whether a container leaves its program to the image's ENTRYPOINT.
+pub fn uses_entrypoint(container: &Value) -> bool {
+    items(&container["command"]).next().is_none()
+}

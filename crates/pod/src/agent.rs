@@ -65,7 +65,7 @@ pub struct Agent<'a> {
     /// The data directory, if it is known.
     pub data_dir: Option<String>,
     /// The texts from which the unknown part of the configuration may come: scripts, environment
-    /// variables and templates. Empty if `has_all_config`.
+    /// variables and templates, without their comments. Empty if `has_all_config`.
     pub possible_sources: Vec<String>,
     environment: Environment,
     config_maps: &'a [ConfigMap],
@@ -229,7 +229,7 @@ impl<'a> Agent<'a> {
     }
 
     /// Whether the image is HashiCorp's, or is named like a mirror of it.
-    fn has_consul_defaults(&self) -> bool {
+    pub fn has_consul_defaults(&self) -> bool {
         Image::of(self.container).is_named_consul() && !self.is_bitnami()
     }
 
@@ -267,29 +267,47 @@ impl<'a> Agent<'a> {
     /// Whether the manifest passes an ACL token to convene in this container. `hidden_variables`
     /// are the names that `envFrom` is known to set.
     pub fn has_token(&self, hidden_variables: &[String]) -> bool {
+        let is_declared = |name: &&str| {
+            self.variable(name).is_some() || hidden_variables.iter().any(|other| other == name)
+        };
+        TOKEN_VARIABLES.iter().any(is_declared) || self.sets_token_in_script()
+    }
+
+    /// Whether the container's command sets a token, or a preStop hook that may call convene.
+    pub fn sets_token_in_script(&self) -> bool {
         let hook = self.pre_stop();
+        let may_call_convene = self.form.exits_before_agent()
+            && (hook.calls_convene("leave") || hook.script_file().is_some());
         TOKEN_VARIABLES.iter().any(|name| {
-            self.variable(name).is_some()
-                || hidden_variables.iter().any(|other| other == name)
-                || (self.command.words().chain(hook.words())).any(|word| word.contains(name))
+            self.command.sets_variable(name) || may_call_convene && hook.sets_variable(name)
         })
     }
 
     /// Returns the environment variables that have no effect, because only the entrypoint of
     /// Consul's image reads them. `hidden_variables` are the names that `envFrom` is known to set.
     pub fn ignored_variables(&self, hidden_variables: &[String]) -> Vec<&'static str> {
+        // Bitnami's scripts give these variables their own meaning.
+        if self.is_bitnami() {
+            return Vec::new();
+        }
         let mut command = joined_command(self.container);
         if self.container.command.is_none() {
             command = format!("{ENTRYPOINT} {command}");
         }
-        entrypoint::ignored_variables(&command, |name| {
+        let mut ignored = entrypoint::ignored_variables(&command, |name| {
             match self.environment.variables.get(name) {
                 Some(Some(value)) => Some(EnvValue::Literal(value.clone())),
                 Some(None) => Some(EnvValue::Unknown),
                 None => (hidden_variables.iter().any(|other| other == name))
                     .then_some(EnvValue::Unknown),
             }
-        })
+        });
+        let is_data_dir = |name: &str| {
+            self.variable(name)
+                .is_some_and(|it| Some(it) == self.data_dir)
+        };
+        ignored.retain(|name| *name != "CONSUL_DATA_DIR" || !is_data_dir(name));
+        ignored
     }
 
     /// Whether the unknown part of the configuration may contain `text`, such as `provider=k8s`.

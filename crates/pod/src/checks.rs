@@ -21,6 +21,7 @@ use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::quorum::is_majority;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec, Service, VolumeMount};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::fmt;
 use std::path::Path;
 
@@ -147,6 +148,30 @@ pub fn claims_deleted(stateful_set: &StatefulSetSpec) -> Option<Mistake> {
             "ClaimsDeleted",
             "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted",
             "remove persistentVolumeClaimRetentionPolicy",
+        )
+    })
+}
+
+/// Finds an update strategy that lets a rollout stop several servers at once.
+pub fn update_strategy(stateful_set: &StatefulSetSpec, replicas: usize) -> Option<Mistake> {
+    let strategy = stateful_set.update_strategy.as_ref()?;
+    let (unavailable, setting) = if strategy.type_.as_deref() == Some("Recreate") {
+        (replicas, "the strategy Recreate")
+    } else {
+        let count = match strategy.rolling_update.as_ref()?.max_unavailable.as_ref()? {
+            IntOrString::Int(count) => usize::try_from(*count).ok()?,
+            // The controller rounds a percentage down.
+            IntOrString::String(text) => {
+                replicas.checked_mul(text.strip_suffix('%')?.parse().ok()?)? / 100
+            }
+        };
+        (count.min(replicas), "its maxUnavailable")
+    };
+    (unavailable > 1).then(|| {
+        Mistake::new(
+            "UpdateStrategy",
+            &format!("with {setting}, the StatefulSet replaces {unavailable} servers at once"),
+            "use the updateStrategy RollingUpdate, with maxUnavailable: 1",
         )
     })
 }

@@ -3,7 +3,6 @@
 use crate::shell::{self, Command};
 use convene_consul::config::entrypoint::{is_consul, is_entrypoint};
 use k8s_openapi::api::core::v1::Container;
-use std::path::Path;
 
 /// A command line, with any inline shell script split into its commands.
 #[derive(Default)]
@@ -43,16 +42,9 @@ impl CommandLine {
         self.commands.iter()
     }
 
+    /// Returns the [active words](Command::active_words) of all commands.
     pub fn words(&self) -> impl Iterator<Item = &str> {
-        self.commands
-            .iter()
-            .flat_map(|command| &command.words)
-            .map(String::as_str)
-    }
-
-    /// Returns the program of the last command, or a reserved word such as `done`.
-    pub fn last_program(&self) -> &str {
-        self.commands.last().map_or("", Command::program)
+        self.commands.iter().flat_map(Command::active_words)
     }
 
     pub fn has_word(&self, wanted: &str) -> bool {
@@ -71,14 +63,16 @@ impl CommandLine {
 
     /// Returns the path by which the command calls this subcommand of convene.
     pub fn convene_path(&self, subcommand: &str) -> Option<&str> {
-        self.words()
-            .zip(self.words().skip(1))
-            .find(|(program, word)| is_convene(program) && *word == subcommand)
-            .map(|(program, _)| program)
+        self.commands().find_map(|it| it.convene_path(subcommand))
     }
 
     pub fn calls_convene(&self, subcommand: &str) -> bool {
         self.convene_path(subcommand).is_some()
+    }
+
+    /// Whether any command assigns or exports this environment variable.
+    pub fn sets_variable(&self, name: &str) -> bool {
+        self.commands().any(|it| it.sets_variable(name))
     }
 
     /// Whether the command is `convene init`. convene is the entrypoint of its own image, so the
@@ -124,12 +118,31 @@ pub fn arguments(container: &Container) -> Vec<&str> {
     arguments.map(String::as_str).collect()
 }
 
-/// Returns a container's `command` and `args` in one line.
-pub fn joined_command(container: &Container) -> String {
-    arguments(container).join(" ")
+/// Returns a container's arguments, except for the names that the user chooses freely.
+pub(crate) fn active_arguments(container: &Container) -> Vec<&str> {
+    let arguments = arguments(container);
+    let previous = [""].iter().chain(&arguments);
+    previous
+        .zip(&arguments)
+        .filter(|(previous, word)| !shell::is_name(previous, word))
+        .map(|(_, word)| *word)
+        .collect()
 }
 
-/// Whether a word of a command is the path of convene.
-pub fn is_convene(program: &str) -> bool {
-    Path::new(program).ends_with("convene")
+/// Returns the [active text](shell::active_text) of a container's `command` and `args`, in one line.
+pub fn joined_command(container: &Container) -> String {
+    let arguments = active_arguments(container).into_iter();
+    Vec::from_iter(arguments.map(shell::active_text)).join(" ")
+}
+
+/// Whether a container's own arguments call `convene run`, as opposed to a script among them.
+pub fn is_wrapped_in_convene(container: &Container) -> bool {
+    let command = Command {
+        words: arguments(container)
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
+        ..Command::default()
+    };
+    command.convene_path("run").is_some()
 }

@@ -13,13 +13,14 @@ mod environment;
 mod files;
 mod image;
 pub mod shell;
+pub mod signals;
 pub mod volumes;
 
 pub use agent::{
     Agent, Form, IMAGE_USER, Role, agent_container, init_container, running_containers,
     runs_consul, runs_other_agent,
 };
-pub use command::{CommandLine, arguments, is_convene, joined_command};
+pub use command::{CommandLine, arguments, is_wrapped_in_convene, joined_command};
 pub use image::Image;
 
 #[cfg(test)]

@@ -1,20 +1,30 @@
 //! Splits a shell script into commands and words, without evaluating anything.
 
 mod scanner;
+mod script;
+
+pub use script::{Script, ScriptRewrite};
 
 use scanner::Scanner;
+use std::ops::Range;
 use std::path::Path;
 
 const SHELLS: [&str; 4] = ["sh", "bash", "ash", "dash"];
+/// The commands that never run their arguments.
+const PRINTERS: [&str; 3] = ["echo", "printf", ":"];
+/// The agent's flags whose values are names that the user chooses freely.
+const NAME_FLAGS: [&str; 3] = ["data-dir", "datacenter", "node"];
 
 /// A simple command without its redirections, or a reserved word such as `fi`.
 #[derive(Default)]
 pub struct Command {
     /// The words without their quotes. Variables and command substitutions contain a `$`.
     pub words: Vec<String>,
-    /// The byte offset of each word in the script.
-    pub offsets: Vec<usize>,
+    /// The position of each word in the script.
+    pub spans: Vec<Range<usize>>,
     pub flow: Flow,
+    /// Whether a redirection may apply to the command.
+    pub is_redirected: bool,
     /// Whether this is the `name()` that starts the definition of a function.
     pub defines_function: bool,
 }
@@ -50,11 +60,42 @@ impl Command {
         prefix.any(|word| word == "exec")
     }
 
+    /// Returns the words that can show what the command does. That excludes the text that it only
+    /// prints to the log, and the literal values of `-data-dir`, `-datacenter` and `-node`.
+    pub fn active_words(&self) -> impl Iterator<Item = &str> {
+        let words = self.words.iter().enumerate();
+        words
+            .filter(|(index, _)| self.is_active(*index))
+            .map(|(_, word)| word.as_str())
+    }
+
+    fn is_active(&self, index: usize) -> bool {
+        !self.is_printed(index) && !self.is_name(index)
+    }
+
+    /// Whether the word at `index` is only printed to the log.
+    fn is_printed(&self, index: usize) -> bool {
+        PRINTERS.contains(&self.program())
+            && !self.is_redirected
+            && self.flow != Flow::Forked
+            && index > self.program_index()
+            && self
+                .words
+                .get(index)
+                .is_some_and(|it| !has_substitution(it))
+    }
+
+    fn is_name(&self, index: usize) -> bool {
+        let previous = index.checked_sub(1).and_then(|it| self.words.get(it));
+        let word = self.words.get(index);
+        word.is_some_and(|word| is_name(previous.map_or("", String::as_str), word))
+    }
+
     /// Returns the program that gets this subcommand, and the arguments that follow. A wrapper such
     /// as `env` may precede the program. The program is `None` if the command leaves it to the
     /// image's entrypoint, as in `args: [agent, …]`.
     pub fn call(&self, subcommand: &str) -> Option<(Option<&str>, &[String])> {
-        if matches!(self.program(), "echo" | "printf" | ":") {
+        if PRINTERS.contains(&self.program()) {
             return None;
         }
         let index = self.words.iter().position(|word| word == subcommand)?;
@@ -65,12 +106,79 @@ impl Command {
         }
         Some((program, call.get(1..)?))
     }
+
+    /// Returns the path by which the command calls this subcommand of convene. A wrapper may precede
+    /// convene, and convene's global flags may precede the subcommand.
+    pub fn convene_path(&self, subcommand: &str) -> Option<&str> {
+        if PRINTERS.contains(&self.program()) {
+            return None;
+        }
+        let mut words = self.active_words().take_while(|word| *word != "agent");
+        let path = words.find(|it| is_convene(it) && !it.starts_with('-') && !is_assignment(it))?;
+        while let Some(word) = words.next() {
+            if !word.starts_with("--") {
+                return (word == subcommand).then_some(path);
+            }
+            // Each global flag takes a value.
+            if !word.contains('=') {
+                words.next();
+            }
+        }
+        None
+    }
+
+    /// Whether the command assigns or exports this variable.
+    pub fn sets_variable(&self, name: &str) -> bool {
+        let takes_names = matches!(self.program(), "export" | "read");
+        self.active_words().any(|word| match word.split_once('=') {
+            // The word may also be a line of a file that the script writes and then sources.
+            Some((before, _)) => before.rsplit(' ').next() == Some(name),
+            None => takes_names && word == name,
+        })
+    }
 }
 
 /// Returns a script's commands, except for those in substitutions and here-documents. No command is
 /// [`Flow::Last`] if a quote or a substitution is unterminated.
 pub fn split(script: &str) -> Vec<Command> {
-    Scanner::new(script).into_commands()
+    Scanner::new(script).finish().0
+}
+
+/// Blanks out a script's comments, and the words that are not [active](Command::active_words). Line
+/// numbers and here-documents stay. This also removes the `#` comments of a config file.
+pub fn active_text(script: &str) -> String {
+    let (commands, mut spans) = Scanner::new(script).finish();
+    for command in &commands {
+        let words = command.spans.iter().enumerate();
+        spans.extend(
+            words
+                .filter(|(index, _)| !command.is_active(*index))
+                .map(|(_, span)| span.clone()),
+        );
+    }
+    let mut bytes = script.as_bytes().to_vec();
+    for span in spans {
+        let blanks = bytes.get_mut(span).into_iter().flatten();
+        blanks.filter(|it| **it != b'\n').for_each(|it| *it = b' ');
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Whether `word` gives one of [`NAME_FLAGS`] a literal value.
+pub(crate) fn is_name(previous: &str, word: &str) -> bool {
+    let is_flag =
+        |it: &str| it.starts_with('-') && NAME_FLAGS.contains(&it.trim_start_matches('-'));
+    (is_flag(previous) || word.split_once('=').is_some_and(|(flag, _)| is_flag(flag)))
+        && !word.contains('$')
+}
+
+fn has_substitution(word: &str) -> bool {
+    word.contains("$(") || word.contains("$`")
+}
+
+/// Whether a program's path is that of convene.
+pub(crate) fn is_convene(program: &str) -> bool {
+    Path::new(program).ends_with("convene")
 }
 
 /// Returns the index of the inline script in a command such as `sh -c SCRIPT`.

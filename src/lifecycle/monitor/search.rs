@@ -19,7 +19,7 @@ use convene_rules::monitor::certificate::servers_have_leader;
 use convene_rules::monitor::restart_cause::RestartCause;
 use convene_rules::monitor::{AfterSearch, after_search};
 use futures_util::future::join_all;
-use tracing::warn;
+use tracing::{info, warn};
 
 impl Monitor {
     /// Runs one search: discovers the servers, and then joins them, waits, or requests a restart.
@@ -86,6 +86,9 @@ impl Monitor {
                 }
                 _ => {}
             }
+        }
+        if has_joined {
+            info!("joined the servers");
         }
         self.state().record_search(cluster_has_leader, has_joined);
         let cause = match leader_result {

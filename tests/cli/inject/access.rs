@@ -133,23 +133,31 @@ fn permissions_that_may_get_lost_are_reported() {
 }
 
 #[test]
-fn report_summarizes_additions_and_lists_every_other_change() {
-    let report = inject(MANIFEST).report.join("\n");
-    let changes: Vec<&str> = report
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- ")?.split(':').next())
-        .collect();
-    let [created, added, others @ ..] = &changes[..] else {
-        panic!("{report}");
+fn summary_has_one_line_for_each_change_that_needs_a_review() {
+    let summary = |manifest: &str| -> Vec<String> {
+        let report = inject(manifest).report.join("\n");
+        let lines = report.lines().filter_map(|it| it.trim().strip_prefix("- "));
+        lines.map(str::to_owned).collect()
     };
-    assert!(created.contains("7 Services") && added.contains("podManagementPolicy"));
-    let expected = [
-        "changed terminationGracePeriodSeconds",
-        "changed containers.consul.command",
-        "removed containers.consul.lifecycle.preStop",
-        "removed containers.consul.startupProbe",
+    let subjects = [
+        "convene run",
+        "init container",
+        "readiness",
+        "startup",
+        "preStop",
+        "120 s",
+        "Parallel",
+        "ServiceAccount",
+        "Role",
+        "RoleBinding",
+        "7 Services",
     ];
-    assert_eq!(others, expected);
+    let lines = summary(MANIFEST);
+    assert_eq!(lines.len(), subjects.len(), "{lines:?}");
+    for (line, subject) in lines.iter().zip(subjects) {
+        assert!(line.contains(subject), "{subject}: {line}");
+    }
+    assert_eq!(summary(&inject(MANIFEST).manifest).len(), 1);
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Merges the agent's flags and the files that they load, in Consul's order.
 
 use super::Agent;
-use crate::command::arguments;
+use crate::command::active_arguments;
 use crate::files::Listing;
+use crate::shell;
 use crate::volumes::{mount_at, mounts};
 use convene_consul::config::command::{
     RENDERED_CONFIG, entrypoint_flags, parse_flags, takes_value, with_flags,
@@ -132,14 +133,14 @@ impl Agent<'_> {
             };
             if content.is_none_or(|text| self.config.merge(text.as_bytes(), format).is_err()) {
                 self.has_all_config = false;
-                self.possible_sources.extend(content.map(str::to_owned));
+                self.possible_sources.extend(content.map(active_text));
             }
         }
         may_be_generated
     }
 
     fn collect_possible_sources(&mut self, may_be_generated: bool) {
-        let mut sources = arguments(self.container);
+        let mut sources = active_arguments(self.container);
         let variables = self.container.env.iter().flatten();
         sources.extend(variables.map(|variable| variable.name.as_str()));
         sources.extend(
@@ -152,7 +153,7 @@ impl Agent<'_> {
         if may_be_generated {
             let init_containers = self.pod.init_containers.iter().flatten();
             for container in init_containers.chain([self.container]) {
-                sources.extend(arguments(container));
+                sources.extend(active_arguments(container));
                 for mount in mounts(container) {
                     let listing = Listing::of_mount(mount, self.pod, self.config_maps);
                     sources.extend(listing.files.into_values().flatten());
@@ -160,6 +161,14 @@ impl Agent<'_> {
             }
         }
         self.possible_sources
-            .extend(sources.into_iter().map(str::to_owned));
+            .extend(sources.into_iter().map(active_text));
     }
+}
+
+/// Returns the part of a script or a config file that can affect the agent. A line that is a
+/// comment is dropped even from a here-document.
+fn active_text(text: &str) -> String {
+    let is_comment = |line: &str| line.starts_with('#') || line.starts_with("//");
+    let lines = text.lines().filter(|line| !is_comment(line.trim_start()));
+    shell::active_text(&Vec::from_iter(lines).join("\n"))
 }

@@ -36,7 +36,7 @@ pub fn may_wait_for_dns(agent: &Agent, service: &str) -> bool {
 }
 
 fn may_look_up(command: &Command, service: &str) -> bool {
-    let words = || command.words.iter();
+    let words = || command.active_words();
     // The program can be part of a word, as in a path or a command substitution.
     let has_program = words()
         .flat_map(|word| word.split(|next: char| next.is_whitespace() || "/;&|(`".contains(next)))

@@ -15,11 +15,13 @@ pub fn may_get_token_from_script(agent: &Agent) -> bool {
 }
 
 fn may_import_variables(command: &CommandLine) -> bool {
-    let mut pairs = command.words().zip(command.words().skip(1));
     command.script_file().is_some()
-        || pairs.any(|(word, next)| match word {
-            "." | "source" | "eval" => true,
-            "export" | "env" => next.starts_with(['$', '`']),
-            _ => false,
+        || command.commands().any(|command| {
+            let mut arguments = command.words.iter().skip(command.program_index() + 1);
+            match command.program() {
+                "." | "source" | "eval" => true,
+                "export" | "env" => arguments.next().is_some_and(|it| it.starts_with('$')),
+                _ => false,
+            }
         })
 }

@@ -2,6 +2,7 @@
 
 use super::{Command, Flow};
 use std::mem::take;
+use std::ops::Range;
 
 /// The deepest nesting of substitutions that is scanned. It bounds the recursion.
 const MAX_DEPTH: usize = 32;
@@ -25,6 +26,8 @@ pub struct Scanner<'a> {
     latest: usize,
     /// The delimiters of the here-documents that start on the next line.
     here_documents: Vec<String>,
+    /// The position of each comment.
+    comments: Vec<Range<usize>>,
 }
 
 impl<'a> Scanner<'a> {
@@ -36,7 +39,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    pub fn into_commands(mut self) -> Vec<Command> {
+    /// Returns the script's commands, and the positions of its comments.
+    pub fn finish(mut self) -> (Vec<Command>, Vec<Range<usize>>) {
         self.scan();
         if let Some(last) = self.commands.last_mut()
             && last.flow == Flow::Followed
@@ -44,7 +48,11 @@ impl<'a> Scanner<'a> {
         {
             last.flow = Flow::Last;
         }
-        self.commands
+        (self.commands, self.comments)
+    }
+
+    fn offset(&self) -> usize {
+        self.script.len() - self.rest.len()
     }
 
     /// Scans to the end of the script, or through the `)` that ends a substitution.
@@ -53,11 +61,18 @@ impl<'a> Scanner<'a> {
             if self.eat(&[" ", "\t", "\\\n"]).is_some() {
                 continue;
             }
+            let start = self.offset();
             if self.rest.starts_with('#') {
                 self.rest = self.rest.trim_start_matches(|next| next != '\n');
+                self.comments.push(start..self.offset());
             } else if self.eat(&["<(", ">("]).is_some() {
                 self.skip_substitution("(");
             } else if let Some(redirection) = self.eat(&REDIRECTIONS) {
+                // Without a word before it, the redirection may belong to a compound command.
+                if self.current.words.is_empty() {
+                    self.redirect_latest();
+                }
+                self.current.is_redirected = true;
                 self.rest = self.rest.trim_start_matches([' ', '\t']);
                 let target = self.word();
                 if matches!(redirection, "<<" | "<<-") {
@@ -69,11 +84,10 @@ impl<'a> Scanner<'a> {
                 }
                 self.apply_operator(operator);
             } else {
-                let offset = self.script.len() - self.rest.len();
                 let word = self.word();
                 let is_descriptor = word.parse::<u8>().is_ok() && self.rest.starts_with(['<', '>']);
                 if !is_descriptor {
-                    self.push_word(&word, offset);
+                    self.push_word(&word, start);
                 }
             }
         }
@@ -87,7 +101,7 @@ impl<'a> Scanner<'a> {
         match operator {
             "(" => {
                 self.current.flow = Flow::Forked;
-                self.push_word("(", self.script.len() - self.rest.len() - 1);
+                self.push_word("(", self.offset() - 1);
             }
             ")" => self.close_group(&["("]),
             "&" => self.fork_latest(),
@@ -100,9 +114,9 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn push_word(&mut self, word: &str, offset: usize) {
+    fn push_word(&mut self, word: &str, start: usize) {
         self.current.words.push(word.to_owned());
-        self.current.offsets.push(offset);
+        self.current.spans.push(start..self.offset());
         if self.current.words.len() > 1 {
             return;
         }
@@ -140,6 +154,17 @@ impl<'a> Scanner<'a> {
             if opener.flow == Flow::Forked {
                 self.fork_latest();
             }
+            // Any call of a function may redirect its output.
+            let header = start.checked_sub(1).and_then(|it| self.commands.get(it));
+            if header.is_some_and(|header| header.defines_function) {
+                self.redirect_latest();
+            }
+        }
+    }
+
+    fn redirect_latest(&mut self) {
+        for command in self.commands.iter_mut().skip(self.latest) {
+            command.is_redirected = true;
         }
     }
 
@@ -191,6 +216,10 @@ impl<'a> Scanner<'a> {
             inner.is_unterminated |= inner.eat(&[closer]).is_none();
         }
         self.is_unterminated |= inner.is_unterminated;
+        let start = self.offset();
+        let comments = inner.comments.iter();
+        self.comments
+            .extend(comments.map(|it| start + it.start..start + it.end));
         let (skipped, rest) = self.rest.split_at(self.rest.len() - inner.rest.len());
         self.rest = rest;
         skipped

@@ -1,11 +1,11 @@
 //! Detects how a container starts the Consul agent, and wraps that command in `convene run`.
 
-use super::script::{Script, ScriptRewrite};
-use super::values::{items, strings};
+use crate::values::{items, strings};
 use convene_consul::config::command::RENDERED_CONFIG;
 use convene_consul::config::entrypoint::ENTRYPOINT;
+use convene_pod::shell::{Script, ScriptRewrite};
 use convene_pod::{
-    Agent, Form, Image, Role, agent_container, arguments, is_convene, runs_consul,
+    Agent, Form, Image, Role, agent_container, arguments, is_wrapped_in_convene, runs_consul,
     runs_other_agent, shell,
 };
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ exec /convene/convene run -- "$CONSUL_BASE_DIR/bin/consul" agent "$@" -config-di
 "#;
 
 /// Where convene goes in a container that starts an agent.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Placement {
     /// The container already uses convene, and its command needs no change.
     AlreadyUsesConvene,
@@ -50,7 +50,7 @@ pub enum Placement {
 }
 
 /// The new text of an inline script, and its position in `command` or `args`.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScriptEdit {
     field: &'static str,
     index: usize,
@@ -63,8 +63,7 @@ impl Placement {
         if runs_other_agent(agent.container) {
             return None;
         }
-        let command = arguments(agent.container);
-        if command.iter().any(|word| is_convene(word)) {
+        if is_wrapped_in_convene(agent.container) {
             return Some(Self::AlreadyUsesConvene);
         }
         if let Some(placement) = Self::in_script(container, |it| it.exec_convene(), Self::AddExec) {

@@ -3,9 +3,8 @@
 //! The kubelet signals only the container's main process, and a shell does not forward signals. The
 //! script must therefore `exec` the command, outside of any pipeline, subshell or background job.
 
+use super::{Command, Flow, active_text, is_convene, split};
 use convene_consul::config::entrypoint::is_consul;
-use convene_pod::is_convene;
-use convene_pod::shell::{self, Command, Flow};
 
 /// The shell's builtins that run another command. Neither `exec` nor convene can execute them.
 const BUILTINS: [&str; 7] = [
@@ -39,13 +38,13 @@ pub struct Script<'a> {
 
 impl<'a> Script<'a> {
     pub fn parse(text: &'a str) -> Self {
-        let commands = shell::split(text);
+        let commands = split(text);
         Self { text, commands }
     }
 
     /// Puts `exec` and `prefix` in front of the agent, which must be the script's last command.
     pub fn wrap_agent(&self, prefix: &str) -> ScriptRewrite {
-        match self.calls(|program| is_consul(program), "agent")[..] {
+        match self.agent_calls()[..] {
             [] => self.indirect_call(),
             [call] => self.prepend(call, prefix),
             [first, ..] => ScriptRewrite::Unclear {
@@ -56,20 +55,26 @@ impl<'a> Script<'a> {
 
     /// Ensures that `convene run` receives SIGTERM, in a script that already calls it.
     pub fn exec_convene(&self) -> ScriptRewrite {
-        self.ensure_exec(&self.calls(is_convene, "run"))
+        let commands = self.commands.iter();
+        let calls: Vec<_> = commands
+            .filter(|it| it.convene_path("run").is_some())
+            .collect();
+        self.ensure_exec(&calls)
     }
 
     /// Ensures that the agent receives SIGTERM, in a script that starts it after `convene init`.
     pub fn exec_agent(&self) -> ScriptRewrite {
-        match &self.calls(|program| is_consul(program), "agent")[..] {
+        match &self.agent_calls()[..] {
             [] => self.indirect_call(),
             calls => self.ensure_exec(calls),
         }
     }
 
-    /// Returns the number of the first line that contains `text` and is not a comment.
+    /// Returns the number of the first line whose [active text](active_text) contains `text`.
     pub fn line_with(&self, text: &str) -> Option<usize> {
-        let mut lines = self.text.lines().map(str::trim_start);
+        let active = active_text(self.text);
+        let mut lines = active.lines().map(str::trim_start);
+        // The scanner does not see the comments in a here-document.
         Some(lines.position(|line| line.contains(text) && !line.starts_with('#'))? + 1)
     }
 
@@ -81,23 +86,26 @@ impl<'a> Script<'a> {
             })
     }
 
-    fn calls(&self, is_program: fn(&str) -> bool, subcommand: &str) -> Vec<&Command> {
+    fn agent_calls(&self) -> Vec<&Command> {
         self.commands
             .iter()
-            .filter(|it| matches!(it.call(subcommand), Some((Some(name), _)) if is_program(name)))
+            .filter(|it| matches!(it.call("agent"), Some((Some(name), _)) if is_consul(name)))
             .collect()
     }
 
     fn ensure_exec(&self, calls: &[&Command]) -> ScriptRewrite {
-        // A script that traps SIGTERM (signal 15) and waits is assumed to forward the signal.
-        let forwards_sigterm = self.text.contains("trap ")
-            && self.text.contains("wait")
-            && (self.text.contains("TERM") || self.text.contains(" 15"));
         match calls.iter().find(|call| !replaces_shell(call)) {
-            Some(call) if !forwards_sigterm => self.prepend(call, ""),
+            Some(call) if !self.forwards_sigterm() => self.prepend(call, ""),
             _ if calls.is_empty() => ScriptRewrite::NoCall,
             _ => ScriptRewrite::Unchanged,
         }
+    }
+
+    /// Whether the script traps SIGTERM and waits, in which case it is assumed to forward the signal.
+    fn forwards_sigterm(&self) -> bool {
+        let waits = |commands: &[Command]| commands.iter().any(|it| it.program() == "wait");
+        let mut actions = self.commands.iter().filter_map(sigterm_action);
+        actions.any(|action| waits(&self.commands) || waits(&split(action)))
     }
 
     /// Inserts `prefix` in front of a command's program, along with `exec` if that is missing.
@@ -137,8 +145,18 @@ impl<'a> Script<'a> {
 
 /// Returns the byte offset of a command's program.
 fn start(call: &Command) -> usize {
-    let offset = call.offsets.get(call.program_index());
-    offset.copied().unwrap_or_default()
+    let span = call.spans.get(call.program_index());
+    span.map_or(0, |span| span.start)
+}
+
+/// Returns the action of a `trap` command whose signals may include SIGTERM.
+fn sigterm_action(command: &Command) -> Option<&str> {
+    let mut words = command.words.iter().filter(|word| *word != "--");
+    words.next().filter(|program| *program == "trap")?;
+    let action = words.next()?;
+    words
+        .any(|it| it.contains('$') || ["TERM", "SIGTERM", "15"].contains(&&*it.to_uppercase()))
+        .then_some(action)
 }
 
 fn replaces_shell(call: &Command) -> bool {

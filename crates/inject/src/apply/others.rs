@@ -1,0 +1,64 @@
+//! Updates the user's other objects that the changes would otherwise break.
+
+use crate::plan::Plan;
+use crate::values::{items, may_share_namespace, name};
+use serde_json::{Value, json};
+
+/// Returns why `object` was changed, if it was. `set` is the servers' StatefulSet.
+pub(super) fn update(plan: &Plan, set: &Value, object: &mut Value) -> Option<&'static str> {
+    // Pods that had no token could not use the permissions of `default`, so they lose nothing.
+    if plan.loses_default_token && extend_binding(set, &plan.account, object) {
+        return Some("so that the new ServiceAccount keeps the permissions of `default`");
+    }
+    publish_unready_pods(set, plan.awaited_service.as_deref()?, object).then_some(
+        "with publishNotReadyAddresses, since a start script may wait for a server's DNS name. DNS \
+         now also returns unready and terminating Pods",
+    )
+}
+
+/// Adds the new ServiceAccount to `object` if `object` is a binding for the ServiceAccount
+/// `default`, which the Pods used before. Returns whether the binding has changed.
+fn extend_binding(set: &Value, account: &str, object: &mut Value) -> bool {
+    let is_binding = object["kind"] == "RoleBinding" || object["kind"] == "ClusterRoleBinding";
+    if !is_binding {
+        return false;
+    }
+    let servers_namespace = set["metadata"]["namespace"].as_str();
+    let Some(default_subject) = items(&object["subjects"]).find(|subject| {
+        let namespace = subject["namespace"]
+            .as_str()
+            .or(object["metadata"]["namespace"].as_str());
+        subject["kind"] == "ServiceAccount"
+            && subject["name"] == "default"
+            && namespace.zip(servers_namespace).is_none_or(|(a, b)| a == b)
+    }) else {
+        return false;
+    };
+    let mut subject = default_subject.clone();
+    subject["name"] = json!(account);
+    match object.get_mut("subjects") {
+        Some(Value::Array(subjects)) if !subjects.contains(&subject) => {
+            subjects.push(subject);
+            true
+        }
+        _ => false,
+    }
+}
+
+/// Sets `publishNotReadyAddresses` if `object` is the headless Service named `service`. Returns
+/// whether it has changed.
+///
+/// convene's readiness probe hides a new Pod from that Service until the agent has joined, so a
+/// script that waits for the Pod's name would deadlock. No other Service is changed, because
+/// applications would then be sent to unready and terminating servers.
+fn publish_unready_pods(set: &Value, service: &str, object: &mut Value) -> bool {
+    let is_needed = object["kind"] == "Service"
+        && name(object) == service
+        && may_share_namespace(object, set)
+        && object["spec"]["clusterIP"] == "None"
+        && object["spec"]["publishNotReadyAddresses"] != true;
+    if is_needed {
+        object["spec"]["publishNotReadyAddresses"] = json!(true);
+    }
+    is_needed
+}

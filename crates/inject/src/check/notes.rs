@@ -1,0 +1,60 @@
+//! The notes about the output, which call for no change.
+
+use super::has_services;
+use crate::read::Servers;
+use crate::read::rbac::{covered_replicas, generated_namesake, grants_pod_list};
+use crate::values::name;
+
+pub(super) fn notes(servers: &Servers) -> Vec<String> {
+    [
+        list_permission_note(servers),
+        namesake_note(servers),
+        dropped_intentions_note(servers),
+        Some(coverage_note(servers)),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+fn list_permission_note(servers: &Servers) -> Option<String> {
+    grants_pod_list(servers).then(|| {
+        "the Role may `list` all Pods in the namespace, because discovery uses a label selector"
+            .to_owned()
+    })
+}
+
+fn namesake_note(servers: &Servers) -> Option<String> {
+    Some(format!(
+        "the Role may `get` all StatefulSets in the namespace, because kustomize would rewrite \
+         the StatefulSet's name in that rule if it generates the {} {}",
+        generated_namesake(servers)?,
+        name(servers.set)
+    ))
+}
+
+fn dropped_intentions_note(servers: &Servers) -> Option<String> {
+    servers.generates_init_container().then(|| {
+        "unlike the entrypoint, an init container cannot keep Consul from dropping recent \
+         intentions when it starts: docs/limits.md#entries-that-consul-drops-at-a-start"
+            .to_owned()
+    })
+}
+
+/// States the maximum number of replicas that the Role and the Services cover, and how to scale
+/// further.
+fn coverage_note(servers: &Servers) -> String {
+    let (replicas, custom_role) = covered_replicas(servers);
+    let objects = if has_services(servers) {
+        "the Role and the per-Pod Services cover"
+    } else {
+        "the Role covers"
+    };
+    let extra_step = custom_role
+        .map(|role| format!("add the new Pods and PVCs to the Role {}, ", name(role)))
+        .unwrap_or_default();
+    format!(
+        "{objects} up to {replicas} replicas. For more, {extra_step}raise `replicas` in the \
+         manifest and run `convene inject` again"
+    )
+}

@@ -1,0 +1,230 @@
+//! Warns about mistakes in how the output uses convene: what `convene doctor` would report for it,
+//! and what may go wrong once it runs.
+
+use super::has_services;
+use crate::plan::binary::binary_path;
+use crate::read::Servers;
+use crate::read::config::may_need_token;
+use crate::read::rbac::covered_replicas;
+use crate::values::name;
+use convene_consul::config::source::Source;
+use convene_pod::discovery::{DiscoveryService, pod_labels, publishes_not_ready};
+use convene_pod::{Form, checks};
+use serde_json::Value;
+
+/// Runs the checks that `convene doctor` runs on a manifest.
+pub(super) fn doctor_warnings(servers: &Servers) -> Vec<String> {
+    let (agent, output) = (&servers.agent, servers.objects);
+    let (spec, replicas) = (&output.spec, servers.replicas());
+    let discovery = DiscoveryService::find(agent, name(servers.set), spec, &output.services)
+        .filter(|_| replicas > 1 && !checks::discovers_by_api(agent));
+    let headless_service = discovery
+        .as_ref()
+        .and_then(|it| checks::headless_service(agent, it, output.service(&it.name)?));
+    [
+        checks::config_not_loaded(agent),
+        checks::init_mismatch(agent),
+        checks::probe_port(agent),
+        checks::bootstrap_forced(agent, replicas),
+        checks::data_outside_volume(agent, spec),
+        checks::data_not_persistent(agent, spec),
+        checks::variable_ignored(agent, &[]),
+        headless_service,
+        discovery.and(checks::host_network_dns(agent.pod)),
+        checks::liveness_probe(agent.container, replicas),
+        checks::even_servers(replicas),
+        checks::claims_deleted(spec),
+        checks::update_strategy(spec, replicas),
+        (servers.own_budget())
+            .and_then(|budget| required_healthy(&budget["spec"], replicas))
+            .and_then(|count| checks::disruption_budget(replicas, count)),
+        checks::cpu_limit(agent.container, replicas),
+    ]
+    .into_iter()
+    .flatten()
+    .map(|mistake| describe(servers, &mistake))
+    .collect()
+}
+
+fn describe(servers: &Servers, mistake: &checks::Mistake) -> String {
+    let mut text = format!("{}: {mistake}", mistake.check);
+    if mistake.check == "DataNotPersistent" && servers.is_single_server() {
+        text += ". A rollout erases the data of this single server, so save a snapshot before \
+                 you apply any change, and restore it afterwards";
+    }
+    text
+}
+
+pub(super) fn missing_separator_warning(servers: &Servers) -> Option<String> {
+    let init = servers.agent.init();
+    let command = &init.as_ref().unwrap_or(&servers.agent).command;
+    let needs_separator = command.calls_convene("run") || command.runs_init();
+    (needs_separator && command.has_word("agent") && !command.has_word("--")).then(|| {
+        "InvalidConfiguration: convene will not start: put `--` between its own flags and the \
+         agent's command"
+            .to_owned()
+    })
+}
+
+/// Warns if discovery has only label selectors that contradict the servers' labels. That is
+/// not a finding of `doctor`, because the selector may be meant for another StatefulSet.
+pub(super) fn selector_warning(servers: &Servers) -> Option<String> {
+    let labels = pod_labels(&servers.objects.spec);
+    let contradicts = |term: &str| {
+        term.split_once('=').is_some_and(|(key, value)| {
+            let (key, value) = (key.trim(), value.trim_start_matches('=').trim());
+            // Kubernetes and `inject` add further labels, whose keys have these prefixes.
+            let is_added = ["statefulset.", "apps.", "controller-", "convene."]
+                .iter()
+                .any(|prefix| key.starts_with(prefix));
+            !is_added && !term.contains(['$', '!']) && labels.get(key).is_none_or(|it| it != value)
+        })
+    };
+    let selectors: Vec<String> = (servers.agent.option("discover").iter())
+        .map(|source| match source.parse() {
+            Ok(Source::Pods(selector)) if selector.labels.split(',').any(contradicts) => {
+                Some(selector.labels)
+            }
+            _ => None,
+        })
+        .collect::<Option<_>>()?;
+    Some(format!(
+        "NoServerFound: the selector {} does not match these servers' labels, so a server that \
+         loses its disk may never find the others: correct --discover, or remove it",
+        selectors.first()?
+    ))
+}
+
+/// Warns about `-advertise` in the init form, where no file of convene can override a flag.
+pub(super) fn advertise_flag_warning(servers: &Servers) -> Option<String> {
+    let has_flag = servers.agent.overrides.get("advertise_addr").is_some();
+    (servers.agent.form == Form::Init && has_flag && has_services(servers)).then(|| {
+        "ServiceNotAdvertised: -advertise overrides the address of the per-Pod Service, so \
+         each server leaves the cluster when it restarts: remove the flag from both containers"
+            .to_owned()
+    })
+}
+
+/// Warns if `convene init` may be unable to read the files that the agent has written.
+pub(super) fn init_user_warning(servers: &Servers) -> Option<String> {
+    let init_user = servers.agent.init()?.user().filter(|user| *user != 0)?;
+    let agent_user = servers.agent.user();
+    let user = agent_user.map_or("the agent's user".to_owned(), |user| user.to_string());
+    (agent_user != Some(init_user)).then(|| {
+        format!(
+            "DataDirUnusable: `convene init` runs as user {init_user}, and may be unable to \
+             read the agent's files, since fsGroup has no effect on hostPath and local-path \
+             volumes: set securityContext.runAsUser of the init container to {user}"
+        )
+    })
+}
+
+/// Warns if only the image's entrypoint, which runs after `convene init`, makes a new volume
+/// writable.
+pub(super) fn new_volume_warning(servers: &Servers) -> Option<String> {
+    let pod_context = &servers.pod()["securityContext"];
+    let relies_on_chown = servers.agent.user()? != 0
+        && servers.container()["securityContext"]["runAsUser"].is_null()
+        && pod_context["runAsUser"].is_null()
+        && pod_context["fsGroup"].is_null();
+    (relies_on_chown && servers.agent.init()?.user()? != 0).then(|| {
+        "DataDirUnusable: `convene init` runs before the image's entrypoint takes ownership of \
+         the volume, so it cannot write to a new disk that belongs to root: set \
+         securityContext.fsGroup of the Pod to 1000"
+            .to_owned()
+    })
+}
+
+pub(super) fn missing_token_warning(servers: &Servers) -> Option<String> {
+    // `convene init` and the preStop hook run in different containers, and both need the token.
+    let init = servers.agent.init();
+    let mut callers = init.iter().chain([&servers.agent]);
+    let caller = callers.find(|it| {
+        may_need_token(servers) && !it.has_token(&[]) && !checks::may_get_token_from_script(it)
+    })?;
+    let verb = if caller.has_hidden_variables() {
+        "may have"
+    } else {
+        "has"
+    };
+    Some(format!(
+        "TokenMissing: convene {verb} no ACL token in the container {}. With ACLs, writes then \
+         pause when the leader restarts: pass --token-secret=NAME, or set \
+         CONSUL_HTTP_TOKEN_FILE: docs/statefulset.md#the-acl-token",
+        caller.container.name
+    ))
+}
+
+pub(super) fn uncovered_replicas_warning(servers: &Servers) -> Option<String> {
+    let (covered_count, custom_role) = covered_replicas(servers);
+    let role = custom_role.filter(|_| covered_count < servers.replicas())?;
+    Some(format!(
+        "the Role {} names only {covered_count} of the {} servers: add the other Pods and \
+         their PVCs to its resourceNames",
+        name(role),
+        servers.replicas()
+    ))
+}
+
+/// Warns about a `--grace-period` that differs from `terminationGracePeriodSeconds`. The flag
+/// overrides `CONVENE_GRACE_PERIOD`, which `inject` sets to the correct value.
+pub(super) fn stale_grace_period_flag_warning(servers: &Servers) -> Option<String> {
+    let command = if servers.agent.form.exits_before_agent() {
+        &servers.agent.pre_stop()
+    } else {
+        &servers.agent.command
+    };
+    let value = command.option("grace-period").pop()?;
+    let seconds = humantime::parse_duration(value)
+        .map(|duration| duration.as_secs())
+        .or_else(|_| value.parse())
+        .ok()?;
+    (seconds != servers.grace_period_s()).then(|| {
+        format!(
+            "--grace-period={value} differs from terminationGracePeriodSeconds, which is {}: \
+             remove the flag",
+            servers.grace_period_s()
+        )
+    })
+}
+
+/// Warns if a start script may wait for a Service that `inject` could not change.
+pub(super) fn deadlock_warning(servers: &Servers) -> Option<String> {
+    let name = servers.objects.spec.service_name.as_deref()?;
+    let is_published = servers
+        .objects
+        .service(name)
+        .is_some_and(publishes_not_ready);
+    (checks::may_wait_for_dns(&servers.agent, name) && !is_published).then(|| {
+        format!(
+            "HeadlessService: a start script may wait for a server's DNS name, which with \
+             convene's readiness probe would never resolve: before you apply this, make sure that \
+             the Service {name} has publishNotReadyAddresses: true"
+        )
+    })
+}
+
+/// Warns about a preStop hook that runs a script file, whose contents `inject` cannot check.
+pub(super) fn unverified_pre_stop_warning(servers: &Servers) -> Option<String> {
+    let hook = servers.agent.pre_stop();
+    let script = hook
+        .script_file()
+        .filter(|_| !hook.calls_convene("leave"))?;
+    Some(format!(
+        "the preStop hook runs {script}: make sure that it calls `{} leave`, and not `consul leave`",
+        binary_path(servers)
+    ))
+}
+
+/// Returns how many of the servers a PodDisruptionBudget keeps running. Percentages round up.
+fn required_healthy(budget: &Value, replicas: usize) -> Option<usize> {
+    let count = |limit: &Value| match limit.as_str() {
+        Some(text) => {
+            let percent: usize = text.strip_suffix('%')?.parse().ok()?;
+            Some(replicas.checked_mul(percent)?.div_ceil(100))
+        }
+        None => usize::try_from(limit.as_u64()?).ok(),
+    };
+    count(&budget["minAvailable"])
+        .or_else(|| Some(replicas.saturating_sub(count(&budget["maxUnavailable"])?)))
+}

@@ -1,0 +1,212 @@
+//! The second stage: decides what to change, or refuses. The [`Plan`] holds every decision, so
+//! applying it needs no further look at the input.
+
+pub mod binary;
+mod companions;
+pub mod init_container;
+mod remarks;
+pub mod token;
+
+use crate::objects::shared_name;
+use crate::options::Options;
+use crate::read::Servers;
+use crate::read::config::{WanJoin, probe_port, wan_join};
+use crate::read::placement::{PROBE_PORT_VAR, Placement};
+use crate::read::rbac::custom_account;
+use crate::values::name;
+use crate::version;
+use binary::Binary;
+use convene_pod::Form;
+use convene_pod::checks::may_wait_for_dns;
+use convene_report::{Failure, Reason};
+use init_container::InitContainer;
+use serde_json::Value;
+use token::Token;
+
+/// The minimum grace period. A restart takes seconds, but may first have to wait for the restart
+/// lock, the Lease that lets only one server restart at a time.
+pub const GRACE_PERIOD_S: u64 = 120;
+
+/// The changes to one StatefulSet, and to the objects around it.
+pub struct Plan {
+    /// The index of the agent's container.
+    pub container_index: usize,
+    /// The way in which the Pods will use convene.
+    pub form: Form,
+    /// The change to the agent's command, apart from that for a generated init container.
+    pub placement: Placement,
+    pub binary: Binary,
+    /// Set for `--init-container`.
+    pub init_container: Option<InitContainer>,
+    pub token: Option<Token>,
+    /// The port of convene's HTTP probes. `None` for exec probes.
+    pub probe_port: Option<u16>,
+    /// Whether the preStop hook stays, because it calls `convene leave` or runs a script that may.
+    pub keeps_hook: bool,
+    pub grace_period_s: u64,
+    pub selector: Value,
+    pub account: String,
+    /// Whether the Pods lose the token of the ServiceAccount `default`.
+    pub loses_default_token: bool,
+    /// Whether the user has chosen `--pod-services=false`, now or in an earlier run.
+    pub declines_services: bool,
+    /// The headless Service for which a start script may wait.
+    pub awaited_service: Option<String>,
+    /// The objects that convene needs, including any that the manifest already has.
+    pub companions: Vec<Value>,
+    /// The warnings about what the changes take away.
+    pub warnings: Vec<String>,
+    /// What the user must do to apply the output.
+    pub next_steps: Vec<String>,
+}
+
+impl Plan {
+    pub fn new(servers: &Servers, options: &Options, image: &str) -> Result<Self, Failure> {
+        validate(servers)?;
+        let agent = &servers.agent;
+        let generates_init_container = servers.generates_init_container()
+            || options.init_container && agent.form != Form::Init;
+        let form = match agent.form {
+            _ if generates_init_container => Form::Init,
+            Form::Plain => Form::Run,
+            form => form,
+        };
+        let token = options.token_secret.as_ref();
+        let token = token.map(|it| Token::new(servers, it)).transpose()?;
+        let init_container = generates_init_container
+            .then(|| InitContainer::new(servers, image))
+            .transpose()?;
+        let placement = match init_container {
+            Some(_) => Placement::AlreadyUsesConvene,
+            None => servers.placement.clone(),
+        };
+        let declines_services = declines_services(servers, options)?;
+        let has_services = !declines_services && can_use_services(servers, options);
+        // Pods that use `default` get their own ServiceAccount, since every other Pod in the
+        // namespace would otherwise gain convene's permissions too.
+        let account =
+            custom_account(servers).map_or_else(|| shared_name(name(servers.set)), str::to_owned);
+        let hook = agent.pre_stop();
+        let service = servers.objects.spec.service_name.clone();
+        Ok(Self {
+            container_index: servers.container_index,
+            form,
+            binary: Binary::new(servers, image, generates_init_container),
+            init_container,
+            token,
+            probe_port: probe_port(agent, form),
+            keeps_hook: form.exits_before_agent()
+                && (hook.calls_convene("leave") || hook.script_file().is_some()),
+            grace_period_s: grace_period(servers),
+            selector: servers.selector(),
+            loses_default_token: loses_default_token(servers),
+            declines_services,
+            awaited_service: service.filter(|name| may_wait_for_dns(agent, name)),
+            companions: companions::objects(servers, &account, has_services)?,
+            warnings: remarks::warnings(servers, &placement, &account, has_services),
+            next_steps: remarks::next_steps(servers, has_services),
+            placement,
+            account,
+        })
+    }
+}
+
+/// Rejects servers that convene cannot run safely.
+fn validate(servers: &Servers) -> Result<(), Failure> {
+    if name(servers.set).is_empty() {
+        return Err(Failure::new(
+            Reason::InvalidConfiguration,
+            "the StatefulSet has no metadata.name",
+        ));
+    }
+    let container = servers.container();
+    let (name, image) = (
+        &container["name"],
+        container["image"].as_str().unwrap_or_default(),
+    );
+    if servers.agent.is_dev() {
+        return Err(servers.rejection(
+            Reason::ConsulWithoutData,
+            &format!(
+                "the container {name} runs `consul agent -dev`, which persists no data: use \
+                 -server and -data-dir instead"
+            ),
+        ));
+    }
+    if let Some(next_version) = version::next_upgrade(image) {
+        return Err(servers.rejection(
+            Reason::ConsulTooOld,
+            &format!(
+                "convene needs Consul 1.15.5, or 1.16.1 or newer, but the image is {image}: \
+                 first upgrade to {next_version}"
+            ),
+        ));
+    }
+    let command = match servers.agent.form {
+        Form::Plain | Form::Run => "exec /convene/convene run -- consul agent …",
+        Form::Exec => "exec /convene/convene run --exec -- consul agent …",
+        Form::Init => "exec consul agent …",
+    };
+    let problem = match &servers.placement {
+        Placement::NoSigterm { line } => format!(
+            "the agent in the container {name} would not receive SIGTERM, because line {line} \
+             of the script runs it in a pipeline, in a subshell, in the background or before \
+             other commands: end the script with `{command}`"
+        ),
+        Placement::Unclear(script) if !servers.agent.form.exits_before_agent() => format!(
+            "cannot put convene into the container {name} automatically. In {script}, write \
+             `{command}` as the last command. Set the container's environment variable \
+             {PROBE_PORT_VAR} to \"8510\". Then run `convene inject` again"
+        ),
+        Placement::Unclear(script) => format!(
+            "cannot tell whether the agent in the container {name} receives SIGTERM: end \
+             {script} with `{command}`"
+        ),
+        _ => return Ok(()),
+    };
+    Err(servers.rejection(Reason::CommandUnclear, &problem))
+}
+
+/// Returns the `terminationGracePeriodSeconds` to set.
+fn grace_period(servers: &Servers) -> u64 {
+    // A sidecar that ignores SIGTERM delays every Pod deletion by the full grace period, so
+    // don't raise the period.
+    if servers.sidecar_ignoring_sigterm().is_some() {
+        return servers.grace_period_s();
+    }
+    servers.grace_period_s().max(GRACE_PERIOD_S)
+}
+
+/// Whether the Pods have had the token of the ServiceAccount `default`, and now lose it.
+fn loses_default_token(servers: &Servers) -> bool {
+    custom_account(servers).is_none() && servers.pod()["automountServiceAccountToken"] != false
+}
+
+/// Whether the user declines the per-Pod Services. Refuses that if the servers may use them.
+fn declines_services(servers: &Servers, options: &Options) -> Result<bool, Failure> {
+    let declines = options
+        .pod_services
+        .map_or(servers.declines_services(), |wanted| !wanted);
+    match servers.existing_per_pod_service() {
+        Some(service) if declines => Err(servers.rejection(
+            Reason::FlagConflict,
+            &format!(
+                "--pod-services=false is only for servers without per-Pod Services, but these may \
+                 already advertise the Service {}: use --pod-services=true",
+                name(service)
+            ),
+        )),
+        _ => Ok(declines),
+    }
+}
+
+/// Whether the servers can advertise ClusterIPs. With `hostNetwork`, clients outside Kubernetes
+/// rely on the node addresses, and other datacenters cannot reach a ClusterIP either.
+fn can_use_services(servers: &Servers, options: &Options) -> bool {
+    let joins_wan = match wan_join(&servers.agent) {
+        WanJoin::No => false,
+        WanJoin::Possible => options.pod_services != Some(true),
+        WanJoin::Configured => true,
+    };
+    !servers.uses_host_network() && (!joins_wan || servers.existing_per_pod_service().is_some())
+}

@@ -1,0 +1,102 @@
+//! Decides which objects accompany the StatefulSet.
+
+use crate::objects::{ObjectBuilder, shared_name};
+use crate::ports::service_ports;
+use crate::read::Servers;
+use crate::read::config::port_settings;
+use crate::read::rbac::{custom_role, generated_namesake, generated_replicas, grants_pod_list};
+use crate::values::{is_same_object, name};
+use convene_kubernetes::pod::REACHABLE;
+use convene_pod::volumes::{is_templated, mounts, volume_of};
+use convene_report::{Failure, Reason};
+use serde_json::Value;
+
+/// Returns the objects that convene needs, including any that an earlier run has already added
+/// to the manifest.
+pub(super) fn objects(
+    servers: &Servers,
+    account: &str,
+    has_services: bool,
+) -> Result<Vec<Value>, Failure> {
+    let stateful_set = name(servers.set);
+    let pods: Vec<String> = servers
+        .pod_names()
+        .take(generated_replicas(servers))
+        .collect();
+    let builder = ObjectBuilder {
+        stateful_set,
+        claims: claims(servers, &pods),
+        pods,
+        account,
+        lists_pods: grants_pod_list(servers),
+        reads_any_stateful_set: generated_namesake(servers).is_some(),
+        ports: service_ports(&port_settings(&servers.agent)),
+    };
+    let mut objects = Vec::new();
+    if account == shared_name(stateful_set) {
+        objects.push(builder.service_account());
+    }
+    if custom_role(servers).is_none() {
+        objects.extend([builder.role(), builder.role_binding()]);
+    }
+    if has_services {
+        objects.extend(builder.services(&servers.selector()));
+    }
+    if needs_disruption_budget(servers) {
+        objects.push(builder.disruption_budget(&servers.selector()));
+    }
+    if let Some(namespace) = servers.set["metadata"].get("namespace") {
+        for object in &mut objects {
+            object["metadata"]["namespace"] = namespace.clone();
+        }
+    }
+    // A Service that does not select on `REACHABLE` is the user's own and must not be modified,
+    // so fail if it has the name of a per-Pod Service.
+    let conflict = servers.manifest.iter().find(|object| {
+        object["kind"] == "Service"
+            && object["spec"]["selector"][REACHABLE].is_null()
+            && objects
+                .iter()
+                .any(|companion| is_same_object(object, companion))
+    });
+    match conflict {
+        Some(service) => Err(servers.rejection(
+            Reason::ServiceExists,
+            &format!(
+                "the Service {} is named after a server's Pod, and `inject` does not take \
+                 over your own per-Pod Services. Keep them, since the servers may advertise \
+                 their addresses, and add convene manually: \
+                 docs/statefulset.md#wire-it-by-hand",
+                name(service)
+            ),
+        )),
+        None => Ok(objects),
+    }
+}
+
+fn needs_disruption_budget(servers: &Servers) -> bool {
+    // With one server, a budget protects nothing, and blocks the drain if that server crashes.
+    // Never add a second budget, since a Pod that matches two cannot be evicted.
+    servers.set["spec"]["replicas"] != 1 && servers.own_budget().is_none()
+}
+
+/// Returns the names of the PVCs that the agents in these Pods mount.
+fn claims(servers: &Servers, pods: &[String]) -> Vec<String> {
+    let templates = servers.claim_templates().into_iter();
+    let mut claims: Vec<String> = templates
+        .flat_map(|template| pods.iter().map(move |pod| format!("{template}-{pod}")))
+        .chain(
+            mounts(servers.agent.container)
+                .iter()
+                .filter(|mount| !is_templated(&servers.objects.spec, mount))
+                .filter_map(|mount| {
+                    volume_of(servers.agent.pod, mount)?
+                        .persistent_volume_claim
+                        .as_ref()
+                })
+                .map(|source| source.claim_name.clone()),
+        )
+        .collect();
+    claims.dedup();
+    claims
+}

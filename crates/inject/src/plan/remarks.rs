@@ -1,0 +1,198 @@
+//! The warnings about what the changes take away, and the steps for applying them. The output
+//! alone shows neither.
+
+use super::loses_default_token;
+use crate::ports::has_new_udp_port;
+use crate::read::Servers;
+use crate::read::config::{
+    discovery_texts, has_unknown_discovery, port_settings, unseen_config_maps, uses_cloud_auto_join,
+};
+use crate::read::placement::Placement;
+use crate::read::rbac::custom_account;
+use crate::values::{is_superset, items, name, uses_entrypoint};
+use convene_pod::Image;
+use convene_report::quoted;
+use serde_json::Value;
+
+/// The LAN gossip port, which an agent connects to in order to join.
+const GOSSIP_PORT: u16 = 8301;
+/// Registries whose images rarely need a pull secret.
+const PUBLIC_REGISTRIES: [&str; 7] = [
+    "docker.io",
+    "docker.mirror.hashicorp.services",
+    "index.docker.io",
+    "mirror.gcr.io",
+    "public.ecr.aws",
+    "quay.io",
+    "registry.k8s.io",
+];
+
+pub(super) fn warnings(
+    servers: &Servers,
+    placement: &Placement,
+    account: &str,
+    has_services: bool,
+) -> Vec<String> {
+    [
+        lost_entrypoint_warning(servers, placement),
+        lost_pull_secrets_warning(servers, account),
+        external_agents_warning(servers).filter(|_| has_services),
+        lost_permissions_warning(servers, account).filter(|_| !servers.is_single_server()),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+/// Warns that setting `command` discards an ENTRYPOINT that the manifest does not show.
+fn lost_entrypoint_warning(servers: &Servers, placement: &Placement) -> Option<String> {
+    let is_discarded =
+        matches!(placement, Placement::Command(_)) && uses_entrypoint(servers.container());
+    (is_discarded && !servers.agent.has_consul_defaults()).then(|| {
+        format!(
+            "the new `command` replaces the ENTRYPOINT of the image {}: unless that is Consul's \
+             docker-entrypoint.sh, add it to `command`, after `--`",
+            Image::of(servers.agent.container).repository
+        )
+    })
+}
+
+/// Warns that the image may no longer be pullable: Pods without `imagePullSecrets` inherit
+/// those of their ServiceAccount, which has just changed.
+fn lost_pull_secrets_warning(servers: &Servers, account: &str) -> Option<String> {
+    if custom_account(servers).is_some() || !servers.pod()["imagePullSecrets"].is_null() {
+        return None;
+    }
+    let default_account = servers.sibling("ServiceAccount", "default");
+    let image = items(&servers.pod()["containers"])
+        .filter_map(|container| container["image"].as_str())
+        .find(|image| match default_account {
+            Some(account) => !account["imagePullSecrets"].is_null(),
+            None => may_be_private(image),
+        })?;
+    Some(format!(
+        "the Pods now use the ServiceAccount {account}: if {image} needs the imagePullSecrets \
+         of the ServiceAccount default, add them to {account}"
+    ))
+}
+
+/// Warns about discovery that may depend on a permission which the new ServiceAccount lacks.
+fn lost_permissions_warning(servers: &Servers, account: &str) -> Option<String> {
+    if !loses_default_token(servers) {
+        return None;
+    }
+    if let Some(namespace) = foreign_discovery_namespace(servers) {
+        return Some(format!(
+            "discovery lists the Pods in the namespace {namespace}, and the servers now use \
+             the ServiceAccount {account}: unless they run in that namespace, make sure that \
+             {account} may `list` Pods there"
+        ));
+    }
+    // A missing ConfigMap has its own warning.
+    (has_unknown_discovery(servers) && unseen_config_maps(servers).is_empty()).then(|| {
+        format!(
+            "the servers now use the ServiceAccount {account}, and their retry_join is not in \
+             this manifest: if it has provider=k8s, allow {account} to `list` Pods"
+        )
+    })
+}
+
+/// Returns a namespace that `provider=k8s` names and that is not known to be the servers' own.
+fn foreign_discovery_namespace(servers: &Servers) -> Option<String> {
+    discovery_texts(servers)
+        .iter()
+        .flat_map(|text| text.lines())
+        .filter(|line| line.contains("provider=k8s"))
+        .filter_map(|line| {
+            // A variable such as `$NAMESPACE` yields an empty name, which is skipped below,
+            // since such a variable usually holds the Pod's own namespace.
+            let (_, value) = line.split_once(" namespace=")?;
+            value
+                .trim_start_matches(['\\', '"', '\''])
+                .split(|character: char| !character.is_ascii_alphanumeric() && character != '-')
+                .next()
+        })
+        .find(|name| !name.is_empty() && servers.set["metadata"]["namespace"] != *name)
+        .map(str::to_owned)
+}
+
+/// Warns if there may be agents outside Kubernetes, which cannot reach the ClusterIPs that the
+/// servers will advertise.
+fn external_agents_warning(servers: &Servers) -> Option<String> {
+    if servers.existing_per_pod_service().is_some() {
+        return None;
+    }
+    let labels = &servers.set["spec"]["template"]["metadata"]["labels"];
+    let exposing_service = servers
+        .manifest
+        .iter()
+        .find(|object| exposes_gossip(object) && is_superset(labels, &object["spec"]["selector"]));
+    let reason = match exposing_service {
+        Some(service) => format!("the Service {} exposes port {GOSSIP_PORT}", name(service)),
+        None if uses_cloud_auto_join(servers) => "retry_join uses cloud auto-join".to_owned(),
+        None => return None,
+    };
+    Some(format!(
+        "{reason}, but agents outside of Kubernetes cannot reach the servers' new ClusterIPs: \
+         if you have such agents, pass --pod-services=false"
+    ))
+}
+
+pub(super) fn next_steps(servers: &Servers, has_services: bool) -> Vec<String> {
+    let mut steps = Vec::from_iter(recreation_step(servers));
+    // A client-side apply merges a Service's ports by number, regardless of their protocol.
+    if has_services && has_new_udp_port(&port_settings(&servers.agent)) {
+        steps.push(
+            "if the per-Pod Services exist with other gossip ports, apply with --server-side \
+             --force-conflicts, or they get only the UDP half of the new port"
+                .to_owned(),
+        );
+    }
+    if servers.set["spec"]["updateStrategy"]["type"] == "OnDelete" {
+        steps.push(
+            "the updateStrategy is OnDelete: after `kubectl apply`, delete the Pods yourself, \
+             one at a time"
+                .to_owned(),
+        );
+    }
+    steps
+}
+
+/// Advises recreating the StatefulSet if the output cannot be applied in place.
+fn recreation_step(servers: &Servers) -> Option<String> {
+    let metadata = &servers.set["metadata"];
+    let advice = if servers.set["spec"]["podManagementPolicy"] != "Parallel" {
+        "if the StatefulSet exists, first set podManagementPolicy: Parallel in a separate \
+         change that you never revert. That field is immutable, so before you apply that change"
+    } else if !metadata["uid"].is_null() {
+        // `kubectl apply` does not remove the fields that another tool has set.
+        "if another tool, such as Helm, created this exported StatefulSet"
+    } else {
+        return None;
+    };
+    let namespace = metadata["namespace"]
+        .as_str()
+        .map(|name| format!(" -n {}", quoted(name)))
+        .unwrap_or_default();
+    Some(format!(
+        "{advice}, delete the StatefulSet without its Pods: kubectl delete statefulset {} \
+         --cascade=orphan{namespace}",
+        quoted(name(servers.set))
+    ))
+}
+
+/// Whether an image comes from a registry other than the well-known public ones.
+fn may_be_private(image: &str) -> bool {
+    image
+        .split_once('/')
+        .is_some_and(|(host, _)| host.contains(['.', ':']) && !PUBLIC_REGISTRIES.contains(&host))
+}
+
+/// Whether `object` is a Service that exposes the gossip port outside the Kubernetes cluster.
+fn exposes_gossip(object: &Value) -> bool {
+    let spec = &object["spec"];
+    let mut ports = spec["ports"].as_array().into_iter().flatten();
+    object["kind"] == "Service"
+        && (spec["type"] == "LoadBalancer" || spec["type"] == "NodePort")
+        && ports.any(|port| port["port"] == GOSSIP_PORT || port["targetPort"] == GOSSIP_PORT)
+}

@@ -1,0 +1,125 @@
+//! Tells a reviewer what has changed, and why. It names no value, because a command or an
+//! environment variable may hold a secret.
+
+use crate::apply::Applied;
+use crate::plan::Plan;
+use crate::read::placement::Placement;
+use crate::values::{items, name};
+use convene_pod::Form;
+use serde_json::Value;
+
+/// Returns one line for each change. `before` is the StatefulSet in the input.
+pub fn summarize(before: &Value, plan: &Plan, applied: &Applied) -> Vec<String> {
+    let mut lines = stateful_set_changes(before, &applied.set, plan);
+    if lines.is_empty() && *before != applied.set {
+        lines.push("added the labels, annotations and settings that convene relies on".to_owned());
+    }
+    let by_kind = applied.created.chunk_by(|a, b| a["kind"] == b["kind"]);
+    lines.extend(by_kind.map(created));
+    lines.extend(applied.updated.iter().map(|(object, why)| {
+        let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
+        format!("updated {kind}/{} {why}", name(object))
+    }));
+    if lines.is_empty() {
+        lines.push("unchanged, since it already has convene".to_owned());
+    }
+    lines
+}
+
+/// Describes the changes that a reviewer must understand. The others only serve these.
+fn stateful_set_changes(before: &Value, after: &Value, plan: &Plan) -> Vec<String> {
+    let pod = "/spec/template/spec";
+    let agent = &format!("{pod}/containers/{}", plan.container_index);
+    let differs = |parent: &str, field: &str| {
+        let pointer = format!("{parent}/{field}");
+        before.pointer(&pointer).filter(|it| !it.is_null())
+            != after.pointer(&pointer).filter(|it| !it.is_null())
+    };
+    let init_count =
+        |set: &Value| items(&set["spec"]["template"]["spec"]["initContainers"]).count();
+    let command = match &plan.placement {
+        Placement::AddExec(_) => {
+            "added `exec` to the script, which otherwise keeps SIGTERM to itself"
+        }
+        _ if plan.form == Form::Init => {
+            "made the agent load the config file that `convene init` writes"
+        }
+        _ => "wrapped the agent in `convene run`, which starts and stops it without costing quorum",
+    };
+    let init_container = match plan.init_container {
+        _ if init_count(before) == init_count(after) => {
+            "updated the init container to match --image and the agent's container"
+        }
+        Some(_) => "added an init container that waits until the agent can start safely",
+        None => "added an init container that copies convene into the Pod",
+    };
+    let hook = if plan.form.exits_before_agent() {
+        "set the preStop hook to `convene leave`, which decides whether the server leaves"
+    } else {
+        "removed the preStop hook, because convene now decides when a server leaves"
+    };
+    let grace_period = format!(
+        "set the grace period to {} s, so that a server can wait for another one's restart",
+        plan.grace_period_s
+    );
+    let adds_token = plan
+        .token
+        .as_ref()
+        .is_some_and(|it| it.for_agent || it.for_init);
+    [
+        (differs(agent, "command") || differs(agent, "args"), command),
+        (differs(pod, "initContainers"), init_container),
+        (
+            adds_token,
+            "gave convene the ACL token, to transfer leadership and to see who votes",
+        ),
+        (
+            differs(agent, "readinessProbe"),
+            "set the readiness probe, so that a rollout waits until the server votes",
+        ),
+        (
+            differs(agent, "livenessProbe"),
+            "pointed the liveness probe at convene, so that a waiting server is not killed",
+        ),
+        (
+            differs(agent, "startupProbe"),
+            "removed the startup probe, which would kill a server that waits for its peers",
+        ),
+        (differs(agent, "lifecycle/preStop"), hook),
+        (differs(pod, "terminationGracePeriodSeconds"), &grace_period),
+        (
+            differs("/spec", "podManagementPolicy"),
+            "set podManagementPolicy: Parallel, so that the servers can start together",
+        ),
+        (
+            differs(pod, "topologySpreadConstraints"),
+            "spread the servers across zones, which your constraints had turned off",
+        ),
+        (
+            differs("", "apiVersion"),
+            "switched to apps/v1, since Kubernetes has removed the beta APIs",
+        ),
+    ]
+    .into_iter()
+    .filter(|(is_changed, _)| *is_changed)
+    .map(|(_, line)| line.to_owned())
+    .collect()
+}
+
+/// Describes new objects of one kind.
+fn created(objects: &[Value]) -> String {
+    let what = match objects[0]["kind"].as_str().unwrap_or_default() {
+        "Service" => &format!(
+            "{} Services, so that each server keeps its address and its vote",
+            objects.len()
+        ),
+        "ServiceAccount" => "a ServiceAccount, so that only the servers get convene's permissions",
+        "Role" => "a Role, so that the servers can detect stale data and restart one at a time",
+        "RoleBinding" => "a RoleBinding, which gives that Role to the servers",
+        "PodDisruptionBudget" => {
+            "a PodDisruptionBudget, so that a drain evicts one server at a time"
+        }
+        kind => kind,
+    };
+    format!("created {what}")
+}
