@@ -202,6 +202,12 @@ impl AgentState {
         raft.chain(members).chain(catalog)
     }
 
+    /// Whether ACLs deny requests without a token.
+    pub fn needs_token(&self) -> bool {
+        let runtime_config = self.runtime_config.as_ref();
+        runtime_config.map_or(self.is_write_denied, |it| !it.allows_anonymous_access)
+    }
+
     /// Whether the server has ever been part of a cluster.
     pub fn has_data(&self) -> bool {
         !self.peers.is_empty()

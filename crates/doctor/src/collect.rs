@@ -1,4 +1,5 @@
-//! Collects the [`View`]. Collection is read-only, and a failed request yields an unknown
+//! Collects the [`View`]. This runs commands in the servers' containers, and tests writes by
+//! deleting a KV entry that does not exist, but changes no data. A failed request yields an unknown
 //! value, never a conclusion.
 
 mod files;

@@ -12,7 +12,6 @@ pub use convene_doctor::cluster::{
     AgentState, Claim, DataCounts, DiskState, Known, PodState, RaftServer, Server, Storage, View,
 };
 use convene_doctor::collect::view_of;
-use convene_doctor::show;
 use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 pub use raft::{ip, socket};
@@ -403,7 +402,7 @@ impl TestRescue {
             directory: "saved".as_ref(),
         };
         let mut output = text::left_behind(&commands);
-        output.push(text::with_causes(show::status(view), view));
+        output.push(text::after_stop(view));
         output.extend(text::prevention_advice(&commands, 0));
         let steps = plan(view, request, history).unwrap_or_else(|blocker| {
             output.push(text::blocker(&blocker));

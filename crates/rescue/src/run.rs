@@ -53,19 +53,24 @@ pub async fn rescue(
         return Ok(Code::NeedsOperator);
     }
     let (started, view) = (Instant::now(), collector.collect().await?);
-    print(&text::with_causes(show::status_with_header(&view), &view));
+    let history = begin(&view, request);
+    let decision = next(&view, request, &history);
+    let is_healthy = decision == RescueDecision::Healthy;
+    // A confirmed rescue prints the causes again if it stops.
+    let may_finish =
+        request.is_confirmed || is_healthy || matches!(decision, RescueDecision::Do(_));
+    print(&text::before_plan(&view, may_finish));
     check_lost_names(&view, &request.lost)?;
     let time = view.now.strftime("%Y%m%d-%H%M%S");
     let mut rescue = Rescue {
         directory: format!("consul-rescue-{}-{time}", view.kubectl.namespace).into(),
-        history: begin(&view, request),
+        history,
         collector,
         request,
         view,
         started,
         print,
     };
-    let is_healthy = next(&rescue.view, request, &rescue.history) == RescueDecision::Healthy;
     // With --yes, continue even on a healthy cluster if an earlier rescue left its annotation, so
     // that this run removes the annotation.
     if is_healthy && !(request.is_confirmed && rescue.view.rescue_record.is_some()) {
@@ -217,10 +222,7 @@ impl Rescue<'_> {
                 }
                 RescueDecision::Healthy => return self.finish(replicas_before).await,
                 RescueDecision::Stop(blocker) => {
-                    (self.print)(&text::with_causes(
-                        format!("\n{}", show::status(&self.view)),
-                        &self.view,
-                    ));
+                    (self.print)(&text::after_stop(&self.view));
                     return Ok(self.report_blocker(&blocker));
                 }
             }

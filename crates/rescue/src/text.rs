@@ -4,7 +4,7 @@ use super::action::{Blocker, Consent, Loss, Milestone, RescueStep};
 use super::commands::{CommandBuilder, StepCommand};
 use super::gitops::GitOpsController;
 use super::history::RescueHistory;
-use convene_doctor::checks::causes;
+use convene_doctor::checks::{Check, Finding, Problem, causes};
 use convene_doctor::cluster::{PodState, View, names};
 use convene_doctor::kubectl::quoted;
 use convene_doctor::show::{self, COLUMNS, wrapped};
@@ -15,9 +15,22 @@ pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/runbook.md#
 /// The prefix of a shell comment in the plan.
 const COMMENT_PREFIX: &str = "   # ";
 
+/// Returns the overview that precedes a plan. If the rescue `may_finish`, it omits the advice to
+/// raise the memory limit, which would restart the servers for nothing.
+pub fn before_plan(view: &View, may_finish: bool) -> String {
+    let mut causes = causes(view);
+    causes.retain(|(check, _)| !(may_finish && check.problem == Problem::OutOfMemory));
+    with_causes(&show::status_with_header(view), &causes, view)
+}
+
+/// Returns the overview of a rescue that cannot continue.
+pub fn after_stop(view: &View) -> String {
+    with_causes(&format!("\n{}", show::status(view)), &causes(view), view)
+}
+
 /// Appends the causes that `doctor` would report to the cluster overview.
-pub fn with_causes(overview: String, view: &View) -> String {
-    let mut causes: Vec<_> = causes(view).iter().map(show::finding).collect();
+fn with_causes(overview: &str, causes: &[(&'static Check, Finding)], view: &View) -> String {
+    let mut causes: Vec<_> = causes.iter().map(show::finding).collect();
     // A plan that restarts a container assumes that its data survives.
     let warning = view.objects.image_volume_warning();
     causes.extend(warning.map(|text| wrapped(&format!("Warning: {text}."), "    ")));

@@ -1,16 +1,16 @@
 //! Checks based on the state that the servers' agents report.
 
 use super::check::Finding;
-use super::identity::waits_with_new_id;
-use super::log_search::last_errors;
+use super::commands;
+use super::log_search::{last_errors, server_join_error};
 use super::manifests::cluster_size;
-use super::pods::{marker_refused, volumes_empty};
-use super::setup::has_stable_addresses;
+use super::pods::blocks_rollout;
+use super::setup::{has_stable_addresses, per_pod_service};
 use super::wiring::has_not_formed;
 use crate::cluster::{AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names};
-use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
+use convene_pod::Form;
 use std::collections::BTreeSet;
 
 /// Consul versions that close idle connections between agents after a few seconds, so that the next
@@ -23,7 +23,11 @@ const DEFAULT_SUSPICION_MULT: u64 = 4;
 pub fn two_clusters(view: &View) -> Option<Finding> {
     let clusters = view.clusters().ok().filter(|clusters| clusters.len() > 1)?;
     let details: Vec<_> = clusters.into_iter().map(names).collect();
-    Some(view.finding(details.join(" | "), view.rescue_command()))
+    Some(Finding::for_stateful_set(
+        view,
+        details.join(" | "),
+        commands::rescue(view),
+    ))
 }
 
 pub fn quorum_lost(view: &View) -> Option<Finding> {
@@ -47,7 +51,11 @@ pub fn quorum_lost(view: &View) -> Option<Finding> {
             empty_servers.join(" and ")
         );
     }
-    Some(view.finding(details, view.wait_or_rescue_fix()))
+    Some(Finding::for_stateful_set(
+        view,
+        details,
+        commands::wait_or_rescue(view),
+    ))
 }
 
 pub fn no_leader(view: &View) -> Option<Finding> {
@@ -61,21 +69,7 @@ pub fn no_leader(view: &View) -> Option<Finding> {
             leaders.len() <= 1 && !leaders.contains(&None)
         }
     };
-    // Report nothing if one of these more specific checks explains the missing leader.
-    let more_specific_checks = [
-        two_clusters,
-        quorum_lost,
-        not_bootstrapped,
-        volumes_empty,
-        marker_refused,
-        waits_with_new_id,
-    ];
-    if may_have_leader
-        || view.servers.is_empty()
-        || more_specific_checks
-            .iter()
-            .any(|check| check(view).is_some())
-    {
+    if may_have_leader || view.servers.is_empty() {
         return None;
     }
     // Leave a leader with a hung disk to the more specific `NotStoring` check.
@@ -87,15 +81,23 @@ pub fn no_leader(view: &View) -> Option<Finding> {
     if has_not_formed(view) {
         let fix = format!(
             "# fix any findings above first. Otherwise wait 30 s, and then read the log\n{}",
-            view.logs_command(&view.servers.first()?.name)
+            commands::logs(view, &view.servers.first()?.name)
         );
-        return Some(view.finding("no cluster has formed yet", fix));
+        return Some(Finding::for_stateful_set(
+            view,
+            "no cluster has formed yet",
+            fix,
+        ));
     }
     let mut details = last_errors(view);
     details.extend(view.agents().filter_map(|(server, agent)| {
         Some(format!("{} reports leader {}", server.name, agent.leader?))
     }));
-    Some(view.finding(details.join("\n"), view.wait_or_rescue_fix()))
+    Some(Finding::for_stateful_set(
+        view,
+        details.join("\n"),
+        commands::wait_or_rescue(view),
+    ))
 }
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
@@ -124,7 +126,7 @@ pub fn leader_not_tracked(view: &View) -> Option<Finding> {
                 "gossip does not list {} at its current address",
                 leader.name
             ),
-            view.rescue_command(),
+            commands::rescue(view),
         )
     } else {
         (
@@ -132,7 +134,7 @@ pub fn leader_not_tracked(view: &View) -> Option<Finding> {
                 "gossip lists {}, but Consul's server lookup table does not. A restart fixes this",
                 leader.name
             ),
-            view.delete_pods_command(&servers),
+            commands::delete_pods(view, &servers),
         )
     };
     Some(Finding::new(objects.join(" "), details, fix))
@@ -151,7 +153,8 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
     {
-        return Some(view.finding(
+        return Some(Finding::for_stateful_set(
+            view,
             format!("--expect waits for {expect} servers, but there are only {replicas}"),
             format!(
                 "set --expect={replicas} for convene and delete the waiting Pods, or set \
@@ -163,25 +166,28 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
     {
-        let patch = view.replace_flag_commands(
+        let patch = commands::replace_flag(
+            view,
             &format!("-bootstrap-expect={expect}"),
             &[&format!("-bootstrap-expect={replicas}")],
         );
-        return Some(view.finding(
+        return Some(Finding::for_stateful_set(
+            view,
             format!("-bootstrap-expect waits for {expect} servers, but there are only {replicas}"),
-            view.helm_fix_or(&format!("server.bootstrapExpect: {replicas}"), patch),
+            commands::helm_fix_or(view, &format!("server.bootstrapExpect: {replicas}"), patch),
         ));
     }
-    let error = view.server_join_error(|line| LogPattern::JoinFailed.matches(line));
+    let error = server_join_error(view, |line| LogPattern::JoinFailed.matches(line));
     let (reachable, error) = (view.agents().count(), error.unwrap_or_default());
     let hint = if reachable < replicas {
         "a new cluster forms only when all servers run"
     } else {
         "all servers run, but they have not bootstrapped. Fix any findings above first"
     };
-    Some(view.finding(
+    Some(Finding::for_stateful_set(
+        view,
         format!("{reachable} of {replicas} servers are reachable. {error}"),
-        format!("# {hint}\n{}", view.logs_command(&server.name)),
+        format!("# {hint}\n{}", commands::logs(view, &server.name)),
     ))
 }
 
@@ -229,15 +235,18 @@ pub fn dead_voter(view: &View) -> Option<Finding> {
             "{} at {address}",
             name.as_deref().unwrap_or("a server")
         ));
-        fix.push(view.consul_cli(&match name {
-            // Prefer `force-leave`: after `remove-peer` alone, the leader could re-add the server,
-            // which is still a gossip member.
-            Some(name) => format!("force-leave {}", quoted(&name)),
-            None => format!("operator raft remove-peer -id={}", quoted(&id?)),
-        }));
+        let id = id?;
+        // The leader would add a removed peer again while gossip lists it as failed. Otherwise
+        // `force-leave` does nothing, or hits a live server that has taken over the name.
+        let mut members = agent.members.iter().flatten();
+        let failed = members.find(|it| it.tags.get("id") == Some(&id) && !it.has_left());
+        fix.push(match failed {
+            Some(member) => commands::force_leave(view, &member.name),
+            None => commands::remove_peer(view, &id),
+        });
     }
     (agent.raft.is_some() && !fix.is_empty())
-        .then(|| view.finding(details.join(", "), fix.join("\n")))
+        .then(|| Finding::for_stateful_set(view, details.join(", "), fix.join("\n")))
 }
 
 /// Finds non-voters whose node ID no live member has. Reports nothing while a server of the
@@ -257,12 +266,9 @@ pub fn dead_non_voter(view: &View) -> Option<Finding> {
                 .iter()
                 .all(|member| member.tags.get("id") != Some(&peer.id))
         })
-        .map(|peer| {
-            let remove = format!("operator raft remove-peer -id={}", quoted(&peer.id));
-            (peer.address.as_str(), view.consul_cli(&remove))
-        })
+        .map(|peer| (peer.address.as_str(), commands::remove_peer(view, &peer.id)))
         .unzip();
-    (!fix.is_empty()).then(|| view.finding(addresses.join(", "), fix.join("\n")))
+    (!fix.is_empty()).then(|| Finding::for_stateful_set(view, addresses.join(", "), fix.join("\n")))
 }
 
 /// Finds a cluster that has a leader, but fewer voters than servers.
@@ -272,15 +278,18 @@ pub fn voter_missing(view: &View) -> Option<Finding> {
     let voter_count = view.voters().len();
     let slow_servers = view.slow_servers();
     let fix = if voter_count + slow_servers.len() >= view.servers.len() {
-        view.wait_for_pods_fix(&slow_servers)
+        commands::wait_for_pods(view, &slow_servers)
     } else {
         format!(
             "# check again in 25 s: a server that has just joined is not promoted to voter \
              immediately\n{}",
-            view.rescue_command()
+            commands::rescue(view)
         )
     };
-    (voter_count < view.servers.len()).then(|| view.finding(format!("voters: {voter_count}"), fix))
+    // `PodNotRunning` has the fix for a rollout that is stuck on a crashing Pod.
+    let blocking = view.server_names_where(|it| blocks_rollout(view, it) && !view.votes(it));
+    (voter_count + blocking.len() < view.servers.len())
+        .then(|| Finding::for_stateful_set(view, format!("voters: {voter_count}"), fix))
 }
 
 /// Finds autopilot's dead server cleanup enabled where it can only do harm: the servers keep their
@@ -293,9 +302,33 @@ pub fn autopilot_cleanup(view: &View) -> Option<Finding> {
                 .iter()
                 .any(|runtime_config| runtime_config.convene_can_remove_peers)
     })?;
-    let fix = view.consul_cli("operator autopilot set-config -cleanup-dead-servers=false");
+    let fix = commands::set_autopilot_cleanup(view, false);
     // With fewer than three servers, cleanup is harmless: autopilot removes only a minority.
-    (has_stable_addresses(view) && view.servers.len() >= 3).then(|| view.finding("", fix))
+    (has_stable_addresses(view) && view.servers.len() >= 3)
+        .then(|| Finding::for_stateful_set(view, "", fix))
+}
+
+/// Finds the cleanup disabled where nothing else removes a lost server, as after a revert of convene.
+/// Does not apply while any server has convene or a stable address, or if the manifest configures
+/// the setting.
+pub fn autopilot_cleanup_off(view: &View) -> Option<Finding> {
+    view.agents()
+        .find(|(_, agent)| agent.cleanup_dead_servers == Some(false))?;
+    let manifest = view.objects.agent();
+    let is_plain_at_pod_ip = |server: &Server| {
+        !server.uses_convene()
+            && server.service.get().is_some()
+            && per_pod_service(view, server).is_none()
+    };
+    let is_needed = manifest.form == Form::Plain
+        && manifest
+            .config
+            .get("autopilot.cleanup_dead_servers")
+            .is_none()
+        && view.servers.len() > 1
+        && view.servers.iter().all(is_plain_at_pod_ip);
+    is_needed
+        .then(|| Finding::for_stateful_set(view, "", commands::set_autopilot_cleanup(view, true)))
 }
 
 /// Finds a Consul version with the idle connection bug, unless the workaround is configured.
@@ -313,7 +346,7 @@ pub fn writes_fail(view: &View) -> Option<Finding> {
     );
     let fix = "add this to the configuration of all servers, and restart them: \
                limits { rpc_handshake_timeout = \"0s\" }";
-    Some(view.finding(details, fix))
+    Some(Finding::for_stateful_set(view, details, fix))
 }
 
 /// Finds servers with a raised `suspicion_mult` in a gossip pool that also has clients. The setting
@@ -333,7 +366,11 @@ pub fn locks_with_clients(view: &View) -> Option<Finding> {
     let fix = "connect the applications that hold locks to a client agent, or create their \
                sessions with \"NodeChecks\": []. Then remove suspicion_mult, or components/locks: \
                docs/applications.md#locks";
-    Some(view.finding(format!("clients: {client_count}"), fix))
+    Some(Finding::for_stateful_set(
+        view,
+        format!("clients: {client_count}"),
+        fix,
+    ))
 }
 
 #[cfg(test)]

@@ -71,7 +71,12 @@ pub(super) mod tests {
             pod(
                 "client",
                 "node1",
-                json!({"spec": {"containers": [{"name": "sync", "args": ["sync"]}]}}),
+                json!({"spec": {"containers": [{"name": "sync", "image": "convene", "args": ["sync"]}]}}),
+            ),
+            pod(
+                "unrelated",
+                other_node,
+                json!({"spec": {"containers": [{"name": "sync", "image": "rclone", "args": ["sync"]}]}}),
             ),
             pod("web-1", "node1", service_annotation("convene.dev")),
             pod(

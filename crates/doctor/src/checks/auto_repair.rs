@@ -1,6 +1,7 @@
 //! Checks whether auto-repair was turned off for any server.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::View;
 use convene_kubernetes::auto_repair::{ANNOTATION, parse};
 use convene_kubernetes::pod::annotation;
@@ -14,7 +15,7 @@ pub fn disabled(view: &View) -> Option<Finding> {
     }
     let flag = agent.option("auto-repair").pop();
     let is_enabled_by_flag = flag.and_then(|value| parse(&value).ok());
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let pod_setting = annotation(server.pod.as_ref()?, ANNOTATION);
         match (
             pod_setting.and_then(|value| parse(value).ok()),
@@ -22,7 +23,7 @@ pub fn disabled(view: &View) -> Option<Finding> {
         ) {
             (Some(false), _) => Some((
                 format!("disabled by the annotation {ANNOTATION}"),
-                view.kubectl(&format!("annotate pod {} {ANNOTATION}-", server.name)),
+                commands::remove_annotation(view, &server.name, ANNOTATION),
             )),
             (None, Some(false)) => Some((
                 "disabled by --auto-repair or CONVENE_AUTO_REPAIR".to_owned(),

@@ -1,6 +1,7 @@
 //! Checks of the CronJob that saves backups: see deploy/components/backup.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::View;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
@@ -18,7 +19,7 @@ pub fn backup_overdue(view: &View) -> Option<Finding> {
         .find_map(|cron_job| {
             let object = format!("cronjob/{}", cron_job.name_any());
             if cron_job.spec.as_ref()?.suspend == Some(true) {
-                let resume = view.patch(&object, &json!({"spec": {"suspend": false}}));
+                let resume = commands::patch(view, &object, &json!({"spec": {"suspend": false}}));
                 return Some(Finding::new(object, "the CronJob is suspended", resume));
             }
             let status = cron_job.status.as_ref()?;
@@ -34,13 +35,10 @@ pub fn backup_overdue(view: &View) -> Option<Finding> {
                 .map_or("this CronJob has saved no backup yet".to_owned(), |time| {
                     format!("the last backup is from {time}")
                 });
-            // The last log line of each container explains why its step failed.
-            let logs = "logs -l app.kubernetes.io/name=consul,app.kubernetes.io/component=backup \
-                    --all-containers --ignore-errors --prefix --tail=1";
             Some(Finding::new(
                 object,
                 format!("the last run failed, and {last_backup}"),
-                view.kubectl(logs),
+                commands::backup_logs(view),
             ))
         })
 }
@@ -51,11 +49,7 @@ pub fn backups_prunable(view: &View) -> Option<Finding> {
     let volume = view.objects.prunable_volume.as_ref()?;
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
     let name = volume.name_any();
-    let retain_patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-    let fix = format!(
-        "# retain the volume even if its PVC is deleted\n{} patch pv {name} -p '{retain_patch}'",
-        view.plain_kubectl()
-    );
+    let fix = commands::retain_volume(view, &name);
     (policy.as_deref() == Some("Delete")).then(|| Finding::new(format!("pv/{name}"), "", fix))
 }
 

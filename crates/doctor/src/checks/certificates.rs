@@ -1,10 +1,12 @@
 //! Checks for TLS certificates that are rejected or about to expire.
 
 use super::check::Finding;
-use super::logs::wrong_datacenter;
+use super::commands;
+use super::log_search::{recent_log_line, repeated_log_line};
 use crate::cluster::{Server, View, WriteAvailability, names};
 use convene_consul::log::LogPattern;
 use convene_network::certificate::CA_EXPIRY_WARNING;
+use convene_pod::volumes::mount_at;
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,20 +17,15 @@ const MIN_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_mins(15);
 const MAX_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_hours(14 * 24);
 
 pub fn certificate_rejected(view: &View) -> Option<Finding> {
-    // Certificates contain the datacenter's name, so a wrong datacenter causes certificate errors
-    // too. Report only that root cause.
-    if wrong_datacenter(view).is_some() {
-        return None;
-    }
     // A healthy cluster can log certificate errors briefly during a rotation. So while writes
     // succeed, require the error to repeat.
     let line = match view.writes() {
         WriteAvailability::Accepted => {
-            view.repeated_log_line(|line| LogPattern::CertificateRejected.matches(line))
+            repeated_log_line(view, |line| LogPattern::CertificateRejected.matches(line))
         }
         _ => view.servers.iter().find_map(|server| {
             Some(
-                view.recent_log_line(server, LogPattern::CertificateRejected)?
+                recent_log_line(view, server, LogPattern::CertificateRejected)?
                     .text
                     .as_str(),
             )
@@ -48,8 +45,9 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
     let details: Vec<_> = expiry_message.as_deref().into_iter().chain(line).collect();
     details.first()?;
     let fix = if view.objects.consul_secure_pod.is_some() {
-        let delete_command = view.kubectl(
-            "delete secret -l app.kubernetes.io/managed-by=consul-secure \
+        let delete_command = commands::delete(
+            view,
+            "secret -l app.kubernetes.io/managed-by=consul-secure \
              --field-selector metadata.name=consul-server-tls",
         );
         format!(
@@ -59,20 +57,48 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
              reload it\n\
              {delete_command}\n\
              # if this does not help, check what consul-secure is waiting for\n{}",
-            view.consul_secure_log_command()
+            commands::consul_secure_logs(view)
         )
     } else {
         let suspects = servers_with_suspect_certificate(view);
         format!(
             "# put a valid certificate into {}, signed by a CA that all servers trust. If you \
              have the CA files, create one with: {}\n\
-             # then restart the servers that use it\n{}",
+             {}",
             certificate_locations(view, &suspects),
             create_certificate_command(view),
-            view.delete_pods_command(&suspects)
+            load_certificate_fix(view, &suspects)
         )
     };
-    Some(view.finding(details.join("\n"), fix))
+    Some(Finding::for_stateful_set(view, details.join("\n"), fix))
+}
+
+/// Returns the steps that make the servers present a renewed certificate. All of them must, because
+/// a running server keeps its old one, and a restarted server cannot join while they do.
+fn load_certificate_fix(view: &View, suspects: &[&Server]) -> String {
+    let has_sub_path = |server: &&Server| {
+        let mount = certificate_file(server).and_then(|it| mount_at(&view.objects.container, it));
+        mount.is_some_and(|it| it.sub_path.is_some() || it.sub_path_expr.is_some())
+    };
+    if suspects.iter().any(has_sub_path) {
+        return format!(
+            "# then restart these servers, because the kubelet never updates a subPath mount. Writes \
+             can pause until they are back\n{}",
+            commands::delete_together(view, suspects)
+        );
+    }
+    let reloads = view
+        .servers
+        .iter()
+        .map(|it| commands::reload(view, &it.name));
+    format!(
+        "# wait two minutes for the kubelet to update that file. Then reload every server\n{}",
+        Vec::from_iter(reloads).join("\n")
+    )
+}
+
+fn certificate_file(server: &Server) -> Option<&Path> {
+    server.settings.rpc_tls.as_ref()?.cert_file.as_deref()
 }
 
 /// Returns the command that issues a certificate for the servers' datacenter and domain. It names
@@ -125,7 +151,7 @@ fn certificate_locations(view: &View, servers: &[&Server]) -> String {
 
 /// Describes where a server's certificate is stored: its file, and its Secret if any.
 fn certificate_location(view: &View, server: &Server) -> Option<String> {
-    let file = server.settings.rpc_tls.as_ref()?.cert_file.as_deref()?;
+    let file = certificate_file(server)?;
     let secret = view
         .objects
         .container
@@ -152,7 +178,7 @@ fn certificate_location(view: &View, server: &Server) -> Option<String> {
 /// Finds a certificate in the last quarter of its lifetime. cert-manager renews when a third is
 /// left, so short-lived certificates alone do not trigger this.
 pub fn certificate_expiring(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let disk = server.disk.get()?;
         let expiry = disk
             .certificate_expiry
@@ -176,7 +202,8 @@ pub fn ca_expiring(view: &View) -> Option<Finding> {
         .filter_map(|server| server.disk.get()?.ca_expiry)
         .min()
         .filter(|expiry| expiry.duration_since(view.now) < CA_EXPIRY_WARNING)?;
-    Some(view.finding(
+    Some(Finding::for_stateful_set(
+        view,
         format!("it expires at {expiry}"),
         "rotate the CA before it expires: docs/security.md#a-new-certificate-authority",
     ))
@@ -224,31 +251,53 @@ pub(super) mod tests {
         ),
     ];
 
-    #[test]
-    fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
-        let deleted_pods = |view: &View| {
-            let fix = findings(view).remove(0).1.fix;
-            fix.split_once("delete pod ").unwrap().1.to_owned()
-        };
+    /// Server 2 has restarted with a renewed certificate, and rejects those of the others.
+    fn after_one_restart() -> View {
         let mut view = example_cluster(3);
         log(
             &mut view,
-            "error getting server health: x509: unknown authority",
+            "error getting server health: x509: certificate has expired",
         );
-        assert_eq!(deleted_pods(&view), "consul-server-1");
         for server in &mut view.servers {
             server.settings.rpc_tls = Some(convene_consul::credentials::Tls {
-                cert_file: Some(format!("/{}.pem", server.name).into()),
+                cert_file: Some("/tls/cert.pem".into()),
                 ..Default::default()
             });
         }
-        (
-            agent(&mut view, 2).leader,
-            agent(&mut view, 2).commits_writes,
-        ) = (None, Some(false));
-        assert_eq!(deleted_pods(&view), "consul-server-2");
+        agent(&mut view, 2).leader = None;
+        view.servers[2].is_stalled = true;
+        view
+    }
+
+    #[test]
+    fn certificate_fix_reloads_every_server_and_blames_no_disk() {
+        let view = after_one_restart();
+        assert_eq!(reported_checks(&view), ["CertificateRejected"]);
         let fix = findings(&view).remove(0).1.fix;
-        assert!(fix.contains("/consul-server-2.pem") && !fix.contains("/consul-server-0.pem"));
+        assert_eq!(fix.matches("kill -HUP").count(), 3, "{fix}");
+        assert!(!fix.contains("delete pod"), "{fix}");
+    }
+
+    #[test]
+    fn certificate_in_a_sub_path_needs_a_restart() {
+        let mut view = after_one_restart();
+        let mount = json!({"name": "tls", "mountPath": "/tls/cert.pem", "subPath": "cert.pem"});
+        let mounts = view.objects.container.volume_mounts.get_or_insert_default();
+        mounts.push(typed(mount));
+        for number in [0, 1] {
+            disk(&mut view, number).certificate_expiry = LONG_AGO.parse().ok();
+        }
+        assert!(advises(&view, "delete pod consul-server-0 consul-server-1"));
+    }
+
+    #[test]
+    fn hung_disk_is_reported_next_to_a_certificate_error() {
+        let mut view = after_one_restart();
+        view.servers[2].disk_wait_seconds = Some(30);
+        assert_eq!(
+            reported_checks(&view),
+            ["NotStoring", "CertificateRejected"]
+        );
     }
 
     /// Gives server 1 a certificate that expires after `remaining`, out of a total `lifetime`.

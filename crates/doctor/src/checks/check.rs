@@ -1,6 +1,7 @@
 //! The definition of a check and its three-valued result: no, yes or unknown.
 
 use super::Problem;
+use super::log_search::merge_shared;
 use crate::cluster::{PodState, Server, View};
 use convene_pod::checks::may_get_token_from_script;
 use convene_report::Reason;
@@ -40,6 +41,18 @@ pub struct Finding {
     pub message: String,
     /// Shell commands or instructions, one per line.
     pub fix: String,
+    /// What `object`, `message` and `fix` were merged from. Empty unless the problem is one of
+    /// individual servers.
+    parts: Vec<ServerFinding>,
+}
+
+/// One server's part of a [`Finding`].
+#[derive(Debug)]
+struct ServerFinding {
+    server: String,
+    object: String,
+    details: String,
+    fix: String,
 }
 
 /// Whether a check has found its problem.
@@ -95,32 +108,15 @@ pub struct Check {
     pub description: &'static str,
     /// The inputs without which the outcome is unknown rather than `No`.
     pub(super) needs: &'static [CheckInput],
+    /// The errors of which this problem can be a symptom. It is not reported for a server that has
+    /// one of them.
+    pub(super) explained_by: &'static [Problem],
     pub(super) find: fn(&View) -> Option<Finding>,
-}
-
-impl Check {
-    pub fn run(&self, view: &View) -> CheckOutcome {
-        if let Some(mut finding) = (self.find)(view) {
-            let message = format!("{}\n{}", self.description, finding.message);
-            message.trim_end().clone_into(&mut finding.message);
-            return CheckOutcome::Yes(finding);
-        }
-        let missing_inputs: Vec<_> = self
-            .needs
-            .iter()
-            .filter_map(|input| input.why_unavailable(view))
-            .collect();
-        if missing_inputs.is_empty() {
-            CheckOutcome::No
-        } else {
-            CheckOutcome::Unknown(missing_inputs)
-        }
-    }
 }
 
 impl CheckInput {
     /// Returns why this input is unavailable, or `None` if it is available.
-    fn why_unavailable(self, view: &View) -> Option<String> {
+    pub(super) fn why_unavailable(self, view: &View) -> Option<String> {
         let objects = &view.objects;
         let mut running_servers = view
             .servers
@@ -197,6 +193,61 @@ impl Finding {
             object: object.into(),
             message: details.into(),
             fix: fix.into(),
+            parts: Vec::new(),
         }
+    }
+
+    /// Returns a finding about the StatefulSet as a whole.
+    pub(super) fn for_stateful_set(
+        view: &View,
+        details: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Self {
+        Self::new(view.stateful_set_ref(), details, fix)
+    }
+
+    /// Runs `find_problem` for each server, and merges the `(details, fix)` pairs that it returns.
+    /// The objects are `{kind}/{server name}`, such as `pod/consul-server-0`.
+    pub(super) fn per_server(
+        view: &View,
+        kind: &str,
+        find_problem: impl Fn(&Server) -> Option<(String, String)>,
+    ) -> Option<Self> {
+        let parts = view.servers.iter().filter_map(|server| {
+            let (details, fix) = find_problem(server)?;
+            Some(ServerFinding {
+                server: server.name.clone(),
+                object: format!("{kind}/{}", server.name),
+                details,
+                fix,
+            })
+        });
+        Self::merged(parts.collect())
+    }
+
+    /// Removes the servers that `cause` affects. A finding about the whole cluster affects all of
+    /// them. `None` if nothing remains.
+    pub(super) fn without_servers_of(mut self, cause: &Self) -> Option<Self> {
+        cause.parts.first()?;
+        self.parts
+            .retain(|part| cause.parts.iter().all(|other| other.server != part.server));
+        Self::merged(self.parts)
+    }
+
+    fn merged(parts: Vec<ServerFinding>) -> Option<Self> {
+        parts.first()?;
+        // The fixes of several servers often have lines in common. Print those only once.
+        let mut fix_lines = Vec::new();
+        for part in &parts {
+            let new_lines = Vec::from_iter(part.fix.lines().filter(|it| !fix_lines.contains(it)));
+            fix_lines.extend(new_lines);
+        }
+        let details = parts.iter().map(|part| (&*part.server, &*part.details));
+        Some(Self {
+            object: Vec::from_iter(parts.iter().map(|part| &*part.object)).join(" "),
+            message: merge_shared(details).join("\n"),
+            fix: fix_lines.join("\n"),
+            parts,
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! Finds crash-looping client agents. A client that never starts is invisible to the servers.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::View;
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use convene_pod::{Agent, agent_container, runs_consul};
@@ -36,8 +37,8 @@ pub fn clients_crash(view: &View) -> Option<Finding> {
     );
     let fix = format!(
         "# the last log lines show the cause\n\
-         {} -n {namespace} logs {name} -c {container} --tail=20",
-        view.plain_kubectl()
+         {}",
+        commands::client_logs(view, &namespace, &name, container)
     );
     Some(Finding::new(format!("pod/{name}"), details, fix))
 }

@@ -1,12 +1,11 @@
 //! Explains why a container exited: an OOM kill, or an error in its last log lines.
 
 use super::check::Finding;
-use super::fixes::{commented_out, doubled};
+use super::commands::{self, commented_out, doubled};
 use super::liveness::probe_kills_servers;
 use crate::cluster::slow::missing_object;
 use crate::cluster::{PodState, Server, View};
 use crate::collect::pod::{is_out_of_memory, last_termination};
-use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Event;
@@ -40,7 +39,8 @@ pub fn out_of_memory(view: &View) -> Option<Finding> {
             format!("OOMKilled, with a memory limit of {limit}"),
             format!(
                 "# doubling the memory may not be enough: {advice}\n{}",
-                view.patch_container_commands(
+                commands::patch_container(
+                    view,
                     "resources",
                     &json!({"limits": {"memory": doubled_limit}})
                 )
@@ -51,13 +51,13 @@ pub fn out_of_memory(view: &View) -> Option<Finding> {
             format!("request more memory for the servers, or give them larger nodes: {advice}"),
         ),
     };
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         was_oom_killed(view, server).then(|| (details.clone(), fix.clone()))
     })
 }
 
 /// Whether the server was OOM-killed, either recently or without running again since.
-pub(super) fn was_oom_killed(view: &View, server: &Server) -> bool {
+fn was_oom_killed(view: &View, server: &Server) -> bool {
     last_termination(server, &view.objects.container.name).is_some_and(|terminated| {
         let is_recent =
             (terminated.finished_at.iter()).any(|end| view.is_within(OOM_REPORT_WINDOW, end.0));
@@ -72,7 +72,7 @@ pub(super) fn rejected_metadata(view: &View, server: &Server) -> Option<(String,
         return None;
     }
     let file = format!("{}/server_metadata.json", view.objects.data_path());
-    let remove = view.exec(&server.name, &format!("rm {}", quoted(&file)));
+    let remove = commands::remove_file(view, &server.name, &file);
     let retry_hint = "# the container runs for a minute after each restart, so retry if this fails";
     if server.has_logged(LogPattern::ServerMetadataCorrupt) {
         return Some((
@@ -84,7 +84,7 @@ pub(super) fn rejected_metadata(view: &View, server: &Server) -> Option<(String,
         format!("according to {file}, it was down for longer than server_rejoin_age_max"),
         format!(
             "{}\n# or, only if the data of this server still belongs to this cluster\n{retry_hint}\n{}",
-            view.rescue_command(),
+            commands::rescue(view),
             commented_out(&remove)
         ),
     ))

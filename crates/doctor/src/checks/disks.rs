@@ -2,12 +2,13 @@
 //! without a token.
 
 use super::check::Finding;
-use super::fixes::{commented_out, doubled};
+use super::commands::{self, commented_out, doubled};
+use super::log_search::recent_log_line;
 use crate::cluster::{PodState, Server, View, names};
-use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;
+use convene_pod::IMAGE_USER;
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -15,7 +16,7 @@ use serde_json::json;
 const NEARLY_FULL_PERCENT: u8 = 90;
 
 pub fn disk_full(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         Some((why_full(view, server)?, disk_space_fix(view, server)))
     })
 }
@@ -24,7 +25,7 @@ pub fn disk_full(view: &View) -> Option<Finding> {
 fn why_full(view: &View, server: &Server) -> Option<String> {
     // The Raft log tries to create its next segment only once, and stays sealed if that fails. So
     // its error may be stale: ignore it if the disk now has room.
-    let line = view.recent_log_line(server, LogPattern::NoSpace);
+    let line = recent_log_line(view, server, LogPattern::NoSpace);
     let is_resolved = |line: &&LogLine| {
         LogPattern::WalSealed.matches(&line.text) && has_room_for_segment(server) == Some(true)
     };
@@ -75,33 +76,47 @@ pub fn log_sealed(view: &View) -> Option<Finding> {
     let fix = format!(
         "# this backs up the data and restarts the agents. Under convene run, they restart \
          automatically\n{}",
-        view.rescue_command()
+        commands::rescue(view)
     );
-    Some(view.finding(format!("{}: {}", names(servers), line.text), fix))
+    Some(Finding::for_stateful_set(
+        view,
+        format!("{}: {}", names(servers), line.text),
+        fix,
+    ))
 }
 
+pub fn disk_hangs(view: &View) -> Option<Finding> {
+    Finding::per_server(view, "pod", |server| {
+        let seconds = server.disk_wait_seconds.filter(|_| server.is_disk_hung())?;
+        let fix = format!(
+            "# do not stop any other server. Repair this disk: docs/runbook.md#a-disk-hangs\n{}",
+            commands::describe(view, &format!("pod {}", server.name))
+        );
+        Some((
+            format!("a disk write has been pending for {seconds} s"),
+            fix,
+        ))
+    })
+}
+
+/// Finds a stalled log without evidence from the disk. The cause may just as well be the network or
+/// a certificate.
 pub fn log_stalled(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         // Ignore a stall just after a restart, when the leader's backoff can delay replication by
         // 10 s.
         let has_just_started = server.started.is_some_and(|time| view.is_recent(time));
-        let is_explained =
-            why_full(view, server).is_some() || sealed_log_line(view, server).is_some();
-        let details = match server.disk_wait_seconds {
-            Some(seconds) if server.is_disk_hung() => {
-                format!("a disk write has been pending for {seconds} s")
-            }
-            _ if server.is_stalled && !has_just_started && !is_explained => {
-                "its Raft log is stalled behind the leader's".to_owned()
-            }
-            _ => return None,
-        };
+        if !server.is_stalled || has_just_started || server.is_disk_hung() {
+            return None;
+        }
+        let error = recent_log_line(view, server, LogPattern::Error);
         let fix = format!(
             "# do not stop any other server. A server that is loading a large snapshot recovers \
-             automatically. Otherwise repair its disk: docs/runbook.md#a-disk-hangs\n{}",
-            view.kubectl(&format!("describe pod {}", server.name))
+             automatically. Otherwise its log shows the cause\n{}",
+            commands::logs(view, &server.name)
         );
-        Some((details, fix))
+        let details = error.map_or("it has logged no error", |line| &line.text);
+        Some((details.to_owned(), fix))
     })
 }
 
@@ -110,10 +125,8 @@ fn used_percent(server: &Server) -> Option<u8> {
 }
 
 pub fn disk_nearly_full(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
-        let percent = used_percent(server).filter(|percent| {
-            *percent >= NEARLY_FULL_PERCENT && why_full(view, server).is_none()
-        })?;
+    Finding::per_server(view, "pod", |server| {
+        let percent = used_percent(server).filter(|percent| *percent >= NEARLY_FULL_PERCENT)?;
         Some((
             format!("the disk is {percent}% full"),
             disk_space_fix(view, server),
@@ -124,15 +137,14 @@ pub fn disk_nearly_full(view: &View) -> Option<Finding> {
 /// Returns the fix for a full disk. The fix first backs up any reachable server, with a KV export
 /// because a snapshot would need space on the same disk.
 fn disk_space_fix(view: &View, server: &Server) -> String {
-    let (source, data_dir) = (view.reachable_server(), quoted(&view.objects.data_path()));
+    let source = commands::reachable_server(view);
     let backup_commands = format!(
         "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
          is full. Once there is space, the agent may need a restart: \
          docs/runbook.md#the-disk-is-full\n\
-         {} >{source}-keys.json\n\
-         {} >{source}.tar && tar tf {source}.tar >/dev/null",
-        view.exec_with_token(source, "consul kv export -stale"),
-        view.exec(source, &format!("tar c -h -C {data_dir} raft")),
+         {}\n{}",
+        commands::export_keys(view, source),
+        commands::download_raft_data(view, source),
     );
     let mut claims = view.objects.claims.items_or_empty().iter();
     let claim = claims.find(|pvc| {
@@ -160,14 +172,14 @@ fn disk_space_fix(view: &View, server: &Server) -> String {
         return format!("{backup_commands}\n# {next_step}");
     };
     let change = json!({"spec": {"resources": {"requests": {"storage": doubled_size}}}});
-    let expand_command = view.kubectl(&format!("patch pvc {} -p '{change}'", claim.name_any()));
+    let expand_command = commands::patch_live(view, &format!("pvc {}", claim.name_any()), &change);
     format!(
         "{backup_commands}\n# then expand the PVCs: docs/operate.md#larger-disks\n{expand_command}"
     )
 }
 
 /// Returns the log line showing that an agent lacks permission to open its data.
-pub fn data_permission_error<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
+fn data_permission_error<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
     let data_dir = view.objects.data_path();
     let mut lines = server
         .unresolved_log()
@@ -192,11 +204,10 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
         .security_context
         .clone()
         .unwrap_or_default();
-    // The default, 100, is the UID of the user `consul` in Consul's image.
     let user = container_context
         .run_as_user
         .or(pod_context.run_as_user)
-        .unwrap_or(100);
+        .unwrap_or(IMAGE_USER);
     let chown_container = json!({
         "name": "own-data",
         "image": objects.container.image,
@@ -208,9 +219,12 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
     let fix = format!(
         "# this init container changes the owner of the files. Remove it once all servers are \
          healthy\n{}",
-        view.patch_template_commands(&json!({"spec": {"initContainers": [chown_container]}}))
+        commands::patch_template(
+            view,
+            &json!({"spec": {"initContainers": [chown_container]}})
+        )
     );
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let line = data_permission_error(view, server)?;
         Some((format!("runs as user {user}: {line}"), fix.clone()))
     })
@@ -218,7 +232,7 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
 
 /// Returns the node affinity of an unscheduled Pod's volume, if another server's volume has the
 /// same affinity and Pod anti-affinity blocks scheduling.
-pub fn conflicting_volume_affinity<'a>(view: &View, server: &'a Server) -> Option<&'a String> {
+fn conflicting_volume_affinity<'a>(view: &View, server: &'a Server) -> Option<&'a String> {
     let PodState::Unscheduled(why) = &server.state else {
         return None;
     };
@@ -231,13 +245,13 @@ pub fn conflicting_volume_affinity<'a>(view: &View, server: &'a Server) -> Optio
 
 pub fn volumes_on_one_node(view: &View) -> Option<Finding> {
     let rule = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
-    let patch = view.patch_template_commands(&json!({"spec": {"affinity": rule}}));
+    let patch = commands::patch_template(view, &json!({"spec": {"affinity": rule}}));
     let fix = format!(
         "# allow the servers to share the node. Later, move them one at a time: \
          docs/runbook.md#a-disk-or-node-is-permanently-lost\n\
          {patch}"
     );
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let affinity = conflicting_volume_affinity(view, server)?;
         Some((
             format!("its volume requires a node with {affinity}"),
@@ -247,15 +261,14 @@ pub fn volumes_on_one_node(view: &View) -> Option<Finding> {
 }
 
 pub fn data_diverged(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let (server_log, leader_log) = (server.last_log()?, view.leader()?.last_log()?);
-        let declare_lost = format!("{} --lost={}", view.rescue_command(), server.name);
+        let declare_lost = format!("{} --lost={}", commands::rescue(view), server.name);
         let fix = format!(
             "# export its KV entries and compare them with those on the leader\n\
-             {} >{}-keys.json\n\
+             {}\n\
              # only then discard its data\n{}",
-            view.exec_with_token(&server.name, "consul kv export -stale"),
-            server.name,
+            commands::export_keys(view, &server.name),
             commented_out(&declare_lost)
         );
         let details = format!(

@@ -1,6 +1,7 @@
 //! Checks whether Consul accepts unauthenticated requests from outside the Kubernetes cluster.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::View;
 use convene_consul::http::HTTP_PORT;
 use convene_pod::discovery::service_selects;
@@ -64,7 +65,7 @@ fn find_open_service(view: &View, matches_spec: fn(&ServiceSpec) -> bool) -> Opt
     } else {
         let internal_only =
             json!({"type": "ClusterIP", "externalIPs": null, "loadBalancerSourceRanges": null});
-        view.patch(&object, &json!({ "spec": internal_only }))
+        commands::patch(view, &object, &json!({ "spec": internal_only }))
     };
     Some(Finding::new(
         object,

@@ -41,7 +41,7 @@ pub fn foreign_servers(view: &View) -> Option<Finding> {
                its own gossip key or datacenter name: docs/runbook.md#two-clusters-have-merged\n\
                to run them as one cluster on purpose, add the other namespace to retry_join or \
                --discover";
-    Some(view.finding(details.join("\n"), fix))
+    Some(Finding::for_stateful_set(view, details.join("\n"), fix))
 }
 
 /// Whether a Pod runs in another namespace, and looks for servers only in that namespace.

@@ -1,10 +1,9 @@
 //! Checks of user-configured node names and node IDs.
 
 use super::check::Finding;
-use super::fixes::commented_out;
+use super::commands::{self, commented_out};
 use super::logs::rejected_server;
 use crate::cluster::{Server, Settings, View, names};
-use crate::kubectl::quoted;
 use convene_consul::log::LogPattern;
 use convene_report::Reason;
 
@@ -14,7 +13,8 @@ const REMOVE_ID_ADVICE: &str = "remove -node-id or node_id from the Consul confi
 pub fn waits_with_new_id(view: &View) -> Option<Finding> {
     let waiting = view.server_names_where(|server| server.is_waiting_for(Reason::NodeIdChanged));
     waiting.first()?;
-    Some(view.finding(
+    Some(Finding::for_stateful_set(
+        view,
         format!("the data of {} is untouched", waiting.join(", ")),
         format!("{REMOVE_ID_ADVICE}, and then delete the waiting Pods"),
     ))
@@ -29,14 +29,19 @@ pub fn started_with_new_id(view: &View) -> Option<Finding> {
     });
     server_names.first()?;
     let fix = format!("{REMOVE_ID_ADVICE}: each server already stores its node ID on its volume");
-    Some(view.finding(server_names.join(", "), fix))
+    Some(Finding::for_stateful_set(
+        view,
+        server_names.join(", "),
+        fix,
+    ))
 }
 
 pub fn same_node_id(view: &View) -> Option<Finding> {
     let servers_with_same_id = servers_sharing(view, |settings| settings.node_id.as_ref());
     let agent = view.objects.agent();
     let flag = agent.flag("node-id");
-    let remove_flag_fix = flag.map(|id| view.replace_flag_commands(&format!("-node-id={id}"), &[]));
+    let remove_flag_fix =
+        flag.map(|id| commands::replace_flag(view, &format!("-node-id={id}"), &[]));
     if !servers_with_same_id.is_empty() {
         let mut fix: Vec<_> = servers_with_same_id
             .iter()
@@ -49,7 +54,7 @@ pub fn same_node_id(view: &View) -> Option<Finding> {
             "-node-id or node_id is the same on {}",
             names(servers_with_same_id)
         );
-        return Some(view.finding(details, fix.join("\n")));
+        return Some(Finding::for_stateful_set(view, details, fix.join("\n")));
     }
     // No two servers have the same configured ID, but the logs may still show a conflict.
     let (name, line) = rejected_server(view, LogPattern::NodeIdConflict)?;
@@ -59,25 +64,26 @@ pub fn same_node_id(view: &View) -> Option<Finding> {
              remove that flag first\n\
              # only if the other server still has its data: this server then rejoins with an \
              empty disk\n{}",
-            view.wipe_server_command(name)
+            commands::wipe_server(view, name)
         ))
     });
-    Some(view.finding(line, fix))
+    Some(Finding::for_stateful_set(view, line, fix))
 }
 
 /// Returns the command that deletes a server's `node-id` file, if the server has never been part of
 /// a cluster. convene persists a configured ID in that file, so removing `-node-id` is not enough.
 fn remove_id_command(view: &View, server: &Server) -> Option<String> {
     let stores_configured_id = server.disk.get()?.node_id == server.settings.node_id;
-    let file = quoted(&format!("{}/node-id", server.settings.data_dir));
+    let file = format!("{}/node-id", server.settings.data_dir);
     (stores_configured_id && server.is_empty())
-        .then(|| view.exec(&server.name, &format!("rm {file}")))
+        .then(|| commands::remove_file(view, &server.name, &file))
 }
 
 pub fn same_node_name(view: &View) -> Option<Finding> {
     let servers = servers_sharing(view, |settings| settings.node_name.as_ref());
     servers.first()?;
-    Some(view.finding(
+    Some(Finding::for_stateful_set(
+        view,
         format!("-node or node_name is the same on {}", names(servers)),
         "remove that setting, so that each server uses its Pod name. Then restart the servers \
          that are not voters",

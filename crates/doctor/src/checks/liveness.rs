@@ -1,6 +1,7 @@
 //! Checks whether the liveness probe keeps killing the servers.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::View;
 use convene_consul::log::LogPattern;
 use convene_pod::checks::needs_leader;
@@ -59,15 +60,15 @@ pub fn probe_kills_servers(view: &View) -> Option<Finding> {
             "# ACLs deny the probes. If ACLs are not bootstrapped yet, create the initial \
              management token and store it safely\n\
              {}\n",
-            view.consul_cli("acl bootstrap")
+            commands::bootstrap_acls(view)
         );
         container
             .as_object_mut()?
             .insert("readinessProbe".into(), probe);
     }
     fix += "# this probe needs neither a token nor a leader\n";
-    fix += &view.patch_template_commands(&json!({"spec": {"containers": [container]}}));
-    Some(view.finding(message.trim(), fix))
+    fix += &commands::patch_template(view, &json!({"spec": {"containers": [container]}}));
+    Some(Finding::for_stateful_set(view, message.trim(), fix))
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 //! API reports.
 
 use super::check::Finding;
+use super::commands;
 use super::gossip_keys::KeySplit;
+use super::log_search::{ongoing_join_error, repeated_log_line, server_join_error};
 use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
 use crate::cluster::View;
 use crate::cluster::other_pods::has_consul_container;
@@ -20,16 +22,16 @@ pub fn wrong_datacenter(view: &View) -> Option<Finding> {
         "{}\n\
          # if the servers never shared a datacenter name, set the original name on all of them, \
          because Consul cannot rename a datacenter",
-        view.rescue_command()
+        commands::rescue(view)
     );
-    Some(view.finding(line, fix))
+    Some(Finding::for_stateful_set(view, line, fix))
 }
 
 /// Returns the name of a server that its peers reject for `reason`, and the log line with the
 /// rejection. Ignores clients, which do not affect quorum.
 pub(super) fn rejected_server(view: &View, reason: LogPattern) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
-        let line = view.server_join_error(|line| {
+        let line = server_join_error(view, |line| {
             reason.matches(line) && log::rejected_member(line) == Some(&server.node_name)
         })?;
         Some((server.name.as_str(), line))
@@ -46,20 +48,28 @@ pub fn gossip_key_differs(view: &View) -> Option<Finding> {
     if stale_key_blocks_join(view).is_some() {
         return None;
     }
-    let line = view.server_join_error(|line| {
+    let line = server_join_error(view, |line| {
         is_gossip_key_error(line) && sender_ip(line).is_none_or(|address| is_server(view, address))
     })?;
     let Some(split) = KeySplit::of(view) else {
-        return Some(view.finding(line, view.rescue_command()));
+        return Some(Finding::for_stateful_set(
+            view,
+            line,
+            commands::rescue(view),
+        ));
     };
     let fix = match split.servers_with_leftover_key() {
         [] => split.advice().to_owned(),
         _ => format!(
             "# the key in serf/*.keyring is left over from an earlier configuration\n{}",
-            view.rescue_command()
+            commands::rescue(view)
         ),
     };
-    Some(view.finding(format!("{}\n{line}", split.text()), fix))
+    Some(Finding::for_stateful_set(
+        view,
+        format!("{}\n{line}", split.text()),
+        fix,
+    ))
 }
 
 /// Finds clients that cannot join because the servers cannot decrypt their gossip messages.
@@ -76,7 +86,7 @@ pub fn clients_gossip_key(view: &View) -> Option<Finding> {
         };
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
         if mounts_gossip_secret(&view.objects.pod_spec) && namespace != view.kubectl.namespace {
-            copy_secret_commands.insert(copy_gossip_secret_command(view, &namespace));
+            copy_secret_commands.insert(commands::copy_secret(view, GOSSIP_SECRET, &namespace));
         }
         objects.push(format!("pod/{name}"));
         if has_no_secret(view, pod) {
@@ -87,10 +97,7 @@ pub fn clients_gossip_key(view: &View) -> Option<Finding> {
             ));
             continue;
         }
-        client_fixes.push(format!(
-            "{} -n {namespace} delete pod {name}",
-            view.plain_kubectl()
-        ));
+        client_fixes.push(commands::delete_client(view, &namespace, &name));
     }
     objects.first()?;
     let fixes: Vec<_> = copy_secret_commands
@@ -117,7 +124,7 @@ fn clients_with_wrong_key(view: &View) -> BTreeSet<IpAddr> {
         .collect();
     senders.retain(|sender| {
         let pod = client_at(view, *sender);
-        let line = view.ongoing_join_error(pod, |line| {
+        let line = ongoing_join_error(view, pod, |line| {
             is_gossip_key_error(line) && sender_ip(line) == Some(*sender)
         });
         // Report a client without a Secret immediately, because it will never get a key by waiting.
@@ -143,53 +150,35 @@ fn client_at(view: &View, address: IpAddr) -> Option<&Pod> {
     })
 }
 
-/// Returns the command that copies the servers' gossip Secret into `namespace`.
-fn copy_gossip_secret_command(view: &View, namespace: &str) -> String {
-    let get_secret = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
-    // The API server would reject a copy that has these three fields.
-    let strip_fields = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
-    let kubectl = view.plain_kubectl();
-    format!(
-        "{get_secret} | {strip_fields} | {kubectl} -n {namespace} apply --server-side \
-         --force-conflicts -f -"
-    )
-}
-
 pub fn token_unknown(view: &View) -> Option<Finding> {
     // Skip the check while any server reports no leader. That server may not have joined the
     // cluster yet, and would then reject every token as unknown.
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {
         return None;
     }
-    let line = view.repeated_log_line(|line| LogPattern::TokenUnknown.matches(line))?;
+    let line = repeated_log_line(view, |line| LogPattern::TokenUnknown.matches(line))?;
     let mut variables = view.objects.container.env.iter().flatten();
     let has_token_file = variables.any(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
     let fix = if view.objects.consul_secure_pod.is_some() {
-        let restart = view.kubectl(&format!("rollout restart {}", view.stateful_set_ref()));
+        let restart = commands::rollout(view, "restart");
         format!(
             "# consul-secure creates this token in Consul. Check what it is waiting for\n\
              {}\n\
              # if the token of consul-secure is also missing from Consul\n\
              {restart}",
-            view.consul_secure_log_command()
+            commands::consul_secure_logs(view)
         )
     } else if has_token_file {
-        let create = "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; \
-                      file=$CONSUL_HTTP_TOKEN_FILE; unset CONSUL_HTTP_TOKEN_FILE; consul acl token \
-                      create -policy-name=consul-server -secret=\"$(cat \"$file\")\" >/dev/null";
         format!(
             "# this recreates the server token. Its policy is in deploy/policies/server.hcl\n{}",
-            view.exec(
-                &format!("-it {}", view.reachable_server()),
-                &format!("sh -c '{create}'")
-            )
+            commands::recreate_server_token(view)
         )
     } else {
         "set acl.tokens.agent to a token that Consul knows. After a snapshot restore, only the \
          tokens in that snapshot exist"
             .to_owned()
     };
-    Some(view.finding(line, fix))
+    Some(Finding::for_stateful_set(view, line, fix))
 }
 
 #[cfg(test)]

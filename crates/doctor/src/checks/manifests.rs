@@ -2,10 +2,9 @@
 //! [`convene_pod::checks`], and get their commands here.
 
 use super::check::Finding;
-use super::fixes::{UPDATE_MANIFEST_HINT, commented_out, quoted_json};
+use super::commands::{self, UPDATE_MANIFEST_HINT, commented_out};
 use super::setup::required_dns_service;
 use crate::cluster::View;
-use crate::kubectl::quoted;
 use convene_pod::Form;
 use convene_pod::checks::{self, needs_leader};
 use convene_pod::discovery::selects;
@@ -44,12 +43,12 @@ pub fn has_multiple_servers(view: &View) -> bool {
 
 pub fn updates_paused(view: &View) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
-    let patch = view.kubectl(&format!(
-        "patch {} -p {}",
-        view.stateful_set_ref(),
-        quoted_json(&change)
-    ));
-    Some(view.finding("", format!("# once all servers are voters\n{patch}")))
+    let patch = commands::patch_live(view, &view.stateful_set_ref(), &change);
+    Some(Finding::for_stateful_set(
+        view,
+        "",
+        format!("# once all servers are voters\n{patch}"),
+    ))
 }
 
 /// Finds `OrderedReady` combined with a readiness probe that needs a leader. `wiring.rs` decides
@@ -63,14 +62,13 @@ pub fn ordered_start(view: &View) -> Option<Finding> {
     {
         return None;
     }
-    // The field is immutable, so the StatefulSet must be replaced. Its Pods keep running.
-    let get = view.kubectl(&format!("get {} -o yaml", view.stateful_set_ref()));
-    let replace = view.kubectl("replace --force --cascade=orphan -f -");
-    Some(view.finding(
+    Some(Finding::for_stateful_set(
+        view,
         "",
         format!(
             "# set podManagementPolicy in your manifest too, or the next kubectl apply can \
-             fail\n{get} | sed 's/Policy: OrderedReady/Policy: Parallel/' | {replace}"
+             fail\n{}",
+            commands::switch_to_parallel(view)
         ),
     ))
 }
@@ -95,7 +93,8 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
     if has_min_ready_delay || is_rollout_safe || !has_multiple_servers(view) {
         return None;
     }
-    let patch = view.patch(
+    let patch = commands::patch(
+        view,
         &view.stateful_set_ref(),
         &json!({"spec": {"minReadySeconds": MIN_READY_SECONDS}}),
     );
@@ -104,7 +103,18 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
          # from Kubernetes 1.37, do not change the template within {MIN_READY_SECONDS} s of a Pod \
          becoming ready: all such Pods would be replaced at once\n{patch}"
     );
-    Some(view.finding("", fix))
+    Some(Finding::for_stateful_set(view, "", fix))
+}
+
+pub fn update_strategy(view: &View) -> Option<Finding> {
+    let mistake = checks::update_strategy(&view.objects.stateful_set, view.servers.len())?;
+    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}});
+    let change = json!({"spec": {"updateStrategy": strategy}});
+    Some(Finding::for_stateful_set(
+        view,
+        mistake.problem,
+        commands::patch(view, &view.stateful_set_ref(), &change),
+    ))
 }
 
 /// Finds an HTTP probe that targets convene on a port where convene does not listen.
@@ -116,17 +126,17 @@ pub fn probe_port(view: &View) -> Option<Finding> {
             if agent.form == Form::Run && agent.option("probe-port").is_empty() =>
         {
             let variable = json!({"name": "CONVENE_PROBE_PORT", "value": port.to_string()});
-            view.patch_container_commands("env", &json!([variable]))
+            commands::patch_container(view, "env", &json!([variable]))
         }
         _ => mistake.fix,
     };
-    Some(view.finding(mistake.problem, fix))
+    Some(Finding::for_stateful_set(view, mistake.problem, fix))
 }
 
 pub fn liveness_probe(view: &View) -> Option<Finding> {
-    let fix = view.patch_container_commands("livenessProbe", &json!(null));
+    let fix = commands::patch_container(view, "livenessProbe", &json!(null));
     checks::liveness_probe(&view.objects.container, cluster_size(view))
-        .map(|_| view.finding("", fix))
+        .map(|_| Finding::for_stateful_set(view, "", fix))
 }
 
 pub fn cpu_limit(view: &View) -> Option<Finding> {
@@ -138,16 +148,19 @@ pub fn cpu_limit(view: &View) -> Option<Finding> {
         .flat_map(|pod| &pod.containers);
     let mut consul = containers.filter(|container| container.name == view.objects.container.name);
     consul.find_map(|container| checks::cpu_limit(container, cluster_size(view)))?;
-    let patch = view.patch_container_commands("resources", &json!({"limits": {"cpu": "2"}}));
-    let fix = view.helm_fix_or("server.resources.limits.cpu: null", patch);
-    Some(view.finding("", fix))
+    let patch = commands::patch_container(view, "resources", &json!({"limits": {"cpu": "2"}}));
+    let fix = commands::helm_fix_or(view, "server.resources.limits.cpu: null", patch);
+    Some(Finding::for_stateful_set(view, "", fix))
 }
 
 pub fn host_network_dns(view: &View) -> Option<Finding> {
     required_dns_service(view)?;
-    let fix =
-        view.patch_template_commands(&json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}));
-    checks::host_network_dns(&view.objects.pod_spec).map(|_| view.finding("", fix))
+    let fix = commands::patch_template(
+        view,
+        &json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}),
+    );
+    checks::host_network_dns(&view.objects.pod_spec)
+        .map(|_| Finding::for_stateful_set(view, "", fix))
 }
 
 pub fn even_servers(view: &View) -> Option<Finding> {
@@ -164,12 +177,12 @@ pub fn even_servers(view: &View) -> Option<Finding> {
     };
     let scale = format!(
         "# {UPDATE_MANIFEST_HINT}\n{}",
-        view.scale_command(odd_replicas)
+        commands::scale(view, odd_replicas)
     );
-    let fix = view.helm_fix_or(&format!("server.replicas: {odd_replicas}"), scale);
+    let fix = commands::helm_fix_or(view, &format!("server.replicas: {odd_replicas}"), scale);
     checks::even_servers(replicas)?;
     // Servers elsewhere may make the total odd.
-    checks::even_servers(cluster_size(view)).map(|_| view.finding("", fix))
+    checks::even_servers(cluster_size(view)).map(|_| Finding::for_stateful_set(view, "", fix))
 }
 
 /// Finds servers that have a PVC but write their data elsewhere, so that the data only appears to
@@ -180,7 +193,11 @@ pub fn data_outside_volume(view: &View) -> Option<Finding> {
         "{}. With the Helm chart of convene, remove data_dir from extraConfig and extraArgs",
         mistake.fix
     );
-    Some(view.finding(mistake.problem, with_backup(&fix)))
+    Some(Finding::for_stateful_set(
+        view,
+        mistake.problem,
+        with_backup(&fix),
+    ))
 }
 
 pub fn data_not_persistent(view: &View) -> Option<Finding> {
@@ -189,7 +206,11 @@ pub fn data_not_persistent(view: &View) -> Option<Finding> {
         return Some(in_memory_finding(view));
     }
     let mistake = checks::data_not_persistent(&agent, &view.objects.stateful_set)?;
-    Some(view.finding(mistake.problem, with_backup(&mistake.fix)))
+    Some(Finding::for_stateful_set(
+        view,
+        mistake.problem,
+        with_backup(&mistake.fix),
+    ))
 }
 
 fn with_backup(fix: &str) -> String {
@@ -210,24 +231,29 @@ fn in_memory_finding(view: &View) -> Finding {
             .unwrap_or(&view.name)
     );
     let steps = [
-        view.replace_flag_commands("-dev", &["-server", &expect, &join]),
-        view.delete_all_pods_command(),
-        view.kubectl(&format!("rollout status {}", view.stateful_set_ref())),
+        commands::replace_flag(view, "-dev", &["-server", &expect, &join]),
+        commands::delete_all_pods(view),
+        commands::rollout(view, "status"),
     ];
     let fix = format!(
         "{}\n{}\n# restore the data with consul snapshot restore",
-        view.snapshot_commands(view.reachable_server()),
+        commands::save_snapshot(view, commands::reachable_server(view)),
         commented_out(&steps.join("\n"))
     );
-    view.finding("with -dev, Consul keeps all data only in memory", fix)
+    Finding::for_stateful_set(view, "with -dev, Consul keeps all data only in memory", fix)
 }
 
 pub fn claims_deleted(view: &View) -> Option<Finding> {
     checks::claims_deleted(&view.objects.stateful_set)?;
-    let patch = view.retain_claims_command();
-    Some(view.finding(
+    let patch = commands::retain_claims(view);
+    Some(Finding::for_stateful_set(
+        view,
         "",
-        view.helm_fix_or("server.persistentVolumeClaimRetentionPolicy: null", patch),
+        commands::helm_fix_or(
+            view,
+            "server.persistentVolumeClaimRetentionPolicy: null",
+            patch,
+        ),
     ))
 }
 
@@ -257,25 +283,29 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
             .iter()
             .find(|object| !object.annotations().contains_key(last_applied_annotation));
         let redundant = redundant.or(matching_budgets.last())?.name_any();
-        return Some(view.finding(
+        return Some(Finding::for_stateful_set(
+            view,
             format!(
                 "{} select the servers, and Kubernetes cannot evict a Pod that has several \
                  PodDisruptionBudgets",
                 names.join(" and ")
             ),
-            view.kubectl(&format!("delete poddisruptionbudget {redundant}")),
+            commands::delete(view, &format!("poddisruptionbudget {redundant}")),
         ));
     }
     let Some(budget) = matching_budgets.first() else {
         let selector = Selector::try_from(view.objects.stateful_set.selector.clone()).ok()?;
-        let (name, selector) = (&view.name, quoted(&selector.to_string()));
-        let create =
-            format!("create poddisruptionbudget {name} --max-unavailable=1 --selector={selector}");
-        let fix = view.helm_fix_or(
+        let create = commands::create_budget(view, &selector.to_string());
+        let fix = commands::helm_fix_or(
+            view,
             "server.disruptionBudget.enabled: true",
-            format!("# add it to your manifest too\n{}", view.kubectl(&create)),
+            format!("# add it to your manifest too\n{create}"),
         );
-        return Some(view.finding("no PodDisruptionBudget selects the servers", fix));
+        return Some(Finding::for_stateful_set(
+            view,
+            "no PodDisruptionBudget selects the servers",
+            fix,
+        ));
     };
     let status = budget
         .status
@@ -294,8 +324,8 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
     } else {
         json!({"maxUnavailable": 1})
     };
-    let patch = view.patch(&object, &json!({ "spec": limit }));
-    let fix = view.helm_fix_or("server.disruptionBudget.maxUnavailable: 1", patch);
+    let patch = commands::patch(view, &object, &json!({ "spec": limit }));
+    let fix = commands::helm_fix_or(view, "server.disruptionBudget.maxUnavailable: 1", patch);
     Some(Finding::new(object, mistake.problem, fix))
 }
 

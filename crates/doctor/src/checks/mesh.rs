@@ -1,6 +1,7 @@
 //! Finds a service mesh that intercepts traffic which the servers depend on.
 
 use super::check::Finding;
+use super::commands;
 use super::manifests::cluster_size;
 use crate::cluster::{Server, View};
 use convene_consul::config::SERF_PORT;
@@ -8,15 +9,22 @@ use convene_kubernetes::pod::annotation;
 use convene_pod::{Form, running_containers};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// The port of the Service `kubernetes`.
 const API_PORT: u16 = 443;
+/// The annotation with which Istio marks a Pod that its ambient mode has captured.
+const AMBIENT_ANNOTATION: &str = "ambient.istio.io/redirection";
+/// The label that keeps a Pod out of Istio's ambient mode.
+const AMBIENT_OPT_OUT: (&str, &str) = ("istio.io/dataplane-mode", "none");
 
 /// A service mesh that injects a sidecar.
 pub struct Mesh {
     container: &'static str,
-    /// The annotation and value that disable injection.
+    /// The key and value that disable injection.
     pub opt_out: (&'static str, &'static str),
+    /// Whether `opt_out` is a label. Istio also reads it as an annotation, but the label wins.
+    opts_out_by_label: bool,
     /// The annotations that list the ports which bypass the sidecar.
     inbound_exclusions: &'static str,
     outbound_exclusions: &'static str,
@@ -26,24 +34,31 @@ pub const MESHES: [Mesh; 3] = [
     Mesh {
         container: "istio-proxy",
         opt_out: ("sidecar.istio.io/inject", "false"),
+        opts_out_by_label: true,
         inbound_exclusions: "traffic.sidecar.istio.io/excludeInboundPorts",
         outbound_exclusions: "traffic.sidecar.istio.io/excludeOutboundPorts",
     },
     Mesh {
         container: "linkerd-proxy",
         opt_out: ("linkerd.io/inject", "disabled"),
+        opts_out_by_label: false,
         inbound_exclusions: "config.linkerd.io/skip-inbound-ports",
         outbound_exclusions: "config.linkerd.io/skip-outbound-ports",
     },
     Mesh {
         container: "consul-dataplane",
         opt_out: ("consul.hashicorp.com/connect-inject", "false"),
+        opts_out_by_label: false,
         inbound_exclusions: "consul.hashicorp.com/transparent-proxy-exclude-inbound-ports",
         outbound_exclusions: "consul.hashicorp.com/transparent-proxy-exclude-outbound-ports",
     },
 ];
 
-pub fn sidecar(view: &View) -> Option<Finding> {
+pub fn intercepted(view: &View) -> Option<Finding> {
+    sidecar(view).or_else(|| ambient(view))
+}
+
+fn sidecar(view: &View) -> Option<Finding> {
     let (mesh, details) = MESHES.iter().find_map(|mesh| {
         let mut servers = view.servers.iter();
         Some((
@@ -51,20 +66,39 @@ pub fn sidecar(view: &View) -> Option<Finding> {
             servers.find_map(|server| missing_exclusions(view, server, mesh))?,
         ))
     })?;
-    let (annotation, value) = mesh.opt_out;
-    let patch =
-        view.patch_template_commands(&json!({"metadata": {"annotations": {annotation: value}}}));
+    let opt_out = if mesh.opts_out_by_label {
+        // Without its sidecar, the Pod would be captured in a namespace with ambient mode.
+        set_labels(view, &[mesh.opt_out, AMBIENT_OPT_OUT])
+    } else {
+        let (name, value) = mesh.opt_out;
+        let change = json!({"metadata": {"annotations": {name: value}}});
+        let helm_value = format!("server.annotations: '{name}: \"{value}\"'");
+        commands::helm_fix_or(view, &helm_value, commands::patch_template(view, &change))
+    };
     let fix = format!(
-        "{}\n# or, if the servers must stay in the mesh, exclude these ports: docs/install.md#istio",
-        view.helm_fix_or(
-            &format!("server.annotations: '{annotation}: \"{value}\"'"),
-            patch
-        )
+        "{opt_out}\n# or, if the servers must stay in the mesh, exclude these ports: \
+         docs/install.md#istio"
     );
-    Some(view.finding(
+    Some(Finding::for_stateful_set(
+        view,
         format!("the sidecar container is {}\n{details}", mesh.container),
         fix,
     ))
+}
+
+/// Finds servers in Istio's ambient mode, which cannot exclude single ports.
+fn ambient(view: &View) -> Option<Finding> {
+    let mut pods = view.servers.iter().flat_map(|server| &server.pod);
+    pods.find(|pod| annotation(pod, AMBIENT_ANNOTATION) == Some("enabled"))?;
+    let fix = set_labels(view, &[AMBIENT_OPT_OUT]);
+    (cluster_size(view) > 1)
+        .then(|| Finding::for_stateful_set(view, "the Pods are in the ambient mode of Istio", fix))
+}
+
+fn set_labels(view: &View, labels: &[(&str, &str)]) -> String {
+    let labels = json!(BTreeMap::from_iter(labels.iter().copied()));
+    let patch = commands::patch_template(view, &json!({"metadata": {"labels": labels}}));
+    commands::helm_fix_or(view, &format!("server.extraLabels: {labels}"), patch)
 }
 
 /// Describes the ports that must bypass the sidecar of `mesh` in a server's Pod, but do not.
@@ -159,6 +193,27 @@ mod tests {
                     expected,
                     "{annotations} {spec}"
                 );
+            }
+        }
+    }
+
+    #[test]
+    fn istio_is_turned_off_with_labels() {
+        let sidecar = json!({"spec": {"containers": [{"name": "istio-proxy"}]}});
+        let ambient =
+            |value| json!({"metadata": {"annotations": {super::AMBIENT_ANNOTATION: value}}});
+        for (pod, label) in [
+            (sidecar, Some("sidecar.istio.io/inject")),
+            (ambient("enabled"), Some("istio.io/dataplane-mode")),
+            (ambient("disabled"), None),
+        ] {
+            let mut view = example_cluster(3);
+            patch_pod(&mut view, 0, pod);
+            let fix = findings(&view).pop().map(|(_, finding)| finding.fix);
+            assert_eq!(fix.is_some(), label.is_some());
+            for (fix, label) in fix.iter().zip(label) {
+                let patch: Value = serde_json::from_str(fix.split('\'').nth(1).unwrap()).unwrap();
+                assert!(patch["spec"]["template"]["metadata"]["labels"][label].is_string());
             }
         }
     }

@@ -1,12 +1,11 @@
 //! Checks of the servers' Pods.
 
 use super::check::Finding;
-use super::crashes::{exit_message, rejected_metadata, was_oom_killed};
-use super::disks::{conflicting_volume_affinity, data_permission_error};
-use super::fixes::commented_out;
-use super::log_search::{SETTLE_TIME, not_ready_since};
-use super::zones;
-use crate::cluster::slow::{STARTING_REASONS, missing_object};
+use super::commands::{self, commented_out};
+use super::crashes::{exit_message, rejected_metadata};
+use super::log_search::not_ready_since;
+use super::{storage_class, zones};
+use crate::cluster::slow::{SETTLE_TIME, STARTING_REASONS, missing_object};
 use crate::cluster::{InitContainer, PodState, RaftRole, Server, View};
 use crate::collect::redact::redact_kubelet_message;
 use convene_consul::log::redact_secrets;
@@ -64,18 +63,9 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
 ];
 /// The scheduler's message for an unbound PVC.
 const UNBOUND_CLAIM_MESSAGE: &str = "unbound immediate PersistentVolumeClaims";
-/// The annotation that marks the default StorageClass.
-const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 
 pub fn not_running(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
-        // Skip the server if another check reports a more specific cause.
-        if data_permission_error(view, server).is_some()
-            || conflicting_volume_affinity(view, server).is_some()
-            || was_oom_killed(view, server)
-        {
-            return None;
-        }
+    Finding::per_server(view, "pod", |server| {
         if let Some(details_and_fix) = rejected_metadata(view, server) {
             return Some(details_and_fix);
         }
@@ -85,8 +75,11 @@ pub fn not_running(view: &View) -> Option<Finding> {
             "volume node affinity conflict",
             "PersistentVolume's node affinity",
         ];
+        if let Some(details_and_fix) = storage_class::missing_for_claim(view, server) {
+            return Some(details_and_fix);
+        }
         if why.contains(UNBOUND_CLAIM_MESSAGE)
-            && let Some(details_and_fix) = missing_storage_class(view)
+            && let Some(details_and_fix) = storage_class::missing_for_template(view)
         {
             return Some(details_and_fix);
         }
@@ -95,7 +88,10 @@ pub fn not_running(view: &View) -> Option<Finding> {
             return Some(waits_for_consul_secure(view, &why));
         }
         if view.is_slow_to_start(server) {
-            return Some((server.progress_text(), view.wait_for_pods_fix(&[server])));
+            return Some((
+                server.progress_text(),
+                commands::wait_for_pods(view, &[server]),
+            ));
         }
         let fix = if why.contains("anti-affinity") {
             too_few_nodes_fix(view)
@@ -106,31 +102,48 @@ pub fn not_running(view: &View) -> Option<Finding> {
             (*fix).to_owned()
         } else if why.contains(UNBOUND_CLAIM_MESSAGE) {
             let why = "no volume was provisioned for the PersistentVolumeClaim".to_owned();
-            return Some((why, view.kubectl("describe pvc")));
+            return Some((why, commands::describe(view, "pvc")));
         } else if node_affinity_errors
             .iter()
             .any(|fragment| why.contains(fragment))
             && view.accepts_writes()
         {
-            let wipe_command = view.wipe_server_command(&server.name);
+            let wipe_command = commands::wipe_server(view, &server.name);
             commented_out(&format!(
                 "# only if the node or zone of this volume is permanently lost. The server then \
                  rejoins with an empty disk\n\
                  {wipe_command}"
             ))
         } else {
-            view.kubectl(&format!(
-                "describe {} pod/{}",
-                view.stateful_set_ref(),
-                server.name
-            ))
+            commands::describe(
+                view,
+                &format!("{} pod/{}", view.stateful_set_ref(), server.name),
+            )
         };
-        Some((why, fix))
+        if !blocks_rollout(view, server) {
+            return Some((why, fix));
+        }
+        let undo = format!(
+            "# the rollout is stuck on this Pod. Correct the manifest, or roll back with Helm, git or \
+             this command: docs/runbook.md#a-bad-rollout\n{}",
+            commented_out(&commands::rollout(view, "undo"))
+        );
+        Some((why, format!("{fix}\n{undo}")))
     })
 }
 
+/// Whether a rollout is stuck on this server's failing Pod, while the others keep Consul available.
+pub(super) fn blocks_rollout(view: &View, server: &Server) -> bool {
+    let mut others = view.servers.iter().filter(|other| other.is_ready);
+    server.revision == view.rollout.newest
+        && others.any(|other| other.revision != server.revision)
+        && matches!(server.state, PodState::Down(_))
+        && !view.is_slow_to_start(server)
+        && view.accepts_writes()
+}
+
 pub fn claim_terminating(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let mut claims = view.objects.claims.items_or_empty().iter();
         let claim = claims.find(|claim| {
             claim.metadata.deletion_timestamp.is_some()
@@ -138,13 +151,10 @@ pub fn claim_terminating(view: &View) -> Option<Finding> {
                     .any(|pod| pod::mounts_pvc(pod, &claim.name_any()))
         })?;
         let volume = claim.spec.as_ref()?.volume_name.as_ref()?;
-        let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-        let mut fix = format!(
-            "# retain the volume even if its PVC is deleted\n{} patch pv {volume} -p '{retain}'",
-            view.plain_kubectl()
-        );
+        let mut fix = commands::retain_volume(view, volume);
         if view.servers.len() > 2 {
-            let delete_pod = commented_out(&view.kubectl(&format!("delete pod {}", server.name)));
+            let delete_pod =
+                commented_out(&commands::delete(view, &format!("pod {}", server.name)));
             fix += &format!(
                 "\n\
                  # then, while all other servers are healthy: this server gets a new volume and \
@@ -182,13 +192,14 @@ fn too_few_nodes_fix(view: &View) -> String {
     // The anti-affinity of running Pods also repels new Pods, so replace the running ones first.
     let steps = [
         "# add a node, or let servers share a node".to_owned(),
-        view.scale_command(
+        commands::scale(
+            view,
             view.server_names_where(|server| server.node.is_some())
                 .len(),
         ),
-        view.patch_template_commands(&json!({"spec": {"affinity": affinity}})),
-        view.kubectl(&format!("rollout status {}", view.stateful_set_ref())),
-        view.scale_command(view.servers.len()),
+        commands::patch_template(view, &json!({"spec": {"affinity": affinity}})),
+        commands::rollout(view, "status"),
+        commands::scale(view, view.servers.len()),
     ];
     steps.join("\n")
 }
@@ -205,50 +216,9 @@ fn waits_for_consul_secure(view: &View, why: &str) -> (String, String) {
     let fix = format!(
         "# wait: consul-secure creates this object once it is running. The kubelet can then take \
          up to two minutes to mount it\n{}",
-        view.kubectl("describe pod -l app.kubernetes.io/component=secure")
+        commands::describe(view, "pod -l app.kubernetes.io/component=secure")
     );
     (details, fix)
-}
-
-/// Returns the details and the fix if the PVCs' StorageClass is known to be missing.
-fn missing_storage_class(view: &View) -> Option<(String, String)> {
-    let classes = view.objects.storage_classes.get()?;
-    let has_default = classes.iter().any(|class| {
-        class
-            .annotations()
-            .get(DEFAULT_CLASS_ANNOTATION)
-            .is_some_and(|value| value == "true")
-    });
-    let claims = view
-        .objects
-        .stateful_set
-        .volume_claim_templates
-        .iter()
-        .flatten();
-    let mut requested_classes =
-        claims.map(|claim| claim.spec.as_ref()?.storage_class_name.as_deref());
-    // `None` stands for a PVC that requests the default class.
-    let missing_class_name = requested_classes.find(|class_name| match class_name {
-        // An empty name requests a statically provisioned volume.
-        Some(name) => !name.is_empty() && classes.iter().all(|class| class.name_any() != *name),
-        None => !has_default,
-    })?;
-    let names: Vec<_> = classes.iter().map(ResourceExt::name_any).collect();
-    let class_list = format!("Existing StorageClasses: {}", names.join(", "));
-    if let Some(name) = missing_class_name {
-        return Some((
-            format!("StorageClass {name} does not exist. {class_list}"),
-            "create this StorageClass, because the class of a PersistentVolumeClaim cannot be \
-             changed"
-                .to_owned(),
-        ));
-    }
-    let name = names.first().map_or("NAME", String::as_str);
-    let fix = format!(
-        "{} annotate storageclass {name} {DEFAULT_CLASS_ANNOTATION}=true --overwrite",
-        view.plain_kubectl()
-    );
-    Some((format!("no StorageClass is the default. {class_list}"), fix))
 }
 
 /// Explains why a server's Pod is missing, unscheduled or failing. `None` if it runs or is starting
@@ -345,17 +315,12 @@ fn why_waiting(
 }
 
 pub fn not_deleted(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let overdue = view
             .now
             .duration_since(server.pod.as_ref()?.metadata.deletion_timestamp.as_ref()?.0);
         let node = server.node.as_deref()?;
-        // Suggest this taint, because Kubernetes then detaches the node's volumes immediately.
-        // After `kubectl delete --force`, detaching takes six minutes.
-        let taint = format!(
-            "{} taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
-            view.plain_kubectl()
-        );
+        let taint = commands::mark_out_of_service(view, node);
         let fix = commented_out(&format!(
             "# only if this node is powered off. Remove the taint when the node returns\n{taint}"
         ));
@@ -372,7 +337,7 @@ pub fn not_deleted(view: &View) -> Option<Finding> {
 }
 
 pub fn not_ready(view: &View) -> Option<Finding> {
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let pod = server
             .pod
             .as_ref()
@@ -401,10 +366,10 @@ pub fn not_ready(view: &View) -> Option<Finding> {
         let (why, fix) = if view.is_slow_to_start(server) && server.init.is_none() {
             (
                 format!("It {}", server.progress_text()),
-                view.wait_for_pods_fix(&[server]),
+                commands::wait_for_pods(view, &[server]),
             )
         } else {
-            (why, view.logs_command(&server.name))
+            (why, commands::logs(view, &server.name))
         };
         (not_ready_for > SETTLE_TIME).then(|| {
             (
@@ -429,18 +394,15 @@ fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
 /// configuration.
 pub fn unprotected(view: &View) -> Option<Finding> {
     let reason = Reason::ConfigurationUnclear.to_string();
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let mut events = server.warning_events.items_or_empty().iter();
         let event = events.rfind(|event| event.reason.as_ref() == Some(&reason));
         // Prefer the server's current status to the Event, because the container may have restarted
         // after the Event with a repaired configuration.
         let is_unprotected = server.is_unprotected.unwrap_or(event.is_some());
         let why = event.and_then(|event| event.message.clone());
-        let logs = format!(
-            "logs {} -c {} | grep {reason}",
-            server.name, view.objects.container.name
-        );
-        is_unprotected.then(|| (why.unwrap_or_default(), view.kubectl(&logs)))
+        let logs = commands::logged_reasons(view, &server.name, &[Reason::ConfigurationUnclear]);
+        is_unprotected.then(|| (why.unwrap_or_default(), logs))
     })
 }
 
@@ -464,7 +426,7 @@ pub fn volumes_empty(view: &View) -> Option<Finding> {
          # only if the data is permanently lost: this ConfigMap is the cluster marker. Without \
          it, the servers bootstrap a new cluster, into which you can restore a snapshot\n\
          # {}",
-        view.kubectl(&format!("delete configmap {marker}"))
+        commands::delete(view, &format!("configmap {marker}"))
     );
     Some(Finding::new(format!("configmap/{marker}"), "", fix))
 }
@@ -492,9 +454,13 @@ pub fn same_node(view: &View) -> Option<Finding> {
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
         move_server_command(view, &servers)
     } else {
-        view.patch_template_commands(&json!({"spec": {"affinity": preferred_anti_affinity(view)}}))
+        commands::patch_template(
+            view,
+            &json!({"spec": {"affinity": preferred_anti_affinity(view)}}),
+        )
     };
-    let fix = view.helm_fix_or(
+    let fix = commands::helm_fix_or(
+        view,
         "remove server.affinity. By default, the chart keeps servers on different nodes",
         fix,
     );
@@ -531,7 +497,7 @@ fn move_server_command(view: &View, servers: &[&str]) -> String {
             .is_some_and(|server| view.role(server) != RaftRole::Leader)
     });
     let name = follower.copied().unwrap_or_default();
-    let delete = view.kubectl(&format!("delete pod {name}"));
+    let delete = commands::delete(view, &format!("pod {name}"));
     if !view.objects.keeps_data() {
         return commented_out(&format!(
             "# save a snapshot first: the server loses its data when its Pod is deleted\n{delete}"

@@ -2,6 +2,7 @@
 //! when the StatefulSet is scaled up. Missing per-Pod Services are reported by `services.rs`.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::View;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::rbac::v1::Role;
@@ -35,7 +36,7 @@ pub fn server_not_in_role(view: &View) -> Option<Finding> {
         format!(
             "# add these Pods, their Services and their PVCs to the resourceNames, both in the \
              live Role and in your manifest\n{}",
-            view.kubectl(&format!("edit role {}", role.name_any()))
+            commands::edit(view, &format!("role {}", role.name_any()))
         )
     };
     Some(Finding::new(

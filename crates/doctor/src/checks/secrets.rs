@@ -1,6 +1,7 @@
 //! Checks that the servers' Secrets are valid and actually in use.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::{Server, View, names};
 use convene_kubernetes::pod::is_ready;
 use convene_report::Reason;
@@ -27,7 +28,7 @@ pub fn unusable_secret(view: &View) -> Option<Finding> {
     let line = log.rfind(|line| line.text.contains(&reason))?;
     let fix = format!(
         "# correct the object as described in the message. consul-secure then reads it again\n{}",
-        view.consul_secure_log_command()
+        commands::consul_secure_logs(view)
     );
     (!is_ready(pod) || view.is_within(WARNING_REPEAT_WINDOW, line.time))
         .then(|| Finding::new("deployment/consul-secure", &line.text, fix))
@@ -94,21 +95,21 @@ fn stale_key_finding(view: &View) -> Option<Finding> {
     let stale_servers = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
     stale_servers.first()?;
     let fix = if view.objects.consul_secure_pod.is_some() {
-        let read_secret =
-            format!(r"get secret {GOSSIP_SECRET} -o jsonpath='{{.data.gossip\.json}}'");
-        let install_key = r#"exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); consul keyring -install="$key" && consul keyring -use="$key"'"#;
         format!(
             "# this makes all agents use the key of the Secret, without a restart\n\
-             {} | base64 -d | {}",
-            view.kubectl(&read_secret),
-            view.kubectl(install_key)
+             {}",
+            commands::use_gossip_key(view, GOSSIP_SECRET)
         )
     } else {
         "switch all agents to the key in the encrypt setting, with consul keyring -install and \
          consul keyring -use. Or set encrypt to the key in serf/local.keyring"
             .to_owned()
     };
-    Some(view.finding(format!("stale gossip key on {}", names(stale_servers)), fix))
+    Some(Finding::for_stateful_set(
+        view,
+        format!("stale gossip key on {}", names(stale_servers)),
+        fix,
+    ))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Checks whether a NetworkPolicy or a firewall blocks the server RPC port.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::{Server, View};
 use convene_consul::log::LogPattern;
 use convene_pod::discovery::selects;
@@ -65,7 +66,7 @@ pub fn server_port_closed(view: &View) -> Option<Finding> {
         }
         None => fixes.join("\n"),
     };
-    Some(view.finding(line, fix))
+    Some(Finding::for_stateful_set(view, line, fix))
 }
 
 /// Returns the command that patches a NetworkPolicy to allow traffic between the servers.
@@ -82,7 +83,8 @@ fn allow_servers_command(view: &View, policy: &NetworkPolicy) -> String {
         rules.push(json!({peers: [{"podSelector": view.objects.stateful_set.selector}]}));
         change.insert(direction.to_owned(), rules.into());
     }
-    view.patch(
+    commands::patch(
+        view,
         &format!("networkpolicy/{}", policy.name_any()),
         &json!({ "spec": change }),
     )

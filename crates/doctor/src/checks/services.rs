@@ -1,6 +1,7 @@
 //! Checks of the Services through which the servers discover and reach each other.
 
 use super::check::Finding;
+use super::commands;
 use super::exposure::target_port;
 use super::manifests::has_multiple_servers;
 use super::setup::{self, has_stable_addresses, per_pod_service};
@@ -9,6 +10,7 @@ use crate::collect::pod::cluster_ips;
 use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_pod::discovery::{is_headless, publishes_not_ready, service_selects};
 use convene_pod::{Form, checks, joined_command, running_containers};
+use convene_report::Reason;
 use kube::ResourceExt;
 use serde_json::json;
 use std::net::IpAddr;
@@ -39,24 +41,21 @@ pub fn headless_service(view: &View) -> Option<Finding> {
     }
     let fix = format!(
         "# if applications use this Service, first create a separate one for them\n{}",
-        view.publish_not_ready_command(name)
+        commands::publish_not_ready(view, name)
     );
     Some(Finding::new(object, "", fix))
 }
 
 /// Finds a per-Pod Service that does not select its server's Pod, or routes to it only when ready.
 pub fn server_service(view: &View) -> Option<Finding> {
-    view.per_server_finding("service", |server| {
+    Finding::per_server(view, "service", |server| {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
         // it stops.
         // A Service without a selector has endpoints that the user manages.
         let has_selector = service.spec.as_ref()?.selector.is_some();
         if has_selector && !service_selects(service, pod.labels()) && !is_terminating(pod) {
-            let show_command = view.kubectl(&format!(
-                "get service,pod {} --show-labels -o wide",
-                server.name
-            ));
+            let show_command = commands::show_selector(view, &server.name);
             let fix = format!(
                 "# correct the selector. If you use namePrefix in kustomize, use a namespace \
                  instead\n\
@@ -70,7 +69,7 @@ pub fn server_service(view: &View) -> Option<Finding> {
         (!publishes_not_ready(service)).then(|| {
             (
                 details.to_owned(),
-                view.publish_not_ready_command(&server.name),
+                commands::publish_not_ready(view, &server.name),
             )
         })
     })
@@ -110,7 +109,7 @@ pub fn moved_port(view: &View) -> Option<Finding> {
                 })?;
             let fix = format!(
                 "# set targetPort to {actual_port}, here and in your manifest\n{}",
-                view.kubectl(&format!("edit service {name}"))
+                commands::edit(view, &format!("service {name}"))
             );
             let details =
                 format!("the servers listen on port {actual_port} instead of {default_port}");
@@ -128,7 +127,7 @@ pub fn server_address(view: &View) -> Option<Finding> {
     }
     let fix = match view.objects.agent().form {
         Form::Plain => add_convene_advice(view),
-        _ if view.is_hashicorps_chart() => {
+        _ if view.objects.is_hashicorps_chart() => {
             "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
         }
         _ if servers.len() < view.servers.len() => {
@@ -153,7 +152,7 @@ pub fn service_not_advertised(view: &View) -> Option<Finding> {
     if view.objects.agent().form == Form::Plain {
         return None;
     }
-    view.per_server_finding("pod", |server| {
+    Finding::per_server(view, "pod", |server| {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         let peers = &server.agent.get()?.peers;
         let is_peer = |address: &IpAddr| peers.iter().any(|peer| peer.ip() == *address);
@@ -165,7 +164,11 @@ pub fn service_not_advertised(view: &View) -> Option<Finding> {
         let fix = format!(
             "# if the Service is newer than the Pod, restart the server. Otherwise look for \
              ServiceUnreachable or SettingOverridden in its log\n{}",
-            view.kubectl(&format!("logs {} --all-containers", server.name))
+            commands::logged_reasons(
+                view,
+                &server.name,
+                &[Reason::ServiceUnreachable, Reason::SettingOverridden]
+            )
         );
         Some((format!("advertises {advertised}"), fix))
     })
@@ -181,7 +184,8 @@ fn add_convene_advice(view: &View) -> String {
     } else {
         ""
     };
-    view.helm_fix_or(
+    commands::helm_fix_or(
+        view,
         &format!(
             "set server.image to an image that contains convene, as in \
              docs/migrate.md#hashicorps-chart{upgrade}"
@@ -202,9 +206,9 @@ pub fn pre_stop_leave(view: &View) -> Option<Finding> {
          deploy/examples/init-container-selector.yaml"
             .to_owned()
     } else {
-        view.patch_container_commands("lifecycle", &json!({"preStop": null}))
+        commands::patch_container(view, "lifecycle", &json!({"preStop": null}))
     };
-    leaves_needlessly.then(|| view.finding("", fix))
+    leaves_needlessly.then(|| Finding::for_stateful_set(view, "", fix))
 }
 
 #[cfg(test)]

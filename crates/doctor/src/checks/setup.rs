@@ -1,7 +1,7 @@
 //! Checks how a StatefulSet uses convene.
 
 use super::check::Finding;
-use super::fixes::commented_out;
+use super::commands::{self, commented_out};
 use super::role_coverage::may_have_role;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{REACHABLE, addresses};
@@ -81,15 +81,20 @@ pub fn variable_ignored(view: &View) -> Option<Finding> {
     let hidden_variables = env_from_variable_names(view).unwrap_or_default();
     let mistake = checks::variable_ignored(&view.objects.agent(), hidden_variables)?;
     // Offer no command, because a rollout with different settings can split the cluster.
-    Some(view.finding(mistake.problem, mistake.fix))
+    Some(Finding::for_stateful_set(
+        view,
+        mistake.problem,
+        mistake.fix,
+    ))
 }
 
 /// Finds an agent flag that makes each server bootstrap alone, which `convene init` cannot
 /// override.
 pub fn bootstrap_forced(view: &View) -> Option<Finding> {
     let mistake = checks::bootstrap_forced(&view.objects.agent(), view.servers.len())?;
-    let edit = view.kubectl(&format!("edit {}", view.stateful_set_ref()));
-    Some(view.finding(
+    let edit = commands::edit(view, &view.stateful_set_ref());
+    Some(Finding::for_stateful_set(
+        view,
         "",
         format!("# {}. Do that in your manifest too\n{edit}", mistake.fix),
     ))
@@ -113,11 +118,16 @@ pub fn grace_period(view: &View) -> Option<Finding> {
     let fix = format!(
         "# extend the grace period with this command. To keep it instead, give convene \
          --grace-period={actual_secs}s\n{}",
-        view.patch_template_commands(
+        commands::patch_template(
+            view,
             &json!({"spec": {"terminationGracePeriodSeconds": assumed_secs}})
         )
     );
-    Some(view.finding(format!("{actual_secs} s instead of {assumed_secs} s"), fix))
+    Some(Finding::for_stateful_set(
+        view,
+        format!("{actual_secs} s instead of {assumed_secs} s"),
+        fix,
+    ))
 }
 
 /// Whether convene evidently has RBAC permissions for Pods, because it labels Pods or uses them for
@@ -147,18 +157,12 @@ fn assumed_grace_period(agent: &Agent) -> Option<u64> {
 pub fn lacks_token(view: &View) -> bool {
     let manifest = view.objects.agent();
     // With HashiCorp's chart, no token is missing: convene reads the chart's own token.
-    if manifest.form == Form::Plain || view.is_hashicorps_chart() {
+    if manifest.form == Form::Plain || view.objects.is_hashicorps_chart() {
         return false;
     }
-    let needs_token = view.agents().any(|(server, agent)| {
-        let denies_anonymous = agent
-            .runtime_config
-            .as_ref()
-            .map_or(agent.is_write_denied, |runtime_config| {
-                !runtime_config.allows_anonymous_access
-            });
-        denies_anonymous && !server.settings.has_default_token
-    });
+    let needs_token = view
+        .agents()
+        .any(|(server, agent)| agent.needs_token() && !server.settings.has_default_token);
     let Some(env_from_names) = env_from_variable_names(view) else {
         return false;
     };
@@ -188,7 +192,7 @@ pub fn token_missing(view: &View) -> Option<Finding> {
                 # convene run can complete a leave without a token: start the agent as in \
                 deploy/examples/entrypoint-dns.yaml";
     }
-    Some(view.finding(details, fix))
+    Some(Finding::for_stateful_set(view, details, fix))
 }
 
 /// Returns the commands that mount a token Secret into every container that runs convene.
@@ -212,14 +216,12 @@ fn mount_token_commands(view: &View) -> String {
     }
     let volume = json!({"name": TOKEN_SECRET, "secret": {"secretName": TOKEN_SECRET}});
     spec.insert("volumes".into(), json!([volume]));
-    let patch = view.patch_template_commands(&json!({ "spec": spec }));
+    let patch = commands::patch_template(view, &json!({ "spec": spec }));
     format!(
         "# first create a token with operator:write, and with agent:write and node:read for the \
          server names. Save it in a file named token: docs/security.md#tokens\n\
          {}\n{}",
-        view.kubectl(&format!(
-            "create secret generic {TOKEN_SECRET} --from-file=token"
-        )),
+        commands::create_token_secret(view, TOKEN_SECRET),
         commented_out(&format!("# only once this Secret exists\n{patch}"))
     )
 }

@@ -1,16 +1,16 @@
 //! The table of all checks, and the functions that run them.
 
 use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Severity};
-use super::log_search::SETTLE_TIME;
 use super::{
-    Problem, agents, applications, auto_repair, backups, certificates, clients, crashes, disks,
-    exposure, foreign, identity, liveness, logs, manifests, mesh, name_collision, pods,
+    Problem, agents, applications, auto_repair, backups, catalog, certificates, clients, crashes,
+    disks, exposure, foreign, identity, liveness, logs, manifests, mesh, name_collision, pods,
     role_coverage, secrets, server_port, services, setup, tokens, wiring, zones,
 };
+use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{View, WriteAvailability};
 
 macro_rules! checks {
-    ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
+    ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal $(, explained_by [$($cause:ident),+])?;)+) => {
         /// All checks, most urgent first.
         pub const CHECKS: &[Check] = &[$(Check {
             problem: Problem::$reason,
@@ -19,13 +19,14 @@ macro_rules! checks {
             relevance: OutageRelevance::$relevance,
             description: $description,
             needs: &[$(CheckInput::$need),*],
+            explained_by: &[$($(Problem::$cause),+)?],
             find: $find,
         },)+];
     };
 }
 
 // Each row has the problem, its severity, its `OutageRelevance`, the inputs that are needed to rule
-// it out, the function that looks for it, and its description.
+// it out, the function that looks for it, its description, and any errors that explain it.
 checks! {
     TwoClusters Error Outage [Agents] agents::two_clusters,
         "The servers belong to different clusters.";
@@ -36,13 +37,21 @@ checks! {
         "A server's disk is full, so it can neither vote nor persist writes.";
     LogSealed Error Cause [Logs, Agents] disks::log_sealed,
         "A server's disk was full, and its Raft log rejects all writes until the agent restarts.";
-    NotStoring Error Related [Agents] disks::log_stalled,
-        "A server is not persisting writes, so it does not count toward the quorum. If it is the \
+    NotStoring Error Related [Agents] disks::disk_hangs,
+        "A server's disk hangs, so the server does not count toward the quorum. If it is the \
          leader, Consul accepts no writes.";
+    NotStoring Error Related [Agents] disks::log_stalled,
+        "A server's Raft log is stalled behind the leader's, so the server does not count toward \
+         the quorum.",
+        explained_by [
+            DiskFull, LogSealed, CertificateRejected, ServerPortClosed, DataDiverged,
+            GossipKeyDiffers, WrongDatacenter, SameNodeId, SameNodeName, ServerService
+        ];
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "A server ran out of memory and was killed by the kernel.";
     CertificateRejected Error Cause [Logs, ContainerFiles] certificates::certificate_rejected,
-        "The servers reject each other's TLS certificates.";
+        "The servers reject each other's TLS certificates.",
+        explained_by [WrongDatacenter];
     ServerPortClosed Error Cause [Logs, Agents] server_port::server_port_closed,
         "The servers are running, but cannot connect to each other's RPC port.";
     DataNotReadable Error Cause [Logs] disks::data_not_readable,
@@ -82,7 +91,8 @@ checks! {
     GossipUnreachable Error Related [Logs, ContainerFiles] wiring::gossip_unreachable,
         "The servers cannot reach each other's gossip port, so they cannot join.";
     PeerUnreachable Error Related [Logs, ContainerFiles] wiring::peer_unreachable,
-        "The servers discover each other, but get no response on the server RPC port.";
+        "The servers discover each other, but get no response on the server RPC port.",
+        explained_by [ServerPortClosed];
     TooFewServers Error Related [Logs, ContainerFiles] wiring::too_few_servers,
         "Discovery returns fewer servers than a new cluster needs.";
     ExpectUnknown Error Related [Logs, ContainerFiles] wiring::expect_unknown,
@@ -91,7 +101,11 @@ checks! {
         "Too few voters are reachable to elect a leader.";
     NoLeader Error Outage [Agents] agents::no_leader,
         "The servers do not agree on a leader, so Consul accepts no writes. They may be \
-         starting, holding an election, or unable to reach each other.";
+         starting, holding an election, or unable to reach each other.",
+        explained_by [
+            TwoClusters, QuorumLost, NotBootstrapped, VolumesEmpty, ClusterMarkerRefused,
+            NodeIdChanged
+        ];
     NotBootstrapped Error Outage [Agents] agents::not_bootstrapped,
         "The servers are running, but have never bootstrapped a cluster.";
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
@@ -117,11 +131,13 @@ checks! {
         "All volumes are empty, although a cluster existed before. The servers are waiting \
          instead of bootstrapping a new cluster.";
     PodNotRunning Error Cause [Events] pods::not_running,
-        "A server's Pod is missing or fails to start.";
+        "A server's Pod is missing or fails to start.",
+        explained_by [DataNotReadable, VolumesOnOneNode, OutOfMemory];
     PodNotDeleted Error Cause [] pods::not_deleted,
         "A server's Pod is stuck in Terminating, so Kubernetes cannot create its replacement.";
     PodNotReady Error Related [] pods::not_ready,
-        "A server has not been ready for over a minute, which is longer than a normal startup.";
+        "A server has not been ready for over a minute, which is longer than a normal startup.",
+        explained_by [DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed];
     ProbePort Error Related [] manifests::probe_port,
         "The probes use a port that `convene run` does not listen on.";
     ServerService Error Related [Services] services::server_service,
@@ -136,7 +152,8 @@ checks! {
     OpenApi Error NotUrgent [Token, Services, Ingresses] exposure::open_api,
         "Consul's API is reachable from outside the Kubernetes cluster without an ACL token.";
     DiskNearlyFull Warning Related [ContainerFiles] disks::disk_nearly_full,
-        "A server's disk is nearly full. The server stops working when it fills up.";
+        "A server's disk is nearly full. The server stops working when it fills up.",
+        explained_by [DiskFull];
     AuthorityEnds Warning NotUrgent [ContainerFiles] certificates::ca_expiring,
         "The CA certificate expires within 90 days. After that, the servers reject each other's \
          connections.";
@@ -182,6 +199,8 @@ checks! {
     ReadinessProbe Warning NotUrgent [Marker] manifests::readiness_probe,
         "During a rollout, Kubernetes can restart a server before the previous one is a voter \
          again.";
+    UpdateStrategy Warning NotUrgent [] manifests::update_strategy,
+        "A rollout replaces several servers at once, which can cost the quorum.";
     HostNetworkDns Warning Related [Marker] manifests::host_network_dns,
         "Servers with `hostNetwork` cannot resolve Service names.";
     OrderedStart Warning Related [] wiring::ordered_start_risk,
@@ -190,11 +209,14 @@ checks! {
     LivenessProbe Warning Related [] manifests::liveness_probe,
         "The liveness probe fails without a leader, so Kubernetes restarts the servers before \
          they can elect one.";
-    Sidecar Warning Related [] mesh::sidecar,
-        "A service mesh sidecar intercepts the servers' traffic. It accepts connections for a \
+    Sidecar Warning Related [] mesh::intercepted,
+        "A service mesh intercepts the servers' traffic. It accepts connections for a \
          server that is down, and can cut a server off from its peers or the Kubernetes API.";
     DeadVoter Warning NotUrgent [Token] agents::dead_voter,
         "A server is permanently lost, but still counts as a voter.";
+    CatalogStale Warning NotUrgent [Token] catalog::stale_entries,
+        "The catalog lists an earlier server under a running server's name, as after a restore, so \
+         DNS returns a dead address for `consul.service.consul`.";
     DeadNonVoter Warning NotUrgent [Token] agents::dead_non_voter,
         "Raft still lists a non-voter that no longer exists, so autopilot reports the cluster as \
          unhealthy.";
@@ -237,6 +259,9 @@ checks! {
          port.";
     AutopilotCleanup Warning NotUrgent [Token, Services] agents::autopilot_cleanup,
         "Consul's autopilot can remove a server from the cluster while that server is restarting.";
+    AutopilotCleanup Warning NotUrgent [Token, Services] agents::autopilot_cleanup_off,
+        "Autopilot's cleanup is off, and convene does not run, so a server that loses its disk \
+         leaves a dead voter behind.";
     GossipKeyDiffers Warning NotUrgent [Logs] logs::clients_gossip_key,
         "Clients cannot join, because their gossip key differs from the servers' key.";
     GossipKeyDiffers Warning NotUrgent [ContainerFiles] secrets::configured_key_ignored,
@@ -274,6 +299,36 @@ const SYMPTOMS: [Problem; 3] = [
     Problem::NotBootstrapped,
     Problem::PodNotReady,
 ];
+
+impl Check {
+    pub fn run(&self, view: &View) -> CheckOutcome {
+        if let Some(mut finding) = self.finding(view) {
+            let message = format!("{}\n{}", self.description, finding.message);
+            message.trim_end().clone_into(&mut finding.message);
+            return CheckOutcome::Yes(finding);
+        }
+        let missing_inputs: Vec<_> = self
+            .needs
+            .iter()
+            .filter_map(|input| input.why_unavailable(view))
+            .collect();
+        if missing_inputs.is_empty() {
+            CheckOutcome::No
+        } else {
+            CheckOutcome::Unknown(missing_inputs)
+        }
+    }
+
+    /// Looks for the problem, except in servers where it is only a symptom of another one.
+    pub(super) fn finding(&self, view: &View) -> Option<Finding> {
+        let finding = (self.find)(view)?;
+        CHECKS
+            .iter()
+            .filter(|it| it.severity == Severity::Error && self.explained_by.contains(&it.problem))
+            .filter_map(|cause| (cause.find)(view))
+            .try_fold(finding, |finding, cause| finding.without_servers_of(&cause))
+    }
+}
 
 /// The result of running all checks.
 #[derive(Debug, Default)]
@@ -339,7 +394,7 @@ pub fn examine(view: &View) -> DoctorReport {
 pub fn is_found(view: &View, problem: Problem) -> bool {
     CHECKS
         .iter()
-        .any(|check| check.problem == problem && (check.find)(view).is_some())
+        .any(|check| check.problem == problem && check.finding(view).is_some())
 }
 
 /// Returns the findings that keep a server down and will not resolve without intervention.

@@ -13,6 +13,7 @@ const CASES: &[&[CheckCase]] = &[
     applications::tests::CASES,
     auto_repair::tests::CASES,
     backups::tests::CASES,
+    catalog::tests::CASES,
     clients::tests::CASES,
     role_coverage::tests::CASES,
     crashes::tests::CASES,
@@ -301,7 +302,7 @@ fn wiping_a_server_deletes_only_its_data_pvc() {
         let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
         let mount = mounts.iter_mut().find(|mount| mount.name == "data");
         mount.unwrap().mount_path = data_mount_path.to_owned();
-        let command = view.wipe_server_command("consul-server-2");
+        let command = commands::wipe_server(&view, "consul-server-2");
         let claim = command.split(' ').find(|word| word.starts_with("pvc/"));
         claim.map(str::to_owned)
     };

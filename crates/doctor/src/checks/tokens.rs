@@ -2,11 +2,11 @@
 //! diagnosis that it made in the Pod.
 
 use super::check::Finding;
+use super::commands;
 use super::wiring::diagnosed_by_servers;
 use super::{logs, setup};
 use crate::cluster::View;
 use convene_pod::checks::may_get_token_from_script;
-use convene_pod::joined_command;
 use convene_report::Reason;
 
 /// Prefers the finding from the manifest, whose fix adds the token. That finding also covers
@@ -29,9 +29,10 @@ pub fn token_unknown(view: &View) -> Option<Finding> {
 /// Reports nothing if a start script may set the token, because `kubectl exec` does not inherit
 /// the script's variables, or if a new installation may still be creating the token.
 fn reported(view: &View, reason: Reason) -> Option<Finding> {
-    let is_set_by_script = joined_command(&view.objects.container).contains("CONSUL_HTTP_TOKEN")
-        || may_get_token_from_script(&view.objects.agent());
-    let is_created_later = view.objects.consul_secure_pod.is_some() || view.is_hashicorps_chart();
+    let agent = view.objects.agent();
+    let is_set_by_script = agent.sets_token_in_script() || may_get_token_from_script(&agent);
+    let is_created_later =
+        view.objects.consul_secure_pod.is_some() || view.objects.is_hashicorps_chart();
     let is_new = view
         .servers
         .iter()
@@ -43,9 +44,9 @@ fn reported(view: &View, reason: Reason) -> Option<Finding> {
     let fix = format!(
         "# store a working token in the Secret: docs/statefulset.md#the-acl-token\n\
          # the Pods read CONSUL_HTTP_TOKEN only at their start, so then restart them\n{}",
-        view.delete_pods_command(&servers)
+        commands::delete_pods(view, &servers)
     );
-    Some(view.finding(details, fix))
+    Some(Finding::for_stateful_set(view, details, fix))
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@
 //! [`Diagnosis`] that convene made there, with the same reason and message as in the Pod's log.
 
 use super::check::Finding;
+use super::commands;
 use super::log_search::not_ready_since;
 use super::manifests;
-use super::server_port::server_port_closed;
 use crate::cluster::{Diagnosis, PodState, Server, Storage, View};
 use convene_kubernetes::pod::addresses;
 use convene_pod::checks::{self, Mistake};
@@ -101,19 +101,17 @@ pub fn role_incomplete(view: &View) -> Option<Finding> {
         "# add this rule to the Role of the servers, and check that kustomize does not rename it\n\
          # {{apiGroups: [apps], resources: [statefulsets], resourceNames: [{}], verbs: [get]}}\n{}",
         view.name,
-        view.kubectl("describe role")
+        commands::describe(view, "role")
     );
-    Some(view.finding(details, fix))
+    Some(Finding::for_stateful_set(view, details, fix))
 }
 
 pub fn gossip_unreachable(view: &View) -> Option<Finding> {
     reported_by_servers(view, Reason::GossipUnreachable)
 }
 
-/// Reports unreachable peers, unless [`server_port_closed`] already reports a closed port.
 pub fn peer_unreachable(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::PeerUnreachable)
-        .filter(|_| server_port_closed(view).is_none())
 }
 
 /// Applies only to a new cluster. Earlier versions of convene also report this after a lost quorum.
@@ -232,7 +230,7 @@ fn reported_with_all_pods_up(view: &View, reason: Reason) -> Option<Finding> {
 fn found_in_manifest(view: &View, mistake: Mistake) -> Option<Finding> {
     let servers = Vec::from_iter(&view.servers);
     (!any_reports_leader(view) && !servers.is_empty())
-        .then(|| view.finding(mistake.to_string(), fix(view, &servers)))
+        .then(|| Finding::for_stateful_set(view, mistake.to_string(), fix(view, &servers)))
 }
 
 /// Returns the fix for a wiring mistake that affects `servers`.
@@ -248,7 +246,7 @@ fn fix(view: &View, servers: &[&Server]) -> String {
     format!(
         "{APPLY}\n# if you changed the Pod template, replace the Pods: a rollout would wait \
          forever for the first one\n{}",
-        view.delete_pods_command(&stuck_servers)
+        commands::delete_pods(view, &stuck_servers)
     )
 }
 

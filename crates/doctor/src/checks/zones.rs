@@ -1,6 +1,7 @@
 //! Checks whether a zone failure would lose quorum, and inspects the rules that spread the servers.
 
 use super::check::Finding;
+use super::commands;
 use super::manifests::cluster_size;
 use crate::cluster::{Server, View};
 use convene_consul::quorum::is_majority;
@@ -89,10 +90,15 @@ pub fn same_zone(view: &View) -> Option<Finding> {
     let fix = if spreads(&view.objects.pod_spec, ZONE) {
         move_advice.to_owned()
     } else {
-        let patch =
-            view.patch_template_commands(&json!({"spec": {"topologySpreadConstraints": [rule]}}));
+        let patch = commands::patch_template(
+            view,
+            &json!({"spec": {"topologySpreadConstraints": [rule]}}),
+        );
         let chart_advice = format!("add to server.topologySpreadConstraints: {rule}");
-        format!("{}\n{move_advice}", view.helm_fix_or(&chart_advice, patch))
+        format!(
+            "{}\n{move_advice}",
+            commands::helm_fix_or(view, &chart_advice, patch)
+        )
     };
     Some(Finding::new(
         format!("zone/{zone}"),

@@ -100,6 +100,27 @@ impl Objects {
             .find_map(|all| Some(all.as_ref()?.get(name)?.as_str()))
     }
 
+    pub fn is_hashicorps_chart(&self) -> bool {
+        self.label_or_annotation("chart") == Some("consul-helm")
+    }
+
+    /// Whether a StorageClass is known not to exist. An empty name requests a static volume.
+    pub fn lacks_storage_class(&self, name: &str) -> bool {
+        let classes = self.storage_classes.get();
+        !name.is_empty() && classes.is_some_and(|all| all.iter().all(|it| it.name_any() != name))
+    }
+
+    /// Returns a server's PVC that is `Pending` and names a StorageClass that does not exist.
+    pub fn claim_without_class(&self, server: &str) -> Option<&PersistentVolumeClaim> {
+        self.claims.items_or_empty().iter().find(|claim| {
+            let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
+            self.claim_templates()
+                .any(|it| claim.name_any() == format!("{it}-{server}"))
+                && phase == Some("Pending")
+                && storage_class(claim).is_some_and(|name| self.lacks_storage_class(name))
+        })
+    }
+
     pub fn pod_labels(&self) -> Labels {
         pod_labels(&self.stateful_set)
     }
@@ -200,4 +221,9 @@ impl Objects {
 pub fn dedicated_claim(volume: &Volume, server: &str) -> Option<String> {
     let name = &volume.persistent_volume_claim.as_ref()?.claim_name;
     name.ends_with(server).then(|| name.clone())
+}
+
+/// Returns the StorageClass that a PVC names. `None` requests the default class.
+pub fn storage_class(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.spec.as_ref()?.storage_class_name.as_deref()
 }

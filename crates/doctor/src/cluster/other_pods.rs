@@ -1,7 +1,7 @@
 //! Selects the Pods that the checks read from all the Pods of a Kubernetes cluster.
 
 use convene_kubernetes::pod::annotation;
-use convene_pod::{joined_command, running_containers, runs_consul};
+use convene_pod::{CommandLine, Image, running_containers, runs_consul};
 use k8s_openapi::api::core::v1::Pod;
 
 /// Returns the Pod, without its bulky `managedFields`, if any check reads it.
@@ -35,8 +35,12 @@ pub fn runs_sync(pod: &Pod) -> bool {
         .iter()
         .flat_map(running_containers)
         .any(|container| {
-            joined_command(container)
-                .split_whitespace()
-                .any(|word| word == "sync" || word.ends_with("katalog-sync-daemon"))
+            let (command, image) = (CommandLine::of(container), Image::of(container));
+            // convene is the entrypoint of its own image.
+            image.name.contains("convene") && command.words().next() == Some("sync")
+                || command.calls_convene("sync")
+                || command
+                    .words()
+                    .any(|it| it.ends_with("katalog-sync-daemon"))
         })
 }

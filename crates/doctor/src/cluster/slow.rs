@@ -7,10 +7,13 @@ use super::view::View;
 use convene_kubernetes::pod::has_terminated;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
-use k8s_openapi::jiff::SignedDuration;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 /// How long after its creation a pending Pod is considered slow rather than stuck.
 pub const SLOW_POD_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+/// How long a problem must persist before it is reported. Healthy servers show the same symptoms
+/// briefly during startup or shutdown, or until Consul's next retry, which comes every 30 s.
+pub const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(60);
 /// Container waiting reasons that are normal during startup.
 pub const STARTING_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 /// The Event reasons with which Cluster Autoscaler and Karpenter announce a new node.
@@ -27,6 +30,30 @@ const CREATED_BY_CONSUL_SECURE: [&str; 4] = [
 ];
 
 impl View {
+    /// Whether `time` is less than [`SETTLE_TIME`] ago.
+    pub fn is_recent(&self, time: Timestamp) -> bool {
+        self.is_within(SETTLE_TIME, time)
+    }
+
+    /// Whether a server's Pod was created, or became ready or unready, less than a minute ago.
+    pub fn has_changed_recently(&self, server: &Server) -> bool {
+        let status = server.pod.iter().flat_map(|pod| &pod.status);
+        let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
+        let ready = conditions.find(|condition| condition.type_ == "Ready");
+        let changed_at = ready.and_then(|ready| Some(ready.last_transition_time.as_ref()?.0));
+        changed_at
+            .or(server.created)
+            .is_some_and(|time| self.is_recent(time))
+    }
+
+    /// Returns the servers that started or failed less than a minute ago. Many checks hold off
+    /// during that time, because a healthy server can look the same.
+    pub fn settling_servers(&self) -> Vec<&str> {
+        self.server_names_where(|server| {
+            !(server.is_ready && server.has_data()) && self.has_changed_recently(server)
+        })
+    }
+
     /// Whether Kubernetes is still starting a server's Pod: the Pod is new, and nothing in it has
     /// failed or needs manual intervention.
     pub fn is_slow_to_start(&self, server: &Server) -> bool {
@@ -41,7 +68,7 @@ impl View {
         }
         match server.state {
             PodState::Missing | PodState::Running | PodState::NodeUnreachable => false,
-            PodState::Unscheduled(_) => true,
+            PodState::Unscheduled(_) => self.objects.claim_without_class(&server.name).is_none(),
             PodState::Transitioning(_) | PodState::Down(_) => {
                 // `convene init` deliberately blocks a server whose disk is empty, so a Pod
                 // that it blocks does not count as slow.

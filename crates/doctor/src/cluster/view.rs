@@ -93,6 +93,17 @@ impl View {
         self.all_servers().filter(|server| server.has_data())
     }
 
+    /// Returns the StatefulSet in `kubectl` notation.
+    pub fn stateful_set_ref(&self) -> String {
+        format!("statefulset/{}", self.name)
+    }
+
+    /// Returns the names of the StatefulSet's servers that match `predicate`.
+    pub fn server_names_where(&self, predicate: impl Fn(&Server) -> bool) -> Vec<&str> {
+        let servers = self.servers.iter().filter(|server| predicate(server));
+        servers.map(|server| server.name.as_str()).collect()
+    }
+
     /// Whether `time` is less than `age` ago.
     pub fn is_within(&self, age: SignedDuration, time: Timestamp) -> bool {
         self.now.duration_since(time) < age

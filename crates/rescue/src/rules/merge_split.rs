@@ -5,6 +5,7 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Consent, Loss, Needs};
+use convene_doctor::checks::rescue_command;
 use convene_doctor::cluster::{DataCounts, RaftRole, Server, Storage, names};
 use std::cmp::Reverse;
 
@@ -167,7 +168,7 @@ fn operator_choice_blocker(
         advice += &format!(
             "\nTo keep {} ({content}):\n   {} --lost={}",
             names(cluster.iter().copied()),
-            situation.view.rescue_command(),
+            rescue_command(situation.view),
             server_names(others.concat()).join(",")
         );
     }

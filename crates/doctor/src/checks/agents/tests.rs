@@ -140,6 +140,20 @@ pub const FIXES: &[FixCase] = &[
         RESCUE,
     ),
     (lose_quorum, RESCUE),
+    // The live replacement has the dead voter's name.
+    (
+        |view| add_dead_voter(view, "consul-server-1"),
+        "remove-peer -id=gone",
+    ),
+    (
+        |view| {
+            add_dead_voter(view, "old");
+            let member = json!({"Name": "old", "Addr": "10.0.0.9", "Status": FAILED, "Tags": {"id": "gone"}});
+            agents(view).for_each(|it| it.members.as_mut().unwrap().push(typed(member.clone())));
+        },
+        "force-leave old",
+    ),
+    (revert_with_cleanup_off, "-cleanup-dead-servers=true"),
     (
         |view| agent(view, 2).cluster_id = Some("other".to_owned()),
         RESCUE,
@@ -243,5 +257,58 @@ fn inconclusive_write_is_not_a_missing_leader_while_the_servers_agree() {
     for leader in [None, Some(address(1))] {
         agent(&mut view, 1).leader = leader;
         assert_eq!(reported_checks(&view), ["NoLeader"]);
+    }
+}
+
+/// Makes the servers plain ones at their Pods' addresses.
+fn revert_with_cleanup_off(view: &mut View) {
+    set_args(view, &["agent", "-server"]);
+    view.objects.container.env = None;
+    agent(view, 0).cleanup_dead_servers = Some(false);
+    for server in &mut view.servers {
+        server.service = Known::Is(None);
+    }
+}
+
+#[test]
+fn disabled_cleanup_is_reported_only_if_nothing_else_removes_a_lost_server() {
+    let cases: [(ViewMutation, bool); 5] = [
+        (|_| (), true),
+        (|view| agent(view, 0).cleanup_dead_servers = None, false),
+        (|view| disk(view, 1).has_convene = true, false),
+        (|view| view.servers[1].service = Known::default(), false),
+        (
+            |view| {
+                set_args(
+                    view,
+                    &["agent", "-hcl=autopilot { cleanup_dead_servers = false }"],
+                )
+            },
+            false,
+        ),
+    ];
+    for (number, (change, expected)) in cases.into_iter().enumerate() {
+        let view = changed(changed(example_cluster(3), revert_with_cleanup_off), change);
+        let is_reported = reported_checks(&view).contains(&"AutopilotCleanup");
+        assert_eq!(is_reported, expected, "case {number}");
+    }
+}
+
+#[test]
+fn rescue_is_not_advised_while_a_rollout_is_stuck_on_a_crashing_pod() {
+    for (crashing_revision, is_rollout) in [("new", true), ("old", false)] {
+        let mut view = example_cluster(3);
+        crash(&mut view, "==> invalid config key");
+        agents(&mut view).for_each(|agent| drop(agent.raft.as_mut().unwrap().remove(1)));
+        view.rollout.newest = Some(crashing_revision.to_owned());
+        for (server, revision) in view
+            .servers
+            .iter_mut()
+            .zip(["old", crashing_revision, "old"])
+        {
+            server.revision = Some(revision.to_owned());
+        }
+        assert_eq!(advises(&view, "rollout undo"), is_rollout);
+        assert_eq!(advises(&view, RESCUE), !is_rollout);
     }
 }

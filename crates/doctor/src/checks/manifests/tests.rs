@@ -5,6 +5,11 @@ use crate::checks::fixtures::*;
 
 pub const CASES: &[CheckCase] = &[
     (
+        "UpdateStrategy",
+        |view| set_max_unavailable(view, 2),
+        |view| set_max_unavailable(view, 1),
+    ),
+    (
         "HostNetworkDns",
         |view| view.objects.pod_spec.host_network = Some(true),
         |view| {
@@ -411,4 +416,9 @@ fn dns_matters_only_if_discovery_or_a_script_depends_on_it() {
             );
         }
     }
+}
+
+fn set_max_unavailable(view: &mut View, count: u32) {
+    let strategy = json!({"rollingUpdate": {"maxUnavailable": count}});
+    view.objects.stateful_set.update_strategy = Some(typed(strategy));
 }

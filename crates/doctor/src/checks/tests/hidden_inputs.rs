@@ -15,6 +15,7 @@ const INPUTS: [(&str, ViewMutation); 15] = [
         for agent in agents(view) {
             (agent.raft, agent.members, agent.runtime_config) = (None, None, None);
             (agent.cleanup_dead_servers, agent.autopilot_health) = (None, None);
+            agent.catalog = None;
             agent.why_incomplete = Some("denied".to_owned());
         }
     }),
@@ -125,7 +126,7 @@ fn hidden_input_never_turns_a_finding_into_a_pass() {
     let mut untested: BTreeSet<_> = CHECKS.iter().map(|check| check.description).collect();
     let mut omissions = BTreeSet::new();
     for view in faulty_views().chain(further_faults()) {
-        for check in CHECKS.iter().filter(|check| (check.find)(&view).is_some()) {
+        for check in CHECKS.iter().filter(|check| check.finding(&view).is_some()) {
             untested.remove(check.description);
             for (input, hide) in INPUTS {
                 if matches!(check.run(&changed(view.clone(), hide)), CheckOutcome::No) {

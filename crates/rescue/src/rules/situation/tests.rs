@@ -246,3 +246,19 @@ fn operator_can_declare_a_slow_disk_lost() {
         assert!(matches!(actions.last(), Some(Action::ForceLeader { .. })));
     }
 }
+
+#[test]
+fn memory_limit_is_mentioned_only_if_the_rescue_stops() {
+    use crate::text::{after_stop, before_plan};
+    let mut view = healthy(3);
+    record_termination(&mut view, 2, 137, "OOMKilled", 9, 9);
+    let outputs = [
+        before_plan(&view, true),
+        before_plan(&view, false),
+        after_stop(&view),
+    ];
+    assert_eq!(
+        outputs.map(|it| it.contains("OutOfMemory")),
+        [false, true, true]
+    );
+}

@@ -98,7 +98,7 @@ impl MonitorState {
 pub fn log_stalled_failure(disk: &DiskView) -> Failure {
     let cause = match &disk.error {
         Some(error) => format!("writes to the volume fail: {error}"),
-        None => "check whether the disk is hung or full".to_owned(),
+        None => "the agent's log shows whether the network or the disk is the cause".to_owned(),
     };
     let message = format!("Raft log is stalled behind the leader's: {cause}");
     Failure::new(Reason::NotStoring, message)

@@ -1,0 +1,205 @@
+//! The commands that run in a server's Pod.
+
+use super::{exec, kubectl, quoted_json};
+use crate::cluster::{Server, View};
+use crate::kubectl::quoted;
+use convene_consul::env_var;
+use convene_consul::http::HTTP_PORT;
+use serde_json::json;
+
+/// Sends the JSON in `$0` to the catalog, for which the CLI has no command. The address is the
+/// Pod's own agent, so its certificate need not be verified.
+const DEREGISTER: &str = concat!(
+    r#"sed "s/^/X-Consul-Token: /" "${CONSUL_HTTP_TOKEN_FILE:-/dev/null}" | curl -fsSk -H @- "#,
+    r#"${CONSUL_CLIENT_CERT:+--cert $CONSUL_CLIENT_CERT --key $CONSUL_CLIENT_KEY} -X PUT -d "$0" "#,
+    r#""${CONSUL_HTTP_ADDR:-127.0.0.1:8500}/v1/catalog/deregister""#,
+);
+
+/// Returns the name of the most up-to-date server, or else of any reachable one, or else the
+/// placeholder `POD`.
+pub fn reachable_server(view: &View) -> &str {
+    let server = view.most_current_server().or(view.agents().next());
+    server.map_or("POD", |(server, _)| &server.name)
+}
+
+/// Returns the command that runs the Consul CLI in the Pod of a reachable server.
+fn consul_cli(view: &View, arguments: &str) -> String {
+    exec_consul(view, reachable_server(view), &format!("consul {arguments}"))
+}
+
+/// Like [`exec`], for a command that calls Consul's API. It gets the agent's address, and with ACLs
+/// a management token on its standard input.
+fn exec_consul(view: &View, server: &str, command: &str) -> String {
+    let token = print_token(view);
+    let mut variables = view
+        .server(server)
+        .map(|it| address_variables(view, it))
+        .unwrap_or_default();
+    variables.extend(
+        token
+            .as_ref()
+            .map(|_| "CONSUL_HTTP_TOKEN_FILE=/dev/stdin".to_owned()),
+    );
+    let command = match variables[..] {
+        [] => command.to_owned(),
+        _ => format!("env {} {command}", variables.join(" ")),
+    };
+    match token {
+        Some(token) => format!(
+            "{token} | {}",
+            exec(view, &format!("-i {server}"), &command)
+        ),
+        None => exec(view, server, &command),
+    }
+}
+
+/// Returns the command that prints the management token: that of `consul-secure`, or else the
+/// user's. `None` if Consul needs no token.
+fn print_token(view: &View) -> Option<String> {
+    if view.objects.consul_secure_pod.is_some() {
+        let get = kubectl(
+            view,
+            "get secret consul-management-acl -o jsonpath='{.data.token}'",
+        );
+        return Some(format!("{get} | base64 -d"));
+    }
+    let command = match env_var("CONSUL_HTTP_TOKEN_FILE") {
+        Some(file) => format!("cat {}", quoted(&file)),
+        None => "printenv CONSUL_HTTP_TOKEN".to_owned(),
+    };
+    view.agents()
+        .any(|(_, agent)| agent.needs_token())
+        .then_some(command)
+}
+
+/// Returns the environment variables that lead the CLI to an agent with HTTPS or another port,
+/// unless its container sets the address.
+fn address_variables(view: &View, server: &Server) -> Vec<String> {
+    const ADDRESS: &str = "CONSUL_HTTP_ADDR";
+    let mut names = server
+        .disk
+        .get()
+        .into_iter()
+        .flat_map(|it| &it.container_env_names);
+    if names.any(|name| name == ADDRESS) || view.objects.agent().variable(ADDRESS).is_some() {
+        return Vec::new();
+    }
+    let port = server.settings.api_port;
+    let Some(tls) = &server.settings.api_tls else {
+        return Vec::from_iter((port != HTTP_PORT).then(|| format!("{ADDRESS}=127.0.0.1:{port}")));
+    };
+    let mut variables = vec![
+        format!("{ADDRESS}=https://127.0.0.1:{port}"),
+        "CONSUL_HTTP_SSL_VERIFY=false".to_owned(),
+    ];
+    for (name, file) in [("CERT", &tls.cert_file), ("KEY", &tls.key_file)] {
+        variables.extend(
+            file.iter()
+                .map(|it| format!("CONSUL_CLIENT_{name}={}", quoted(&it.to_string_lossy()))),
+        );
+    }
+    variables
+}
+
+pub fn force_leave(view: &View, node_name: &str) -> String {
+    consul_cli(view, &format!("force-leave {}", quoted(node_name)))
+}
+
+pub fn remove_peer(view: &View, id: &str) -> String {
+    consul_cli(
+        view,
+        &format!("operator raft remove-peer -id={}", quoted(id)),
+    )
+}
+
+pub fn set_autopilot_cleanup(view: &View, is_enabled: bool) -> String {
+    consul_cli(
+        view,
+        &format!("operator autopilot set-config -cleanup-dead-servers={is_enabled}"),
+    )
+}
+
+pub fn bootstrap_acls(view: &View) -> String {
+    consul_cli(view, "acl bootstrap")
+}
+
+/// Deletes a node from the catalog. A running agent then registers again.
+pub fn deregister(view: &View, node_name: &str) -> String {
+    let body = quoted_json(&json!({"Node": node_name}));
+    exec_consul(
+        view,
+        reachable_server(view),
+        &format!("sh -c '{DEREGISTER}' {body}"),
+    )
+}
+
+/// Returns the commands that take a snapshot on a server and download it. They use `-stale`,
+/// because the request would otherwise go to the leader, which may belong to another cluster.
+pub fn save_snapshot(view: &View, server: &str) -> String {
+    let (file, container) = (format!("{server}.snap"), &view.objects.container.name);
+    format!(
+        "{} &&\n{}",
+        exec_consul(
+            view,
+            server,
+            &format!("consul snapshot save -stale /tmp/{file}")
+        ),
+        kubectl(
+            view,
+            &format!("cp -c {container} {server}:/tmp/{file} {file}")
+        )
+    )
+}
+
+/// Downloads a server's own copy of the KV store.
+pub fn export_keys(view: &View, server: &str) -> String {
+    format!(
+        "{} >{server}-keys.json",
+        exec_consul(view, server, "consul kv export -stale")
+    )
+}
+
+/// Downloads a server's Raft directory, and verifies that the archive is complete.
+pub fn download_raft_data(view: &View, server: &str) -> String {
+    let tar = format!("tar c -h -C {} raft", quoted(&view.objects.data_path()));
+    format!(
+        "{} >{server}.tar && tar tf {server}.tar >/dev/null",
+        exec(view, server, &tar)
+    )
+}
+
+pub fn remove_file(view: &View, server: &str, path: &str) -> String {
+    exec(view, server, &format!("rm {}", quoted(path)))
+}
+
+/// Makes an agent read its config and certificates again. Unlike `consul reload`, the signal needs
+/// neither a token nor a valid certificate.
+pub fn reload(view: &View, server: &str) -> String {
+    exec(view, server, "sh -c 'kill -HUP $(pidof consul)'")
+}
+
+/// Creates the token in the Pod's token file again, after prompting for a management token.
+pub fn recreate_server_token(view: &View) -> String {
+    let create = "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; \
+                  file=$CONSUL_HTTP_TOKEN_FILE; unset CONSUL_HTTP_TOKEN_FILE; consul acl token \
+                  create -policy-name=consul-server -secret=\"$(cat \"$file\")\" >/dev/null";
+    exec(
+        view,
+        &format!("-it {}", reachable_server(view)),
+        &format!("sh -c '{create}'"),
+    )
+}
+
+/// Makes all agents use the gossip key in a Secret, through the Pod of `consul-secure`.
+pub fn use_gossip_key(view: &View, secret: &str) -> String {
+    let get = format!(r"get secret {secret} -o jsonpath='{{.data.gossip\.json}}'");
+    let install = concat!(
+        "exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); ",
+        r#"consul keyring -install="$key" && consul keyring -use="$key"'"#,
+    );
+    format!(
+        "{} | base64 -d | {}",
+        kubectl(view, &get),
+        kubectl(view, install)
+    )
+}

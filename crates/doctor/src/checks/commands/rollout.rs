@@ -1,0 +1,145 @@
+//! The commands that change the StatefulSet or replace its Pods.
+
+use super::{commented_out, kubectl, patch};
+use crate::cluster::objects::dedicated_claim;
+use crate::cluster::{Server, View, WriteAvailability};
+use serde_json::{Value, json};
+
+/// Returns the commands that patch the Pod template and get the change rolled out.
+pub fn patch_template(view: &View, change: &Value) -> String {
+    with_rollout(
+        view,
+        patch(
+            view,
+            &view.stateful_set_ref(),
+            &json!({"spec": {"template": change}}),
+        ),
+    )
+}
+
+/// Like [`patch_template`], for one field of the Consul container.
+pub fn patch_container(view: &View, key: &str, value: &Value) -> String {
+    patch_template(
+        view,
+        &json!({"spec": {"containers": [{"name": view.objects.container.name, key: value}]}}),
+    )
+}
+
+/// Completes a command that changes the Pod template. It is commented out if replacing the Pods
+/// would lose the data. During an outage, the Pods are deleted too, because the rollout would
+/// block.
+pub(super) fn with_rollout(view: &View, patch: String) -> String {
+    if !view.objects.keeps_data() {
+        return commented_out(&format!(
+            "# save a snapshot first: the servers lose their data when their Pods are \
+             replaced\n\
+             {patch}"
+        ));
+    }
+    let is_available = view.writes() != WriteAvailability::Refused
+        && view.servers.iter().any(|server| server.is_ready);
+    if is_available || !view.has_claim_templates || view.servers.is_empty() {
+        return patch;
+    }
+    format!(
+        "{patch}\n\
+         # restart all servers: a rollout would block on the first one, which cannot become \
+         ready without the others\n{}",
+        delete_all_pods(view)
+    )
+}
+
+/// Like [`delete_pods`], for all servers.
+pub fn delete_all_pods(view: &View) -> String {
+    delete_pods(view, &Vec::from_iter(&view.servers))
+}
+
+/// Returns the command that deletes these Pods. Unless Consul is known to be down, it deletes
+/// only one, preferring a follower. Returns only a comment if the data would be lost with the
+/// Pods.
+pub fn delete_pods(view: &View, servers: &[&Server]) -> String {
+    if servers.len() < 2
+        || view.writes() == WriteAvailability::Refused
+        || !view.objects.keeps_data()
+    {
+        return delete_together(view, servers);
+    }
+    let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
+    let leader = view.leader().map(|leader| leader.name.as_str());
+    names.sort_by_key(|name| Some(*name) == leader);
+    format!(
+        "# one at a time, waiting until the previous one is a voter again: {}\n{}",
+        names.join(", "),
+        kubectl(
+            view,
+            &format!("delete pod {}", names.first().unwrap_or(&"POD"))
+        )
+    )
+}
+
+/// Returns the command that deletes a server's PVC and Pod, so that it rejoins with an empty
+/// disk.
+pub fn wipe_server(view: &View, server: &str) -> String {
+    let volume = view.objects.data_volume(&view.objects.pod_spec_of(server));
+    let claim = volume.and_then(|(_, volume)| dedicated_claim(&volume, server));
+    let claim = claim.map(|name| format!("pvc/{name} ")).unwrap_or_default();
+    kubectl(
+        view,
+        &format!("delete --ignore-not-found {claim}pod/{server}"),
+    )
+}
+
+/// Returns the command that scales the StatefulSet, preceded by one that retains the PVCs if
+/// the scale-down would delete them.
+pub fn scale(view: &View, replicas: usize) -> String {
+    let scale = kubectl(
+        view,
+        &format!("scale {} --replicas={replicas}", view.stateful_set_ref()),
+    );
+    let policy = &view
+        .objects
+        .stateful_set
+        .persistent_volume_claim_retention_policy;
+    let when_scaled = policy
+        .as_ref()
+        .and_then(|policy| policy.when_scaled.as_deref());
+    if replicas < view.servers.len() && when_scaled == Some("Delete") {
+        return format!("{}\n{scale}", retain_claims(view));
+    }
+    scale
+}
+
+/// Returns the command that sets the StatefulSet's PVC retention policy to `Retain`.
+pub fn retain_claims(view: &View) -> String {
+    let policy = json!({"whenScaled": "Retain", "whenDeleted": "Retain"});
+    let change = json!({"spec": {"persistentVolumeClaimRetentionPolicy": policy}});
+    patch(view, &view.stateful_set_ref(), &change)
+}
+
+/// Returns `kubectl rollout ACTION` for the StatefulSet.
+pub fn rollout(view: &View, action: &str) -> String {
+    kubectl(
+        view,
+        &format!("rollout {action} {}", view.stateful_set_ref()),
+    )
+}
+
+/// Sets `podManagementPolicy`. The field is immutable, so this replaces the StatefulSet, but not
+/// its Pods.
+pub fn switch_to_parallel(view: &View) -> String {
+    let get = kubectl(view, &format!("get {} -o yaml", view.stateful_set_ref()));
+    let replace = kubectl(view, "replace --force --cascade=orphan -f -");
+    format!("{get} | sed 's/Policy: OrderedReady/Policy: Parallel/' | {replace}")
+}
+
+/// Returns the command that deletes these Pods at once, or only a comment if the data would be lost
+/// with them.
+pub fn delete_together(view: &View, servers: &[&Server]) -> String {
+    if !view.objects.keeps_data() {
+        return "# restart the agents inside their containers. Do not delete the Pods, because the \
+                data would be lost"
+            .to_owned();
+    }
+    let names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
+    kubectl(view, &format!("delete pod {}", names.join(" ")))
+}
