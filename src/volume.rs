@@ -16,7 +16,7 @@ pub use space::RecoverySpace;
 use convene_consul::config::command;
 use convene_consul::if_exists;
 use convene_report::{Failure, Reason};
-use convene_rules::volume::{PersistedState, SnapshotFile};
+use convene_rules::volume::PersistedState;
 use nix::sys::statvfs::statvfs;
 use no_follow::{PathAt, may_be_symlink};
 use std::fs::{self, File, Permissions, TryLockError};
@@ -244,30 +244,12 @@ impl DataDir {
         file.sync_data()
     }
 
-    /// Returns the snapshots, complete or not, that Consul began writing after `start`. `None` if
-    /// they cannot be listed.
-    pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<SnapshotFile>> {
-        let mut snapshots: Vec<_> = fs::read_dir(self.path.join("raft/snapshots"))
-            .ok()?
-            .filter_map(|entry| snapshot::read(&entry.ok()?.path(), start))
-            .collect();
-        snapshots.sort();
-        Some(snapshots)
-    }
-
-    /// When Consul last wrote to its log or to a snapshot.
-    pub fn last_raft_write(&self) -> Option<SystemTime> {
+    /// When Consul last wrote to its log.
+    pub fn last_log_write(&self) -> Option<SystemTime> {
         self.paths("raft/wal")
             .chain([self.path.join("raft/raft.db")])
-            .chain(self.snapshot_state_files())
             .filter_map(|file| fs::metadata(file).ok()?.modified().ok())
             .max()
-    }
-
-    /// The `state.bin` of each snapshot, which holds the snapshot's data.
-    fn snapshot_state_files(&self) -> impl Iterator<Item = PathBuf> {
-        self.paths("raft/snapshots")
-            .map(|directory| directory.join("state.bin"))
     }
 
     /// The paths in a subdirectory. Empty if it cannot be read.

@@ -26,7 +26,7 @@ use convene_rules::volume::PersistedState;
 use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::warn;
@@ -120,22 +120,27 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
 /// Whether the Raft log is stalled behind the leader's. The modification time of the Raft files
 /// shows how long the log has not advanced.
 async fn is_log_stalled(local_agent: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
-    let has_no_recent_write = || {
-        let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
-        age.is_some_and(|age| age >= UNREADY_AFTER)
+    let is_old = |time: Option<SystemTime>| {
+        time.and_then(|time| time.elapsed().ok())
+            .is_some_and(|age| age >= UNREADY_AFTER)
     };
-    if !has_no_recent_write() {
+    if !is_old(data.last_log_write()) {
         return false;
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
     let leader_status =
         port::query_status(&local_agent.agent, leader, port::RESPONSE_TIMEOUT).await;
-    if local_agent
+    let last_log = local_agent
         .server_status()
         .await
-        .and_then(|status| status.last_log)
-        >= leader_status.and_then(|status| status.last_log)
-    {
+        .and_then(|status| status.last_log);
+    let has_no_recent_write = || {
+        is_old(
+            data.last_log_write()
+                .max(data.last_snapshot_receipt(last_log)),
+        )
+    };
+    if last_log >= leader_status.and_then(|status| status.last_log) || !has_no_recent_write() {
         return false;
     }
     let view = local_agent

@@ -76,6 +76,8 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
         return prepare_client(context).await;
     }
     let lock = lock_data_dir(context).await?;
+    // This comes first, because the steps below may need the space.
+    context.data.delete_partial_snapshots();
     // Until the agent starts, respond on the server RPC port with a greeting, so that peers can see
     // that this server is starting and whether it has data.
     let greeting = advertise::greet(&context.config, context.data.has_raft_log()?);

@@ -1,12 +1,54 @@
-//! Reads a snapshot in `raft/snapshots`. Raft names its directory `TERM-INDEX-MILLISECONDS`, with
-//! the suffix `.tmp` until the snapshot is complete.
+//! Raft's snapshots. Raft names each one's directory `TERM-INDEX-MILLISECONDS`, with the suffix
+//! `.tmp` until the snapshot is complete.
 
+use super::DataDir;
+use convene_consul::LogPosition;
 use convene_rules::volume::SnapshotFile;
+use std::fs;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+const SNAPSHOTS: &str = "raft/snapshots";
+/// The file in a snapshot's directory that holds its data.
+const STATE_FILE: &str = "state.bin";
+
+impl DataDir {
+    /// Returns the snapshots, complete or not, that Consul began writing after `start`. `None` if
+    /// they cannot be listed.
+    pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<SnapshotFile>> {
+        let mut snapshots: Vec<_> = fs::read_dir(self.path.join(SNAPSHOTS))
+            .ok()?
+            .filter_map(|entry| read(&entry.ok()?.path(), start))
+            .collect();
+        snapshots.sort();
+        Some(snapshots)
+    }
+
+    /// When Consul last wrote to a snapshot that reaches beyond `last_log`, and so comes from the
+    /// leader.
+    pub fn last_snapshot_receipt(&self, last_log: Option<LogPosition>) -> Option<SystemTime> {
+        self.paths(SNAPSHOTS)
+            .filter(|it| read(it, UNIX_EPOCH).is_some_and(|it| Some(it.position()) > last_log))
+            .filter_map(|it| it.join(STATE_FILE).metadata().ok()?.modified().ok())
+            .max()
+    }
+
+    /// Deletes the partial snapshots that a kill or a full disk has left, which Raft never does. Call
+    /// it only while no agent runs. Errors are ignored.
+    pub fn delete_partial_snapshots(&self) {
+        for entry in self.entries(SNAPSHOTS).unwrap_or_default() {
+            let name = format!("{SNAPSHOTS}/{entry}");
+            let is_directory =
+                fs::symlink_metadata(self.path.join(&name)).is_ok_and(|it| it.is_dir());
+            if entry.ends_with(".tmp") && is_directory {
+                let _ = self.delete_directory(&name);
+            }
+        }
+    }
+}
+
 /// Returns `None` if `directory` is not a snapshot, or if it was created before `since`.
-pub(super) fn read(directory: &Path, since: SystemTime) -> Option<SnapshotFile> {
+fn read(directory: &Path, since: SystemTime) -> Option<SnapshotFile> {
     let (term, rest) = directory.file_stem()?.to_str()?.split_once('-')?;
     let (index, created_ms) = rest.split_once('-')?;
     if created_ms.parse::<u128>().ok()? < since.duration_since(UNIX_EPOCH).ok()?.as_millis() {
@@ -16,9 +58,43 @@ pub(super) fn read(directory: &Path, since: SystemTime) -> Option<SnapshotFile> 
         term: term.parse().ok()?,
         index: index.parse().ok()?,
         bytes: directory
-            .join("state.bin")
+            .join(STATE_FILE)
             .metadata()
             .map_or(0, |metadata| metadata.len()),
         is_partial: directory.extension().is_some(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_snapshots(names: &[&str]) -> (tempfile::TempDir, DataDir) {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::open(directory.path()).unwrap();
+        for name in names {
+            data.write(&format!("{SNAPSHOTS}/{name}/{STATE_FILE}"), "data")
+                .unwrap();
+        }
+        (directory, data)
+    }
+
+    #[test]
+    fn only_a_snapshot_beyond_the_log_counts_as_received() {
+        let (_directory, data) = with_snapshots(&["2-10-1", "2-10-2.tmp"]);
+        assert_eq!(data.last_snapshot_receipt(Some((2, 10))), None);
+        assert!(data.last_snapshot_receipt(Some((2, 9))).is_some());
+    }
+
+    #[test]
+    fn only_partial_snapshots_are_deleted() {
+        let (_directory, data) = with_snapshots(&["2-10-1", "2-20-2.tmp"]);
+        let snapshots = data.path.join(SNAPSHOTS);
+        std::os::unix::fs::symlink("2-10-1", snapshots.join("link.tmp")).unwrap();
+        data.delete_partial_snapshots();
+        let mut entries = data.entries(SNAPSHOTS).unwrap();
+        entries.sort();
+        assert_eq!(entries, ["2-10-1", "link.tmp"]);
+        assert!(snapshots.join("2-10-1").join(STATE_FILE).is_file());
+    }
 }

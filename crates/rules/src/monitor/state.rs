@@ -137,8 +137,8 @@ impl MonitorState {
     /// Records the snapshots in `raft/snapshots` that the running agent has started.
     pub fn record_snapshots(&mut self, snapshots: Vec<SnapshotFile>) {
         let last_log = self.replication.last_log();
-        if self.disk.record_snapshots(self.now, snapshots, last_log) {
-            self.replication.record_snapshot_progress();
+        if let Some(change) = self.disk.record_snapshots(self.now, snapshots, last_log) {
+            self.replication.record_snapshot_change(change);
         }
     }
 

@@ -25,6 +25,7 @@ struct Sample {
     snapshot: Option<u64>,
     /// The term and the index of the snapshot.
     snapshot_at: LogPosition,
+    is_partial: bool,
     is_volume_full: bool,
     /// How many seconds convene's fsync has been pending.
     fsync_wait: u64,
@@ -39,6 +40,7 @@ const IDLE: Sample = Sample {
     last_index: 1,
     snapshot: Some(0),
     snapshot_at: (1, 1),
+    is_partial: false,
     is_volume_full: false,
     fsync_wait: 0,
 };
@@ -57,6 +59,15 @@ impl Sample {
 
     fn snapshot(self, snapshot: Option<u64>) -> Self {
         Self { snapshot, ..self }
+    }
+
+    /// A snapshot from the leader, of which `bytes` have arrived.
+    fn receiving(self, bytes: u64) -> Self {
+        Self {
+            snapshot_at: (2, 1000),
+            is_partial: true,
+            ..self.snapshot(Some(bytes))
+        }
     }
 
     fn restoring_mb(self, megabytes: u64, snapshot_at: LogPosition) -> Self {
@@ -147,7 +158,7 @@ fn first_second_when(
                 term,
                 index,
                 bytes,
-                is_partial: false,
+                is_partial: sample.is_partial,
             };
             state.record_snapshots(Vec::from_iter((bytes > 0).then_some(snapshot)));
         }
@@ -329,7 +340,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
         ),
         (
             "a snapshot arrives",
-            |s| was_full(s).status(Behind).snapshot(Some(s)),
+            |s| was_full(s).status(Behind).receiving(s),
             None,
         ),
         (
@@ -354,7 +365,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
 
 #[test]
 fn follower_becomes_unready_only_if_its_log_is_stalled() {
-    let cases: [(&str, Timeline, Option<u64>); 9] = [
+    let cases: [(&str, Timeline, Option<u64>); 10] = [
         ("the log is stalled", |_| IDLE.status(Behind), Some(30)),
         (
             "the volume is full",
@@ -379,8 +390,13 @@ fn follower_becomes_unready_only_if_its_log_is_stalled() {
         ),
         (
             "a snapshot arrives",
-            |s| IDLE.status(Behind).snapshot(Some(s / 10)),
+            |s| IDLE.status(Behind).receiving(s / 10),
             None,
+        ),
+        (
+            "it saves the same state again and again",
+            |s| IDLE.status(Behind).snapshot(Some(s / 10)),
+            Some(30),
         ),
         ("it is partitioned", |_| IDLE.status(NoLeader), None),
         (

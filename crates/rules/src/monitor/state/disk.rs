@@ -21,6 +21,15 @@ pub enum DiskSpace {
     Freed(Option<LogPosition>),
 }
 
+/// How the snapshots have changed since the last listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SnapshotChange {
+    /// The server saved what it already has, which it can do even while its log is stalled.
+    Saved,
+    /// A snapshot with entries that the server lacks has grown.
+    Received,
+}
+
 #[derive(Default)]
 pub struct DiskHealth {
     view: DiskView,
@@ -133,16 +142,67 @@ impl DiskHealth {
         }
     }
 
-    /// Returns whether the snapshots have changed since the last listing.
+    /// Returns `None` if the snapshots have not changed since the last listing.
     pub(super) fn record_snapshots(
         &mut self,
         now: Duration,
         snapshots: Vec<SnapshotFile>,
         last_log: Option<LogPosition>,
-    ) -> bool {
+    ) -> Option<SnapshotChange> {
+        let is_receiving = self.snapshots.as_ref().is_some_and(|earlier| {
+            let complete = earlier.iter().filter(|it| !it.is_partial);
+            let stored = complete.map(SnapshotFile::position).max().max(last_log);
+            let mut changed = snapshots.iter().filter(|it| !earlier.contains(it));
+            changed.any(|it| Some(it.position()) > stored)
+        });
         let has_changed = update_known(&mut self.snapshots, Some(snapshots));
         let is_idle = !has_changed && self.active_snapshot_size(last_log).is_none();
         self.snapshot_idle.observe(now, is_idle);
-        has_changed
+        has_changed.then_some(if is_receiving {
+            SnapshotChange::Received
+        } else {
+            SnapshotChange::Saved
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_snapshot_beyond_the_stored_entries_is_progress() {
+        let partial = |index, bytes| SnapshotFile {
+            term: 1,
+            index,
+            bytes,
+            is_partial: true,
+        };
+        let complete = |index| SnapshotFile {
+            is_partial: false,
+            ..partial(index, 9)
+        };
+        // The log ends at index 10.
+        for (earlier, later, expected) in [
+            (vec![], vec![partial(10, 1)], false),
+            (vec![complete(10)], vec![complete(10), complete(10)], false),
+            (vec![partial(20, 1)], vec![partial(20, 2)], true),
+            (vec![partial(20, 2)], vec![partial(20, 2)], false),
+            (vec![partial(20, 9)], vec![complete(20)], true),
+            (
+                vec![complete(20)],
+                vec![complete(20), partial(20, 1)],
+                false,
+            ),
+        ] {
+            let mut disk = DiskHealth::default();
+            disk.record_snapshots(Duration::ZERO, earlier, Some((1, 10)));
+            let change = disk.record_snapshots(Duration::ZERO, later.clone(), Some((1, 10)));
+            assert_eq!(
+                change == Some(SnapshotChange::Received),
+                expected,
+                "{later:?}"
+            );
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Whether this server's Raft log keeps pace with the leader's.
 
+use super::disk::SnapshotChange;
 use super::streak::{Streak, update_known};
 use crate::view::{ClusterView, LeaderStatus, ReplicationStatus, ServerAddrs};
 use convene_consul::LogPosition;
@@ -165,10 +166,13 @@ impl Replication {
         self.sealed.reset();
     }
 
-    /// A growing snapshot is progress too: the log does not change while one is being installed.
-    pub(super) fn record_snapshot_progress(&mut self) {
+    /// Any snapshot shows that the disk works. A received one is also progress, because the log does
+    /// not change while it is being installed.
+    pub(super) fn record_snapshot_change(&mut self, change: SnapshotChange) {
         self.unchanged.reset();
-        self.stalled.reset();
-        self.sealed.reset();
+        if change == SnapshotChange::Received {
+            self.stalled.reset();
+            self.sealed.reset();
+        }
     }
 }
