@@ -5,7 +5,7 @@ use super::commands;
 use super::log_search::{last_errors, server_join_error};
 use super::manifests::cluster_size;
 use super::pods::blocks_rollout;
-use super::setup::{has_stable_addresses, per_pod_service};
+use super::setup::{has_stable_addresses, lacks_token, per_pod_service};
 use super::wiring::has_not_formed;
 use crate::cluster::{AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names};
 use convene_consul::log::LogPattern;
@@ -304,7 +304,7 @@ pub fn autopilot_cleanup(view: &View) -> Option<Finding> {
     })?;
     let fix = commands::set_autopilot_cleanup(view, false);
     // With fewer than three servers, cleanup is harmless: autopilot removes only a minority.
-    (has_stable_addresses(view) && view.servers.len() >= 3)
+    (has_stable_addresses(view) && view.servers.len() >= 3 && !lacks_token(view))
         .then(|| Finding::for_stateful_set(view, "", fix))
 }
 

@@ -107,6 +107,15 @@ pub const CASES: &[CheckCase] = &[
         |view| enable_autopilot_cleanup(view, false),
     ),
     (
+        "AutopilotCleanup",
+        |view| enable_autopilot_cleanup(view, true),
+        // Nor can it without a token.
+        |view| {
+            enable_autopilot_cleanup(view, true);
+            enable_acls(view);
+        },
+    ),
+    (
         "WritesFail",
         |view| set_consul_version(view, "2.0.4", "5s"),
         |view| set_consul_version(view, "2.0.4", "0s"),
