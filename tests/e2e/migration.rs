@@ -36,6 +36,27 @@ spec:
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ";
 
+/// The checks of `doctor` whose fix needs no rollout, each with a command that causes its finding.
+const FAULTS: [(&str, &str); 4] = [
+    (
+        "DisruptionBudget",
+        "kubectl delete poddisruptionbudget --all",
+    ),
+    (
+        "AutoRepairDisabled",
+        "kubectl annotate pod consul-1 convene.dev/auto-repair=false",
+    ),
+    (
+        "ServerService",
+        r#"kubectl patch service consul-1 -p '{"spec": {"publishNotReadyAddresses": false}}'"#,
+    ),
+    (
+        "ClaimsDeleted",
+        r#"kubectl patch statefulset consul -p '{"spec":
+            {"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}}'"#,
+    ),
+];
+
 /// Returns [`MANIFEST`] after the change that the guide asks for before `inject`.
 pub fn parallel_manifest() -> String {
     MANIFEST
@@ -83,6 +104,11 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     // for 7 s during a leader change.
     writes.assert_none_lost();
     assert_eq!(writes.fewest_voters(), 3);
+
+    for (reason, fault) in FAULTS {
+        servers.sh(fault);
+        servers.follow_fix(reason, "");
+    }
     servers.assert_whole_state(&state);
 }
 
@@ -111,6 +137,9 @@ fn reverting_the_manifest_removes_convene() {
     servers.assert_whole_state(&state);
     let autopilot = servers.request_any(Method::GET, "/v1/operator/autopilot/configuration", "");
     assert_eq!(autopilot["CleanupDeadServers"], true);
+    let turn_off = "consul operator autopilot set-config -cleanup-dead-servers=false";
+    servers.exec("consul-0", turn_off).unwrap();
+    servers.follow_fix("AutopilotCleanup", "");
     for pod in servers.pods(SERVERS) {
         assert!(pod["spec"]["initContainers"].is_null());
         assert_ne!(pod["spec"]["serviceAccountName"], "consul-convene");

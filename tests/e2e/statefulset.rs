@@ -1,6 +1,7 @@
 //! Tests both forms that `docs/statefulset.md` describes, with ACLs enabled.
 
 use crate::migration::parallel_manifest;
+use reqwest::Method;
 use std::net::{IpAddr, SocketAddr};
 use support::namespace::doc_commands::block;
 use support::namespace::{TOKEN, TestNamespace};
@@ -62,6 +63,11 @@ fn forms_a_cluster_and_uses_the_token(flags: &str) {
         servers.exec("consul-2", list_peers).is_ok()
     });
     servers.wait_for_voters(3);
+
+    // Consul cannot take a snapshot while the last log entry is a configuration change.
+    servers.request_any(Method::PUT, "/v1/kv/a", "x");
+    servers.run_block(PAGE, "3. Take a snapshot", "snapshot save", &management);
+    servers.sh("consul snapshot inspect backup.snap");
 }
 
 #[test]

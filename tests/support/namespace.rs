@@ -7,6 +7,7 @@
 mod consul;
 mod disturb;
 pub mod doc_commands;
+mod doctor;
 mod volumes;
 
 pub use disturb::{NODES, partition_nodes, power_off_node};

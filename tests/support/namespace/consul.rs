@@ -2,7 +2,6 @@
 
 use super::{TOKEN, TestNamespace, addresses, items};
 use crate::agent::{AgentApi, ListedVoter, SharedToken};
-use crate::command::convene;
 use crate::wait::repeat_during;
 use crate::whole_state::{Acls, WholeState};
 use crate::writer::{Writer, Writes};
@@ -10,16 +9,12 @@ use k8s_openapi::api::core::v1::Service;
 use reqwest::Method;
 use serde_json::Value;
 use std::net::IpAddr;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
 /// The timeout for requests to an agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay between `doctor` runs. It is long because a run takes seconds of CPU time, and a
-/// finding can persist for a minute.
-const DOCTOR_INTERVAL: Duration = Duration::from_secs(8);
 
 impl TestNamespace {
     /// Returns a client for the agent at `ip` that uses the management token.
@@ -205,29 +200,5 @@ impl TestNamespace {
             voters = self.wait_for_cluster(count);
         });
         (writes, voters)
-    }
-
-    /// Asserts that `convene doctor` eventually reports no findings. A single run is not enough,
-    /// because `doctor` also reports transient conditions such as an election. Ignores
-    /// `WritesFail`, which is caused by a bug in some Consul versions.
-    #[track_caller]
-    pub fn assert_no_findings(&self, token: &str) {
-        self.until("doctor to report no findings", || {
-            let output = Command::new(convene())
-                .args(["doctor", "--output=json", "--namespace", &self.namespace])
-                .env("CONSUL_HTTP_TOKEN", token)
-                .output()
-                .unwrap();
-            let report: Value = serde_json::from_slice(&output.stdout).ok()?;
-            eprintln!("{:#}", report["findings"]);
-            let findings = report["findings"].as_array()?;
-            assert_eq!(output.status.success(), findings.is_empty());
-            let mut reasons = findings.iter().map(|finding| &finding["reason"]);
-            let is_healthy = reasons.all(|reason| reason == "WritesFail");
-            if !is_healthy {
-                sleep(DOCTOR_INTERVAL);
-            }
-            is_healthy.then_some(())
-        });
     }
 }
