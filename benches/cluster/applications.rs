@@ -18,8 +18,8 @@ pub enum Route {
 
 /// The applications on one route.
 pub struct Applications {
-    route: Route,
-    consul: SocketAddr,
+    pub route: Route,
+    pub consul: SocketAddr,
     vault: Option<Vault>,
 }
 

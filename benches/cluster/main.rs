@@ -1,7 +1,7 @@
 //! `make bench-cluster`: measures how long servers on Kubernetes take to all become Ready voters,
 //! both at cluster formation and after restarts and failures. It also reports what applications
-//! see in the meantime: failed requests, stalls, lost locks and, if `vault` is on PATH, Vault's
-//! outages. Servers with convene are compared with plain Consul, both behind per-Pod Services and
+//! see in the meantime: failed requests, stalls, wrong answers, lost locks and, if `vault` is on
+//! PATH, Vault's outages. Servers with convene are compared with plain Consul, both behind per-Pod Services and
 //! configured like HashiCorp's chart. The rows that kill a server need root, and nodes on this host.
 //!
 //! Prints Markdown tables and any missed targets, and exits with 1 if there are any.
@@ -12,6 +12,7 @@
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
+mod answers;
 mod applications;
 mod client;
 mod report;
@@ -143,10 +144,13 @@ fn measure(
         return (started.elapsed().as_secs_f64(), None);
     }
     let mut result = None;
-    let routes = applications::observe(applications, &mut || {
-        result = Some(locks::hold_during(servers, || {
-            servers.disturb(SERVERS, || disturb(servers, manifest, row))
-        }));
+    let service = applications.iter().find(|it| it.route == Route::Service);
+    let (routes, wrong_answers) = answers::count_during(servers, service.unwrap().consul, || {
+        applications::observe(applications, &mut || {
+            result = Some(locks::hold_during(servers, || {
+                servers.disturb(SERVERS, || disturb(servers, manifest, row))
+            }));
+        })
     });
     let ((writes, _), locks) = result.unwrap();
     (
@@ -155,6 +159,7 @@ fn measure(
             writes,
             locks,
             routes,
+            wrong_answers,
         }),
     )
 }

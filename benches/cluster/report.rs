@@ -1,5 +1,6 @@
 //! Summarizes the runs as tables, and compares them with the targets.
 
+use crate::answers::WrongAnswers;
 use crate::applications::{Route, RouteImpact};
 use crate::scenario::{ClusterScenario, ROWS, SERVERS, pod_delay_s};
 use std::collections::BTreeMap;
@@ -10,12 +11,11 @@ use support::writer::Writes;
 
 /// The target for the longest write pause during graceful shutdowns.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// The setups to compare. Those based on `deploy/server` have targets, and the number is the target
-/// for the median formation time in seconds.
-pub const SETUPS: [(&str, Option<f64>); 10] = [
-    ("convene", Some(7.0)),
-    ("init-container", Some(10.0)),
-    (LOCKS, Some(7.0)),
+/// The setups to compare. Those based on `deploy/server` have targets.
+pub const SETUPS: [(&str, Option<Pace>); 10] = [
+    ("convene", Some(Pace::NearPlain)),
+    ("init-container", Some(Pace::Fixed)),
+    (LOCKS, Some(Pace::NearPlain)),
     ("entrypoint-dns", None),
     ("init-container-selector", None),
     ("entrypoint-injected", None),
@@ -36,11 +36,24 @@ const PLAIN_SERVICES: &str = "plain-services";
 const MAX_ROLLOUT_RATIO: f64 = 1.1;
 const MAX_ROLLOUT_PAUSE_S: f64 = 0.3;
 
+/// How many seconds [`Pace::NearPlain`] allows on top of [`PLAIN_SERVICES`]. convene waits until a
+/// server has its data, and Raft's leader retries an absent follower only every 10 s.
+const FORMATION_MARGIN_S: f64 = 1.5;
+const SLOW_RESTART_MARGIN_PER_SERVER_S: f64 = 12.0;
+
+/// The kind of target for the duration of a formation and of a slow restart.
+#[derive(Clone, Copy)]
+pub enum Pace {
+    /// Relative to [`PLAIN_SERVICES`] in the same run. There is no target without that setup.
+    NearPlain,
+    Fixed,
+}
+
 /// Formats one figure of a summary. Returns `None` if the scenario does not measure it.
 type Figure = fn(&Summary) -> Option<String>;
 
 /// The tables to print, by title.
-const TABLES: [(&str, Figure); 7] = [
+const TABLES: [(&str, Figure); 9] = [
     ("seconds until all are Ready voters", |summary| {
         Some(summary.seconds.to_string())
     }),
@@ -55,6 +68,12 @@ const TABLES: [(&str, Figure); 7] = [
     }),
     ("lost writes", |summary| {
         summary.pause.map(|_| summary.lost_writes.to_string())
+    }),
+    ("wrong answers through the Service", |summary| {
+        summary.wrong_answers(|it| it.through_service)
+    }),
+    ("wrong answers at the servers", |summary| {
+        summary.wrong_answers(|it| it.at_servers)
     }),
     ("lost locks", |summary| {
         summary.pause.map(|_| summary.locks[0].to_string())
@@ -101,6 +120,7 @@ pub struct Impact {
     /// Ordinary locks, and locks without a node check.
     pub locks: [LostSessions; 2],
     pub routes: BTreeMap<Route, RouteImpact>,
+    pub wrong_answers: WrongAnswers,
 }
 
 /// The summary of all runs of one measurement and setup.
@@ -112,6 +132,7 @@ struct Summary {
     /// Seconds until the start of the last write that a server did not accept.
     all_accept: Option<Spread>,
     lost_writes: usize,
+    wrong_answers: Vec<WrongAnswers>,
     routes: Vec<(Route, RouteImpact)>,
     locks: [LostSessions; 2],
 }
@@ -158,12 +179,13 @@ fn print_table(
 pub fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
     let mut missed = Vec::new();
     for row in ROWS {
-        for (setup, formation) in SETUPS {
+        for (setup, pace) in SETUPS {
             let Some(summary) = Summary::new(runs, row, setup) else {
                 continue;
             };
-            let mut targets = formation
-                .map(|formation| summary.missed(row, formation))
+            let baseline = Summary::new(runs, row, PLAIN_SERVICES);
+            let mut targets = pace
+                .map(|pace| summary.missed(row, pace, baseline.as_ref()))
                 .unwrap_or_default();
             if EXAMPLES.contains(&setup)
                 && let Some(plain) = Summary::new(runs, row, CHART_SHAPED)
@@ -171,10 +193,9 @@ pub fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
                 targets.extend(summary.missed_against_plain(row, &plain));
             }
             if (row, setup) == (ClusterScenario::RollingRestart, "convene") {
-                let baseline = Summary::new(runs, row, PLAIN_SERVICES);
                 targets.extend(summary.missed_in_rollout(baseline.as_ref()));
             }
-            if row == ClusterScenario::SlowRestart && formation.is_some() {
+            if row == ClusterScenario::SlowRestart && pace.is_some() {
                 let route = if setup == LOCKS {
                     Route::Service
                 } else {
@@ -213,8 +234,14 @@ impl Summary {
             ),
             routes: impact().flat_map(|impact| impact.routes.clone()).collect(),
             lost_writes: impact().map(|impact| impact.writes.lost.len()).sum(),
+            wrong_answers: impact().map(|impact| impact.wrong_answers).collect(),
             locks: [0, 1].map(|kind| impact().map(|impact| impact.locks[kind]).sum()),
         })
+    }
+
+    fn wrong_answers(&self, count: fn(&WrongAnswers) -> usize) -> Option<String> {
+        let spread = Spread::of(self.wrong_answers.iter().map(|it| count(it) as f64))?;
+        Some(format!("{spread:.0}"))
     }
 
     fn on_route(&self, route: Route, figure: RouteFigure) -> Option<Spread> {
@@ -262,9 +289,16 @@ impl Summary {
         (!is_met || self.seconds.median.is_infinite()).then(|| target.to_owned())
     }
 
-    /// Returns the missed targets. `formation` is the target for the median formation time in
-    /// seconds.
-    fn missed(&self, row: ClusterScenario, formation: f64) -> Vec<String> {
+    /// Returns the missed targets. `baseline` is [`PLAIN_SERVICES`], if it was measured.
+    fn missed(&self, row: ClusterScenario, pace: Pace, baseline: Option<&Self>) -> Vec<String> {
+        let plain = baseline.map_or(f64::MAX, |it| it.seconds.median);
+        let (formation, slow_restart) = match pace {
+            Pace::NearPlain => (
+                plain + FORMATION_MARGIN_S,
+                plain + SERVERS as f64 * SLOW_RESTART_MARGIN_PER_SERVER_S,
+            ),
+            Pace::Fixed => (10.0, 24.0 + 3.0 * f64::from(pod_delay_s())),
+        };
         let (seconds, graceful) = match row {
             ClusterScenario::Formation | ClusterScenario::FormationAgain => (formation, false),
             ClusterScenario::RollingRestart => (20.0, true),
@@ -275,13 +309,13 @@ impl Summary {
             | ClusterScenario::TwoKilled
             | ClusterScenario::AllKilled => (20.0, false),
             ClusterScenario::DiskLost | ClusterScenario::ScaledDown => (60.0, false),
-            ClusterScenario::SlowRestart => (24.0 + 3.0 * f64::from(pod_delay_s()), true),
+            ClusterScenario::SlowRestart => (slow_restart, true),
             ClusterScenario::InstalledAgain => (15.0, false),
         };
         let targets = [
             (
                 self.seconds.median <= seconds,
-                format!("a median of at most {seconds} s"),
+                format!("a median of at most {seconds:.1} s"),
             ),
             (
                 !row.is_formation() || self.seconds.max <= 2.0 * self.seconds.median,
