@@ -61,7 +61,7 @@ pub async fn join(agent: &AgentClient, address: &str) -> Option<Result<(), Error
             reason = %Reason::GossipKeyDiffers, address, %error,
             "could not join a server, because only one of the two agents has a gossip key. An \
              agent keeps its previous key in serf/*.keyring: see \
-             docs/runbook.md#a-gossip-key-on-some-servers"
+             docs/recovery.md#a-gossip-key-on-some-servers"
         ),
         Err(error) if error.is_gossip_key_mismatch() => warn!(
             reason = %Reason::GossipKeyDiffers, address, %error,

@@ -4,7 +4,7 @@
 use clap::{Arg, Command, CommandFactory};
 use convene::cli::{Cli, example};
 use convene_consul::config::command::RENDERED_CONFIG;
-use convene_doctor::checks::CHECKS;
+use convene_doctor::checks::{CHECKS, Severity};
 use convene_report::Reason;
 use convene_report::metrics::Metrics;
 use convene_rules::volume::STATE;
@@ -159,17 +159,34 @@ fn commands() -> String {
     text
 }
 
-fn checks() -> String {
-    let rows = CHECKS.iter().map(|check| {
-        vec![
-            code(check.reason),
-            format!("{:?}", check.severity).to_lowercase(),
-            check.description.to_owned(),
-        ]
+/// Lists the checks of one severity. Those that are also reasons are described on that page.
+fn checks_of(severity: Severity) -> String {
+    let reasons = documented_items("crates/report/src/reason.rs", "\nreasons! {\n", "\n}");
+    let mut descriptions = BTreeMap::<_, Vec<_>>::new();
+    for check in CHECKS.iter().filter(|check| check.severity == severity) {
+        let same_name = descriptions.entry(check.reason.to_string()).or_default();
+        same_name.push(check.description);
+    }
+    let (shared, own): (Vec<_>, Vec<_>) = descriptions.into_iter().partition(|(name, _)| {
+        let prefix = format!("{name} => ");
+        reasons.iter().any(|(item, _)| item.starts_with(&prefix))
     });
+    let rows = own
+        .into_iter()
+        .map(|(name, descriptions)| vec![code(name), descriptions.join(" Or: ")]);
+    let shared = Vec::from_iter(shared.into_iter().map(|(name, _)| code(name)));
     format!(
-        "`convene doctor` runs the checks below, and prints a suggested fix for each problem that it finds.\n\nIn a suggested fix, any command that can destroy data is commented out with `#`, so it does not run if you paste the whole fix into a shell. Read the condition printed above such a command, and remove the `#` only if the condition applies to your cluster.\n\n{}",
-        table(&["Check", "Severity", "Description"], rows)
+        "{}\nThese checks have the meaning of the [reason](reasons.md) with the same name: {}.\n",
+        table(&["Check", "Description"], rows),
+        shared.join(", ")
+    )
+}
+
+fn checks() -> String {
+    format!(
+        "`convene doctor` runs the checks below, and prints a fix for each finding. A command that can destroy data is commented out with `#`, so read the condition above it first.\n\n## Errors\n\n{}\n## Warnings\n\n{}",
+        checks_of(Severity::Error),
+        checks_of(Severity::Warning)
     )
 }
 
@@ -339,7 +356,7 @@ fn values_table() -> String {
 
 fn values() -> String {
     format!(
-        "All values are optional: `helm install consul deploy` works with the defaults. To override a value, pass `--set NAME=VALUE`, or put it in a file with the same structure as [values.yaml](../../deploy/values.yaml) and pass `-f FILE`. See [the chart's README](../../deploy/README.md) for examples.\n\n{}",
+        "All values are optional, but set `conveneImage.repository` unless the nodes already have convene's image. To override a value, pass `--set NAME=VALUE`, or put it in a file with the same structure as [values.yaml](../../deploy/values.yaml) and pass `-f FILE`. See [the chart's README](../../deploy/README.md) for examples.\n\n{}",
         values_table()
     )
 }

@@ -209,7 +209,7 @@ reasons! {
     /// The agent could not join a server, because their gossip keys differ. To do: Follow the steps
     /// for [a new gossip key](../security.md#a-new-gossip-key), because updating the Secret alone
     /// does not change an agent's key. If only one of the two agents has a key, see [a gossip key
-    /// on some servers](../runbook.md#a-gossip-key-on-some-servers).
+    /// on some servers](../recovery.md#a-gossip-key-on-some-servers).
     GossipKeyDiffers => TryAgain,
     /// The agent accepts connections, but does not respond. To do: If the container has a liveness
     /// probe, as in the Helm chart, Kubernetes restarts it. Otherwise delete the Pod.

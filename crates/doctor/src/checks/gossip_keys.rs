@@ -58,6 +58,6 @@ impl<'a> KeySplit<'a> {
     /// clients.
     pub fn advice(&self) -> &'static str {
         "either set encrypt to the key on all servers, or remove that setting and the \
-         serf/*.keyring files from all of them: docs/runbook.md#a-gossip-key-on-some-servers"
+         serf/*.keyring files from all of them: docs/recovery.md#a-gossip-key-on-some-servers"
     }
 }
