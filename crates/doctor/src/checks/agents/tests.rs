@@ -107,15 +107,6 @@ pub const CASES: &[CheckCase] = &[
         |view| enable_autopilot_cleanup(view, false),
     ),
     (
-        "AutopilotCleanup",
-        |view| enable_autopilot_cleanup(view, true),
-        // Nor can it without a token.
-        |view| {
-            enable_autopilot_cleanup(view, true);
-            enable_acls(view);
-        },
-    ),
-    (
         "WritesFail",
         |view| set_consul_version(view, "2.0.4", "5s"),
         |view| set_consul_version(view, "2.0.4", "0s"),
@@ -301,6 +292,14 @@ fn disabled_cleanup_is_reported_only_if_nothing_else_removes_a_lost_server() {
         let is_reported = reported_checks(&view).contains(&"AutopilotCleanup");
         assert_eq!(is_reported, expected, "case {number}");
     }
+}
+
+#[test]
+fn cleanup_must_stay_on_while_convene_has_no_token() {
+    let mut view = example_cluster(3);
+    enable_autopilot_cleanup(&mut view, true);
+    enable_acls(&mut view);
+    assert_eq!(reported_checks(&view), ["TokenMissing"]);
 }
 
 #[test]

@@ -141,5 +141,9 @@ pub fn delete_together(view: &View, servers: &[&Server]) -> String {
             .to_owned();
     }
     let names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
-    kubectl(view, &format!("delete pod {}", names.join(" ")))
+    // A rollout may just have deleted one of them.
+    kubectl(
+        view,
+        &format!("delete pod {} --ignore-not-found", names.join(" ")),
+    )
 }
