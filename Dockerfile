@@ -11,7 +11,8 @@ ARG CONSUL=docker.io/hashicorp/consul:1.22.6
 
 FROM docker.io/library/rust:1.95-slim-bookworm AS build
 # cargo-auditable embeds the dependency list in the binary, for the SBOM and vulnerability scanners.
-RUN cargo install --locked cargo-auditable@0.7.7
+# It does little work, so optimizing it would only lengthen the build.
+RUN cargo install --locked --debug cargo-auditable@0.7.7
 WORKDIR /build
 COPY . .
 # The cache mounts keep the compiled dependencies between builds. They are locked because cargo's
