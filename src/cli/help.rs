@@ -32,7 +32,7 @@ const GROUPS: [(&str, &[(&str, &str)]); 3] = [
             ("rescue", "convene rescue -n consul"),
             (
                 "inject",
-                "convene inject -f consul.yaml --image=REGISTRY/convene:0.1.0 >consul.new && mv consul.new consul.yaml",
+                "convene inject -f consul.yaml --image=REGISTRY/convene:0.1.0 >consul.new",
             ),
             ("completions", "source <(convene completions bash)"),
             ("version", "convene version"),
