@@ -2,7 +2,8 @@
 //! template, which only Consul can evaluate.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
@@ -34,12 +35,37 @@ pub fn socket_ids(address: SocketAddr) -> Vec<String> {
 /// Returns the address of each socket that listens on `port`, keyed by its link target in
 /// `/proc/PID/fd`.
 fn listeners(port: u16) -> BTreeMap<String, IpAddr> {
-    let mut ips_by_link = BTreeMap::new();
-    for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        let text = fs::read_to_string(file).unwrap_or_default();
-        ips_by_link.extend(text.lines().filter_map(|line| parse_listener(line, port)));
+    listeners_in(&["/proc/net/tcp", "/proc/net/tcp6"].map(Path::new), port)
+}
+
+/// Implements [`listeners`] for these socket tables.
+fn listeners_in(tables: &[&Path], port: u16) -> BTreeMap<String, IpAddr> {
+    let search = |is_searched: fn(&String) -> bool| -> BTreeMap<String, IpAddr> {
+        tables
+            .iter()
+            .flat_map(|table| socket_lines(table).take_while(is_searched))
+            .filter_map(|line| parse_listener(&line, port))
+            .collect()
+    };
+    // Every readiness check gets here, and a server can have thousands of connections. Linux lists
+    // them after the listening sockets, but a sandbox such as gVisor may use any order.
+    let leading = search(|line| is_listening(line));
+    if leading.is_empty() {
+        search(|_| true)
+    } else {
+        leading
     }
-    ips_by_link
+}
+
+/// Reads the lines of a socket table on demand, without its header.
+fn socket_lines(table: &Path) -> impl Iterator<Item = String> {
+    let reader = File::open(table).ok().map(BufReader::new);
+    let lines = reader.into_iter().flat_map(BufRead::lines);
+    lines.map_while(Result::ok).skip(1)
+}
+
+fn is_listening(line: &str) -> bool {
+    line.split_whitespace().nth(3) == Some(LISTEN)
 }
 
 impl Listeners {
@@ -96,9 +122,14 @@ impl Listeners {
 /// Parses a line of `/proc/net/tcp` or `/proc/net/tcp6`. If the socket listens on `port`, returns
 /// its link target in `/proc/PID/fd` and its address.
 fn parse_listener(line: &str, port: u16) -> Option<(String, IpAddr)> {
+    if !is_listening(line) {
+        return None;
+    }
     let fields: Vec<&str> = line.split_whitespace().collect();
     let (ip, local_port) = fields.get(1)?.split_once(':')?;
-    let listens = *fields.get(3)? == LISTEN && u16::from_str_radix(local_port, 16) == Ok(port);
+    if u16::from_str_radix(local_port, 16) != Ok(port) {
+        return None;
+    }
     // The kernel prints an address as 32-bit words in host byte order.
     let word = |number: usize| {
         let digits = ip.get(8 * number..8 * number + 8)?;
@@ -111,14 +142,48 @@ fn parse_listener(line: &str, port: u16) -> Option<(String, IpAddr)> {
             IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(parts).ok()?)).to_canonical()
         }
     };
-    listens.then(|| Some((format!("socket:[{}]", fields.get(9)?), ip)))?
+    Some((format!("socket:[{}]", fields.get(9)?), ip))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs::File;
     use std::net::TcpListener;
+
+    const ESTABLISHED: &str = "01";
+
+    /// Returns the sockets that listen on port 8300 in a table of these ports and states. The inode
+    /// of each socket is its position.
+    fn find_in_table(sockets: &[(u16, &str)]) -> Vec<String> {
+        let mut text = "sl local_address rem_address st\n".to_owned();
+        for (inode, (port, state)) in sockets.iter().enumerate() {
+            text +=
+                &format!("0: 00000000:{port:04X} 00000000:0000 {state} 0:0 0:0 0 0 0 {inode}\n");
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let (table, missing) = (directory.path().join("tcp"), directory.path().join("tcp6"));
+        fs::write(&table, text).unwrap();
+        let listeners = listeners_in(&[&missing, &table], 8300);
+        listeners.into_keys().collect()
+    }
+
+    #[test]
+    fn search_stops_at_the_first_connection() {
+        let table = [
+            (8300, LISTEN),
+            (8500, LISTEN),
+            (8300, LISTEN),
+            (8300, ESTABLISHED),
+            (8300, LISTEN),
+        ];
+        assert_eq!(find_in_table(&table), ["socket:[0]", "socket:[2]"]);
+    }
+
+    #[test]
+    fn finds_a_listener_that_follows_a_connection() {
+        let table = [(8500, LISTEN), (8300, ESTABLISHED), (8300, LISTEN)];
+        assert_eq!(find_in_table(&table), ["socket:[2]"]);
+    }
 
     #[test]
     fn finds_address_of_listening_socket() {
