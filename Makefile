@@ -28,13 +28,11 @@ E2E = cargo test --locked --test e2e --
 # `absent_pods`, which starts first and mostly sleeps.
 MEASURED = absent_pods:: external:: formation:: migration:: restarts::
 
-# The lifecycle tests (`lifecycle::`) take longest and mostly wait, so they run alongside the rest.
-# More than six clusters at once starve Kubernetes' control plane on two cores.
+# Four clusters saturate two cores. With more, their probes and heartbeats crowd out the tests'
+# steps, and the run takes longer.
 e2e: ## run the end-to-end tests in a kind cluster, or in the cluster that CLUSTER manages
 	$(ON_CLUSTER) $(E2E) --test-threads=4 $(MEASURED); \
-	$(E2E) --test-threads=3 lifecycle:: & lives=$$!; \
-	code=0; $(E2E) --test-threads=3 $(addprefix --skip=,$(MEASURED) lifecycle::) || code=$$?; \
-	wait $$lives; exit $$code
+	$(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED))
 
 # Pods always run the release build. PROFILE applies to the benches themselves, which mostly wait,
 # and to the `convene rescue` and `convene inject` that they run on this host.
