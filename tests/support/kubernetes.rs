@@ -85,8 +85,9 @@ impl Kubernetes {
     }
 
     pub fn kubeconfig(&self) -> String {
-        let cluster =
-            json!({"name": "test", "cluster": {"server": format!("http://{}", self.address)}});
+        // Without the empty CA, every convene process would parse the system's root certificates.
+        let server = format!("http://{}", self.address);
+        let cluster = json!({"name": "test", "cluster": {"server": server, "certificate-authority-data": ""}});
         let context = json!({"name": "test", "context": {"cluster": "test", "user": "test", "namespace": NAMESPACE}});
         let user = json!({"name": "test", "user": {}});
         json!({"current-context": "test", "clusters": [cluster], "contexts": [context], "users": [user]}).to_string()

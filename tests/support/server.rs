@@ -113,6 +113,8 @@ impl LocalServer {
         // `kubectl` keeps its cache in `HOME`.
         command.env("HOME", self.directory.path());
         command.env("TMPDIR", self.file("scratch"));
+        // With fewer garbage collections, Consul needs less CPU time to start.
+        command.env("GOGC", "400");
         command
             .env("POD_NAME", &self.name)
             .env("POD_IP", self.ip.to_string());
