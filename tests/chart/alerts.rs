@@ -3,6 +3,7 @@
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
+use support::deadline::BoundedOutput;
 
 /// Reads the PrometheusRule with the alerts. Its `spec` has the format of a Prometheus rule file.
 fn alerts() -> Value {
@@ -25,7 +26,7 @@ fn each_alert_fires_when_it_should() {
     let output = Command::new("promtool")
         .args(["test", "rules"])
         .arg(cases)
-        .output()
+        .bounded_output()
         .unwrap();
     assert!(
         output.status.success(),

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use support::deadline::BoundedOutput;
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, close, serve};
 use support::kubernetes::Kubernetes;
@@ -155,7 +156,7 @@ fn serve_with_acls(
 /// Runs `convene check ready` as a separate process, and asserts its exit code and output.
 #[track_caller]
 fn assert_ready_probe(server: &LocalServer, code: i32, prefix: &str) {
-    let output = server.convene(["check", "ready"]).output().unwrap();
+    let output = server.convene(["check", "ready"]).bounded_output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     assert!(output.stdout.starts_with(prefix.as_bytes()), "{output:?}");
 }
@@ -348,7 +349,7 @@ fn remote_consul_http_addr_is_ignored() {
     assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
     serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
     for probe in ["ready", "joined"] {
-        let output = server.convene(["check", probe]).output().unwrap();
+        let output = server.convene(["check", probe]).bounded_output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 }
@@ -370,7 +371,7 @@ fn reaching_another_servers_agent_is_a_configuration_error() {
     assert!(
         server
             .convene(["check", "live"])
-            .output()
+            .bounded_output()
             .unwrap()
             .status
             .success()

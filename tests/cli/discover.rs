@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 use support::command::convene;
+use support::deadline::BoundedOutput;
 use support::dns::{NXDOMAIN, SERVER_FAILURE, serve_names, serve_names_with};
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, blackhole};
@@ -99,7 +100,7 @@ fn table_lists_each_server_once_in_aligned_columns() {
         &format!("static:{pod};statefulset"),
     ] {
         let mut command = server.convene(["discover", "--discover", sources]);
-        let table = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let table = String::from_utf8(command.bounded_output().unwrap().stdout).unwrap();
         let (second, third) = (
             table.find("ADDRESSES").unwrap(),
             table.find("STATUS").unwrap(),
@@ -279,7 +280,7 @@ fn empty_result_names_the_source() {
         assert!(hint.contains(name), "{hint}");
         let table = server
             .convene(["discover", source, &nameserver])
-            .output()
+            .bounded_output()
             .unwrap();
         assert_eq!(String::from_utf8(table.stdout).unwrap().trim(), hint);
 
@@ -368,7 +369,7 @@ fn agent_in_another_container_is_not_the_local_agent() {
             .env("WRAPPER", wrapper)
             .env("IP", new_ip().to_string())
             .env("DATA", directory.path().join(data_dir))
-            .output()
+            .bounded_output()
             .unwrap();
         let found: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(
@@ -422,7 +423,7 @@ fn failure_of_the_cluster_zone_is_not_an_empty_result() {
             .arg(format!("--nameserver={}", serve_names(&names)))
             .env("CONVENE_DATA_DIR", &server.data)
             .env("KUBECONFIG", server.file("missing"))
-            .output()
+            .bounded_output()
             .unwrap();
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(

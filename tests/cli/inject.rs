@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
+use support::deadline::BoundedOutput;
 use support::kubernetes::Kubernetes;
 use support::manifests::{check_grace_period, without_lists};
 use support::server::{LocalServer, new_ip};
@@ -529,7 +530,7 @@ fn leader_for_doctor(set: &Value) -> Value {
     let mut machine = LocalServer::new("doctor");
     machine.in_kubernetes(&proxy);
     let mut doctor = machine.convene(["doctor", "--stateful-set=consul", "--output=json"]);
-    let output = doctor.output().unwrap();
+    let output = doctor.bounded_output().unwrap();
     let found: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(found["not_checked"].as_array().unwrap().len(), 2, "{found}");
     found["leader"].clone()
@@ -903,7 +904,7 @@ fn run(manifest: &[u8]) -> (i32, String) {
         .stderr(Stdio::null());
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(manifest).unwrap();
-    let output = child.wait_with_output().unwrap();
+    let output = child.bounded_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     (output.status.code().unwrap(), text)
 }

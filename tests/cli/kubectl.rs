@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use support::deadline::BoundedOutput;
 use support::http::MockRequest;
 use support::kubernetes::{Kubernetes, NAMESPACE};
 use support::server::{LocalServer, new_ip};
@@ -33,7 +34,7 @@ fn use_files(workstation: &mut LocalServer, names: &[&str]) {
 fn assert_reaches(workstation: &LocalServer) {
     let output = workstation
         .convene(["doctor", "-o", "json"])
-        .output()
+        .bounded_output()
         .unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let found = (&report["look"]["context"], &report["namespace"]);
@@ -48,7 +49,7 @@ fn kubeconfig_files_are_merged_like_kubectl() {
         fs::write(workstation.file("no-context"), "current-context: \"\"\n").unwrap();
         use_files(&mut workstation, &[first, "config"]);
         assert_reaches(&workstation);
-        let rescue = workstation.convene(["rescue"]).output().unwrap();
+        let rescue = workstation.convene(["rescue"]).bounded_output().unwrap();
         let stdout = String::from_utf8_lossy(&rescue.stdout);
         assert!(stdout.contains("context test"), "{rescue:?}");
     }
@@ -119,7 +120,7 @@ fn credential_plugins_restricted_by_kuberc_are_not_run() {
         workstation
             .set("PATH", empty.to_str().unwrap())
             .set("KUBERC", file.to_str().unwrap());
-        let output = workstation.convene(["doctor"]).output().unwrap();
+        let output = workstation.convene(["doctor"]).bounded_output().unwrap();
         assert_eq!(output.status.code(), Some(69), "{output:?}");
         assert_eq!(workstation.file("ran").exists(), is_run, "{kuberc}");
     }

@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use support::command::write_script;
+use support::deadline::BoundedOutput;
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::request;
 use support::server::{LocalServer, new_port};
@@ -79,7 +80,7 @@ fn log_is_flushed_before_exec_and_before_exit() {
         (&["--exec"], &broken, true, "CommandNotFound"),
         (&[], &missing, false, "CommandNotFound"),
     ] {
-        let output = run(&server, options, agent).output().unwrap();
+        let output = run(&server, options, agent).bounded_output().unwrap();
         let log: Vec<Value> = String::from_utf8_lossy(&output.stderr)
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok())

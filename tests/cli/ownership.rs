@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use support::deadline::BoundedOutput;
 use support::fake_agent::{RUN_UNTIL_SIGTERM, agent, run_fake, write_file};
 use support::kubernetes::Kubernetes;
 use support::mock_agent::{healthy, serve_agent};
@@ -73,7 +74,7 @@ fn probe_repairs_the_reachable_label_unless_the_pod_is_terminating() {
     assert_eq!(init(&mut server, &[], &command), 0);
     for expected in ["true", "false"] {
         set_label_to_false(&kubernetes);
-        let probe = server.convene(["check", "ready"]).output().unwrap();
+        let probe = server.convene(["check", "ready"]).bounded_output().unwrap();
         assert_eq!(probe.status.code(), Some(1), "{probe:?}");
         assert_eq!(label(&kubernetes), expected);
         kubernetes.terminate(&server.name);

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::UNIX_EPOCH;
+use support::deadline::BoundedOutput;
 use support::fake_agent::{SINGLE_SERVER, agent, write_file};
 use support::http::serve;
 use support::kubernetes::Kubernetes;
@@ -90,7 +91,7 @@ fn readiness_probe_confirms_only_a_committed_removal() {
             let probe = remaining
                 .server
                 .convene(["check", "ready"])
-                .output()
+                .bounded_output()
                 .unwrap();
             let is_ready = remaining.marker()["formed"] == "true" && probe.stderr.is_empty();
             (is_ready && (!is_committed || remaining.has_recorded_removal())).then_some(())

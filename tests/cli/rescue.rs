@@ -9,6 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 use support::command::{run, write_script};
+use support::deadline::BoundedOutput;
 use support::http::{MockRequest, serve};
 use support::kubernetes::Kubernetes;
 use support::server::new_ip;
@@ -175,7 +176,10 @@ impl MockCluster {
 
     /// Returns the report of `convene doctor`.
     fn doctor(&self) -> Value {
-        let output = self.convene(&["doctor", "-o", "json"]).output().unwrap();
+        let output = self
+            .convene(&["doctor", "-o", "json"])
+            .bounded_output()
+            .unwrap();
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
@@ -250,7 +254,7 @@ fn candidate_with_old_leader(request: &MockRequest, ips: [IpAddr; 3]) -> (u16, V
 
 #[track_caller]
 fn stdout_with_exit_code(command: &mut Command, code: i32) -> String {
-    let output = command.output().unwrap();
+    let output = command.bounded_output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -366,7 +370,10 @@ fn failed_save_releases_the_lock_and_the_printed_script_stops_on_errors() {
         let elsewhere = tempfile::tempdir().unwrap();
         let mut shell = cluster.program("sh");
         shell.args(["-c", &block.join("\n")]);
-        shell.current_dir(elsewhere.path()).output().unwrap();
+        shell
+            .current_dir(elsewhere.path())
+            .bounded_output()
+            .unwrap();
         cluster.path("led").exists()
     };
     assert!(!paste(), "the save fails");

@@ -5,6 +5,7 @@ use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use support::deadline::BoundedOutput;
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, request};
 use support::kubernetes::Kubernetes;
@@ -63,7 +64,7 @@ fn discover_uses_the_agents_retry_join() {
     assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
     // The agent joins through the user's own `-retry-join`, so convene adds nothing.
     assert_eq!(server.rendered_config()["retry_join"], json!([]));
-    let output = server.convene(["discover"]).output().unwrap();
+    let output = server.convene(["discover"]).bounded_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.success() && text.contains(&other.to_string()),

@@ -3,6 +3,7 @@
 use convene::cli;
 use std::fs::{self, File};
 use std::net::SocketAddr;
+use support::deadline::BoundedOutput;
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::server::LocalServer;
 
@@ -304,6 +305,7 @@ fn overflowing_duration_is_rejected() {
         let mut run = server.convene(["run", flag, &u64::MAX.to_string(), "--", "true"]);
         // The exit code does not depend on whether the message can be written.
         run.stderr(File::create("/dev/full").unwrap());
-        assert_eq!(run.status().unwrap().code(), Some(64), "{flag}");
+        let output = run.spawn().unwrap().bounded_output().unwrap();
+        assert_eq!(output.status.code(), Some(64), "{flag}");
     }
 }

@@ -6,6 +6,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use support::deadline::BoundedOutput;
 use support::dns::serve_names;
 use support::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
 use support::kubernetes::Kubernetes;
@@ -49,7 +50,7 @@ fn reason(object: &Value) -> String {
 
 /// Returns the reasons of the warnings of a failing `convene check ready`.
 fn probe_warnings(server: &LocalServer) -> Vec<String> {
-    let output = server.convene(["check", "ready"]).output().unwrap();
+    let output = server.convene(["check", "ready"]).bounded_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(output.stdout.starts_with(b"NoLeader"), "{output:?}");
     let log = serde_json::Deserializer::from_slice(&output.stderr).into_iter::<Value>();
@@ -61,7 +62,10 @@ fn probe_warnings(server: &LocalServer) -> Vec<String> {
 
 /// Returns the reasons that `convene discover` reports to `convene doctor`.
 fn discovered_problems(server: &LocalServer) -> Vec<String> {
-    let output = server.convene(["discover", "-o", "json"]).output().unwrap();
+    let output = server
+        .convene(["discover", "-o", "json"])
+        .bounded_output()
+        .unwrap();
     let output: Value = serde_json::from_slice(&output.stdout).unwrap();
     let problems = output["problems"].as_array().unwrap();
     problems.iter().map(reason).collect()

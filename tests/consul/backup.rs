@@ -8,6 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use support::command::{consul_binary, run, write_script};
+use support::deadline::BoundedOutput;
 use support::server::{LocalServer, new_ip};
 use support::wait::until;
 
@@ -137,7 +138,7 @@ impl Job {
             .env("KEYS", self.keys)
             .env("BACKUP", &self.name)
             .stdin(Stdio::null())
-            .output()
+            .bounded_output()
             .unwrap();
         println!("{step}: {output:?}");
         output

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::kubernetes::Kubernetes;
 use support::local_cluster::until_voters;
@@ -116,7 +117,7 @@ fn discover_reports_a_token_that_does_not_work() {
     });
     let problems = |variable: &str, value: &str| {
         let mut discover = server.convene(["discover", "--output=json"]);
-        let output = discover.env(variable, value).output().unwrap();
+        let output = discover.env(variable, value).bounded_output().unwrap();
         let output: Value = serde_json::from_slice(&output.stdout).unwrap();
         let problems = output["problems"].as_array().unwrap().iter();
         Value::from_iter(problems.map(|problem| problem["reason"].clone()))

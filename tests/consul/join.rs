@@ -5,6 +5,7 @@ use serde_json::json;
 use std::net::SocketAddr;
 use std::process::Command;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::kubernetes::Kubernetes;
 use support::local_cluster::until_voters;
 use support::server::{LocalServer, new_ip};
@@ -41,7 +42,7 @@ fn probe_joins_servers_that_did_not_discover_each_other() {
     }
     let [first, _] = &servers;
     first.until("a probe that records the cluster", || {
-        first.convene(["check", "ready"]).output().unwrap();
+        first.convene(["check", "ready"]).bounded_output().unwrap();
         (first.json("convene/state.json")["in_cluster"] == true).then_some(())
     });
     until_voters(first, 2);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Output, Stdio};
 use support::command::{consul_binary, run};
+use support::deadline::BoundedOutput;
 use support::fake_agent::until_printed;
 use support::local_cluster::{
     SLOW_ELECTIONS, start, three_servers, until_all_ready, until_ready, until_voters,
@@ -156,7 +157,7 @@ fn run_hooks(servers: &[LocalServer]) -> Vec<Output> {
         .collect();
     hooks
         .into_iter()
-        .map(|hook| hook.wait_with_output().unwrap())
+        .map(|hook| hook.bounded_output().unwrap())
         .collect()
 }
 

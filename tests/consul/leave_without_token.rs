@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use std::fs;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::fake_agent::write_file;
 use support::kubernetes::Kubernetes;
 use support::local_cluster::{start_with, until_ready};
@@ -16,7 +17,7 @@ const STATE: &str = "convene/state.json";
 /// Deletes the Pod of a server that has a preStop hook, as the kubelet does.
 fn delete_with_hook(kubernetes: &Kubernetes, server: &mut LocalServer) {
     kubernetes.terminate(&server.name);
-    let hook = server.convene(["leave"]).output().unwrap();
+    let hook = server.convene(["leave"]).bounded_output().unwrap();
     assert!(hook.status.success(), "{hook:?}");
     server.stop();
 }
@@ -76,7 +77,7 @@ fn hook_without_a_state_file_recognizes_the_service_address() {
         server.until_leader();
         fs::remove_file(server.data.join(STATE)).unwrap();
         kubernetes.terminate(&server.name);
-        let hook = server.convene(["leave"]).output().unwrap();
+        let hook = server.convene(["leave"]).bounded_output().unwrap();
         let log = String::from_utf8_lossy(&hook.stderr);
         let mut lines = log.lines().flat_map(serde_json::from_str::<Value>);
         let line = lines.find(|line| line["plan"].is_string());

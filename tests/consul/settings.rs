@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::kubernetes::Kubernetes;
 use support::local_cluster::{SLOW_ELECTIONS, start, three_servers, until_voters};
@@ -27,7 +28,11 @@ fn client_with_inaccessible_api_is_not_treated_as_disconnected() {
     let directory = server.file("");
     for args in [["ca", "create"].as_slice(), &["cert", "create", "-server"]] {
         let mut tls = Command::new(&consul);
-        let created = tls.arg("tls").args(args).current_dir(&directory).output();
+        let created = tls
+            .arg("tls")
+            .args(args)
+            .current_dir(&directory)
+            .bounded_output();
         assert!(created.unwrap().status.success());
     }
     let file = |name: &str| directory.join(name).display().to_string();
@@ -94,7 +99,7 @@ fn templated_address_is_looked_up_from_consul() {
     let ip = servers[0].until_leader();
     let mut servers = servers.iter_mut();
     let leader = servers.find(|server| server.ip == ip).unwrap();
-    let output = leader.convene(["check", "ready"]).output().unwrap();
+    let output = leader.convene(["check", "ready"]).bounded_output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(leader.stop(), 0);
     assert!(leader.output().contains("leadership transferred to"));
@@ -127,7 +132,7 @@ fn server_without_pod_ip_leaves() {
     let last = &mut servers[2];
     let output = last
         .convene(["leave", "--leave=always", "--grace-period=120s"])
-        .output()
+        .bounded_output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
     until_voters(&servers[0], 2);
@@ -145,7 +150,10 @@ fn exactly_one_survivor_may_recover_without_pod_ip() {
     }
     let stopped = format!("--stopped={},{}", lost[0].name, lost[1].name);
     let may_recover = |server: &LocalServer| {
-        let output = server.convene(["recover", &stopped]).output().unwrap();
+        let output = server
+            .convene(["recover", &stopped])
+            .bounded_output()
+            .unwrap();
         println!("{output:?}");
         output.status.success()
     };
@@ -187,7 +195,7 @@ fn every_command_finds_the_bootstrap_token_of_hashicorps_chart() {
         (&["recover"], "AlreadyLed"),
     ] {
         server.until(expected, || {
-            let output = server.convene(args).output().unwrap();
+            let output = server.convene(args).bounded_output().unwrap();
             (output.status.success() && output.stdout.starts_with(expected.as_bytes()))
                 .then_some(())
         });
@@ -246,7 +254,7 @@ fn unusual_hcl_syntax_is_parsed_like_consul_does() {
         let valid = Command::new(&consul)
             .arg("validate")
             .arg(&complete)
-            .output();
+            .bounded_output();
         assert!(valid.as_ref().unwrap().status.success(), "{valid:?}");
 
         let file = format!("-config-file={}", file.display());

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use std::process::Command;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::sync::{Node, start};
 
 #[test]
@@ -132,7 +133,9 @@ fn services_are_reregistered_when_the_token_changes() {
         let mut command = Command::new(&consul);
         command.args(["acl", "token"]).args(args);
         command.env("CONSUL_HTTP_ADDR", &address);
-        let output = command.env("CONSUL_HTTP_TOKEN", MANAGEMENT).output();
+        let output = command
+            .env("CONSUL_HTTP_TOKEN", MANAGEMENT)
+            .bounded_output();
         assert!(output.unwrap().status.success(), "{args:?}");
     };
     let create = |id: &str| {

@@ -4,6 +4,7 @@ use reqwest::Method;
 use serde_json::json;
 use std::process::Command;
 use support::agent::AgentApi;
+use support::deadline::BoundedOutput;
 use support::namespace::{TOKEN, TestNamespace};
 use support::whole_state::{Acls, WholeState};
 
@@ -50,7 +51,7 @@ fn rescue(servers: &TestNamespace, state: &WholeState) {
         .args(["rescue", "--yes", "--namespace", &servers.namespace])
         .env("CONSUL_HTTP_TOKEN", TOKEN)
         .current_dir(servers.directory.path())
-        .output()
+        .bounded_output()
         .unwrap();
     assert!(rescued.status.success(), "{rescued:?}");
     servers.wait_for_voters(3);

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use support::deadline::BoundedOutput;
 use support::files::find;
 use support::markdown::{CodeBlock, Markdown};
 
@@ -162,12 +163,12 @@ fn versions_match_cargo_toml() {
         .args(["Cargo.toml", "CHANGELOG.md", "Dockerfile", "README.md"])
         .arg(copy.path())
         .current_dir(ROOT)
-        .status();
-    assert!(copied.unwrap().success());
+        .bounded_output();
+    assert!(copied.unwrap().status.success());
     let check = || {
         Command::new("bash")
             .arg(copy.path().join(".github/version"))
-            .output()
+            .bounded_output()
             .unwrap()
     };
     let output = check();

@@ -1,8 +1,14 @@
 //! Locates and runs programs.
 
+use crate::deadline::{BoundedOutput, COMMAND_DEADLINE};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
+use std::time::Duration;
+
+/// The deadline of `find-consul`, which may have to compile Consul.
+const FIND_CONSUL_DEADLINE: Duration = Duration::from_secs(60 * 60);
 
 /// Returns the root of the repository.
 pub fn repository() -> &'static Path {
@@ -27,7 +33,7 @@ pub fn scratch_directory() -> PathBuf {
 pub fn consul_binary() -> PathBuf {
     static PATH: LazyLock<Result<String, String>> = LazyLock::new(|| {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/find-consul");
-        run(&mut Command::new(script))
+        run_within(&mut Command::new(script), FIND_CONSUL_DEADLINE)
     });
     PATH.as_ref().unwrap().trim().into()
 }
@@ -57,10 +63,22 @@ pub fn write_script(path: &Path, text: &str) {
 ///
 /// # Errors
 /// Returns its stderr if it fails. Its stdout then goes to the output of the test.
+///
+/// # Panics
+/// Panics after [`COMMAND_DEADLINE`], so that no test mistakes a hang for an expected failure.
 pub fn run(command: &mut Command) -> Result<String, String> {
-    let output = command
-        .output()
-        .map_err(|error| format!("{command:?}: {error}"))?;
+    run_within(command, COMMAND_DEADLINE)
+}
+
+fn run_within(command: &mut Command, deadline: Duration) -> Result<String, String> {
+    let output = match command.output_within(deadline) {
+        Ok(output) => output,
+        // Cleanup also runs commands, and a second panic would abort all tests.
+        Err(error) if error.kind() == ErrorKind::TimedOut && !std::thread::panicking() => {
+            panic!("{command:?}: {error}")
+        }
+        Err(error) => return Err(format!("{command:?}: {error}")),
+    };
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     if output.status.success() {
         Ok(text(output.stdout))

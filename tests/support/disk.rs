@@ -1,5 +1,6 @@
 //! A loop-mounted file system that tests can freeze or fill up. Requires root.
 
+use crate::wait::{DEADLINE, within};
 use nix::sys::statvfs::statvfs;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Error};
@@ -7,6 +8,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 /// The number of seconds after which a frozen disk is thawed even if the test is stuck.
 const THAW_AFTER_S: &str = "400";
@@ -99,8 +101,11 @@ impl Drop for LoopDisk {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        // `wait` closes stdin first, which makes `cat` exit and the script thaw the disk.
-        let _ = self.0.wait();
+        // Closing stdin makes `cat` exit and the script thaw the disk.
+        drop(self.0.stdin.take());
+        within(DEADLINE, Duration::from_millis(20), || {
+            self.0.try_wait().transpose()
+        });
     }
 }
 

@@ -1,6 +1,7 @@
 //! Helpers that start Consul servers and wait for them to form a cluster.
 
 use crate::agent::ids;
+use crate::deadline::BoundedOutput;
 use crate::server::LocalServer;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -116,7 +117,7 @@ pub fn until_ready(server: &LocalServer) {
 /// Waits until `convene check PROBE` succeeds.
 pub fn until_probe(server: &LocalServer, probe: &str) {
     server.until(probe, || {
-        let output = server.convene(["check", probe]).output().unwrap();
+        let output = server.convene(["check", probe]).bounded_output().unwrap();
         output.status.success().then_some(())
     });
 }
@@ -128,7 +129,7 @@ pub fn create_certificates(consul: &Path, directory: &Path) {
             .arg("tls")
             .args(args)
             .current_dir(directory)
-            .output()
+            .bounded_output()
             .unwrap();
         assert!(created.status.success(), "{created:?}");
     }

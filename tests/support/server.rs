@@ -5,6 +5,8 @@ pub use crate::address::{new_ip, new_port};
 use crate::agent::{AgentApi, SharedToken};
 use crate::command::convene;
 use crate::kubernetes::{Kubernetes, NAMESPACE};
+use crate::process::kill_with_descendants;
+pub use crate::process::{descendants, has_exited};
 use crate::wait::until;
 use crate::whole_state::{Acls, WholeState};
 use nix::sys::signal::{Signal, kill};
@@ -217,9 +219,8 @@ impl LocalServer {
     /// Kills convene and its agent, like a power loss.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            let pids = suspend_all(Pid::from_raw(process.id().cast_signed()));
-            pids.iter().for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
-            process.wait().unwrap();
+            let pids = kill_with_descendants(Pid::from_raw(process.id().cast_signed()));
+            until("the killed process to exit", || process.try_wait().unwrap());
             // The agent's ports are not released until its last thread has exited.
             until("all processes to exit", || {
                 pids.iter().all(|pid| has_exited(*pid)).then_some(())
@@ -430,48 +431,4 @@ impl Drop for LocalServer {
 
 fn json_lines(text: &str) -> Vec<Value> {
     text.lines().flat_map(serde_json::from_str).collect()
-}
-
-/// Suspends a process and all of its descendants, and returns them. Otherwise one of them could
-/// start another process after they have been listed.
-fn suspend_all(pid: Pid) -> Vec<Pid> {
-    let mut suspended = Vec::new();
-    while let Some(next) = descendants(pid)
-        .into_iter()
-        .find(|pid| !suspended.contains(pid))
-    {
-        let _ = kill(next, Signal::SIGSTOP);
-        suspended.push(next);
-    }
-    suspended
-}
-
-/// Returns a process and all of its descendants.
-pub fn descendants(pid: Pid) -> Vec<Pid> {
-    // /proc lists children per thread.
-    let threads = fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten();
-    let children: String = threads
-        .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok())
-        .collect();
-    let children = children
-        .split_whitespace()
-        .filter_map(|child| child.parse().ok())
-        .map(Pid::from_raw);
-    [pid]
-        .into_iter()
-        .chain(children.flat_map(descendants))
-        .collect()
-}
-
-/// Whether the process has exited. A zombie counts as exited.
-pub fn has_exited(pid: Pid) -> bool {
-    let thread_count = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The main thread can be a zombie while other threads are still running, so count them too.
-    thread_count <= 1
-        && stat
-            .rsplit_once(") ")
-            .is_none_or(|(_, state)| state.starts_with(['Z', 'X']))
 }

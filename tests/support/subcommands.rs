@@ -1,5 +1,6 @@
 //! Helpers that run `convene init` and `convene recover`.
 
+use crate::deadline::BoundedOutput;
 use crate::server::LocalServer;
 use std::process::Command;
 
@@ -37,7 +38,7 @@ pub fn start_agent(server: &mut LocalServer, agent: &[String]) {
 pub fn recover(server: &LocalServer, arguments: &[&str]) -> (i32, Vec<String>) {
     let output = server
         .convene(["recover"].iter().chain(arguments))
-        .output()
+        .bounded_output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     println!(

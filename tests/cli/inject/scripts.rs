@@ -4,6 +4,7 @@
 use super::*;
 use std::path::Path;
 use support::command::write_script;
+use support::deadline::BoundedOutput;
 
 const SHELLS: &[&str] = &[
     "sh -c",
@@ -85,7 +86,7 @@ fn execute(command: &[String], directory: &Path) -> (u32, String) {
         .spawn()
         .unwrap();
     let id = child.id();
-    let output = child.wait_with_output().unwrap();
+    let output = child.bounded_output().unwrap();
     (id, String::from_utf8(output.stdout).unwrap())
 }
 

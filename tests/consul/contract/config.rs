@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::process::Command;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::local_cluster::create_certificates;
 use support::server::LocalServer;
 
@@ -123,7 +124,7 @@ fn every_spelling_is_read_as_consul_reads_it() {
 fn flags_take_a_value_as_in_consuls_help() {
     let output = Command::new(consul_binary())
         .args(["agent", "-help"])
-        .output()
+        .bounded_output()
         .unwrap();
     let help = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let flags: Vec<_> = help

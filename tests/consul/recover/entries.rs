@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::local_cluster::{three_servers, until_ready, until_voters};
 use support::server::{LocalServer, descendants};
@@ -253,7 +254,7 @@ fn running_agent_takes_the_snapshot_when_memory_is_low() {
                 .get_envs()
                 .map(|(name, value)| (name, value.unwrap())),
         )
-        .output()
+        .bounded_output()
         .unwrap();
     assert!(recovered.status.success(), "{recovered:?}");
     let [snapshot] = cluster.files("raft/snapshots").try_into().unwrap();

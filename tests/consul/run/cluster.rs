@@ -7,6 +7,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::http::request;
 use support::local_cluster::{
@@ -135,7 +136,7 @@ fn server_that_left_rejoins_with_its_data() {
     // Run `convene leave` while the agent still runs, as Kubernetes runs a preStop hook.
     let hook = last
         .convene(["leave", "--leave=always", "--grace-period=120s"])
-        .output()
+        .bounded_output()
         .unwrap();
     assert_eq!(
         (hook.status.code(), last.wait_for_exit()),

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::thread::{scope, sleep};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::disk::LoopDisk;
 use support::http::request;
 use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS};
@@ -286,7 +287,7 @@ fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
     until_probe_fails(hung, "/ready", "NotStoring");
     until_metric(hung, "convene_log_stalled_seconds", 30);
     hung.until("an exec probe that fails", || {
-        let output = hung.convene(["check", "ready"]).output().unwrap();
+        let output = hung.convene(["check", "ready"]).bounded_output().unwrap();
         output.stdout.starts_with(b"NotStoring").then_some(())
     });
     assert!(!has_exited(stopping.pid()));

@@ -2,6 +2,7 @@
 //! cluster has.
 
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::local_cluster::{retry_joins, start, start_plain, three_servers, until_voters};
 use support::server::LocalServer;
 use support::stateful_set::{delete, delete_all, form, formed, installed, marker_owners, scale};
@@ -66,7 +67,10 @@ fn server_that_was_never_ready_under_convene_recovers() {
         (peers.as_array()?.len() == 3).then_some(())
     });
     let lost = format!("--stopped={},{}", second.ip, last.ip);
-    let recovered = first.convene(["recover", "--yes", &lost]).output().unwrap();
+    let recovered = first
+        .convene(["recover", "--yes", &lost])
+        .bounded_output()
+        .unwrap();
     assert!(recovered.status.success(), "{recovered:?}");
     first.kill();
     start(first, &consul, &options);

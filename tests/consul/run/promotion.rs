@@ -3,6 +3,7 @@
 use super::pods::{Pods, TOKEN};
 use std::fs;
 use support::command::consul_binary;
+use support::deadline::BoundedOutput;
 use support::local_cluster::until_ready;
 use support::server::new_ip;
 
@@ -30,7 +31,7 @@ fn only_a_server_that_left_waits_for_its_promotion() {
     let peer_since: u64 = server.until("its Raft peer", || {
         fs::read_to_string(&file).ok()?.parse().ok()
     });
-    let probe = server.convene(["check", "ready"]).output().unwrap();
+    let probe = server.convene(["check", "ready"]).bounded_output().unwrap();
     assert_eq!(probe.status.code(), Some(1), "{probe:?}");
     assert_eq!(server.count("Ready"), 1, "only its first start was ready");
 

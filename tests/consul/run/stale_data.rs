@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use support::command::{consul_binary, run};
+use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::http::request;
 use support::kubernetes::Kubernetes;
@@ -498,7 +499,7 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
         for options in [&[][..], &["--exec"]] {
             server.run(options, &command);
             server.until("its readiness", || {
-                let checked = server.convene(["check", "ready"]).output().unwrap();
+                let checked = server.convene(["check", "ready"]).bounded_output().unwrap();
                 let is_recorded = server.json("convene/state.json")["restarting"] == false;
                 (checked.status.success() && is_recorded).then_some(())
             });

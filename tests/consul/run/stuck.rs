@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use support::command::{consul_binary, run};
+use support::deadline::BoundedOutput;
 use support::fake_agent::{SINGLE_SERVER, run_unshared};
 use support::http::request;
 use support::local_cluster::NO_DEAD_SERVER_CLEANUP;
@@ -80,7 +81,7 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
             ])
             .env(IN_OWN_NETWORK, "1")
             .env("CONSUL", consul)
-            .output()
+            .bounded_output()
             .unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         // Indent the report, so that `tests/run` does not count its results.

@@ -2,6 +2,7 @@
 
 use super::TestNamespace;
 use crate::command::convene;
+use crate::deadline::BoundedOutput;
 use serde_json::Value;
 use std::process::Command;
 use std::thread::sleep;
@@ -51,7 +52,7 @@ impl TestNamespace {
             let output = Command::new(convene())
                 .args(["doctor", "--output=json", "--namespace", &self.namespace])
                 .env("CONSUL_HTTP_TOKEN", token)
-                .output()
+                .bounded_output()
                 .unwrap();
             let report: Value = serde_json::from_slice(&output.stdout).ok()?;
             eprintln!("{:#}", report["findings"]);

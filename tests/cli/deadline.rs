@@ -1,0 +1,24 @@
+//! Tests that the harness gives up on a command that hangs.
+
+use std::io::ErrorKind;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use support::deadline::BoundedOutput;
+use support::server::{descendants, has_exited};
+use support::wait::until;
+
+#[test]
+fn a_hung_command_is_killed_with_its_children() {
+    let shell = Command::new("sh")
+        .args(["-c", "sleep 600 & wait"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let pid = nix::unistd::Pid::from_raw(shell.id().cast_signed());
+    let child = until("the shell's child", || descendants(pid).get(1).copied());
+
+    let error = shell.output_within(Duration::ZERO).unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::TimedOut);
+    until("the child to exit", || has_exited(child).then_some(()));
+}
