@@ -18,7 +18,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: .github/rust
       - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
-      - run: cargo install --locked cargo-deny@0.20.2
+      - run: cargo install --locked cargo-deny@0.19.0
       - run: cargo deny check advisories
 
   e2e:
@@ -38,7 +38,7 @@ jobs:
           - {version: "1.22.6", families: "ipv4,ipv6"}
     name: e2e with Consul ${{ matrix.version }}, Kubernetes ${{ matrix.kubernetes || '1.37' }} and ${{ matrix.families }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     env:
       CONSUL_IMAGE: hashicorp/consul:${{ matrix.version }}
       CONSUL_UPGRADES: ${{ matrix.upgrades }}

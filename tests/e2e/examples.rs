@@ -4,6 +4,7 @@ use reqwest::Method;
 use serde_json::json;
 use support::agent::{ListedVoter, ids};
 use support::command::variable;
+use support::kustomize::{KEEP_IDLE_CONNECTIONS, closes_idle_connections};
 use support::namespace::{TestNamespace, address};
 use support::writer::LIGHT_WRITE_INTERVAL;
 
@@ -19,6 +20,10 @@ fn check_example(manifest: &str) {
     ] {
         assert!(manifest.contains(image), "{image}");
         manifest = manifest.replace(image, &variable(name));
+    }
+    if closes_idle_connections() {
+        let flags = format!("-server, '-hcl={KEEP_IDLE_CONNECTIONS}',");
+        manifest = manifest.replace("agent, -server,", &format!("agent, {flags}"));
     }
     let file = servers.write_file("consul.yaml", &manifest);
     servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));

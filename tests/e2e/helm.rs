@@ -18,17 +18,20 @@ fn helm(servers: &TestNamespace, arguments: &[&str]) -> Result<String, String> {
     run(Command::new("helm").args(arguments).args(namespace))
 }
 
-/// Returns the Helm values that select the test cluster's images.
+/// Returns the Helm values that select the test cluster's images, and what their Consul needs.
 fn images() -> String {
     let image = |value: &str, variable: &str| {
         let (repository, tag) = kustomize::image_from_env(variable);
         format!("{value}.repository={repository},{value}.tag={tag}")
     };
-    [
+    let mut values = vec![
         image("conveneImage", "CONVENE_IMAGE"),
         image("image", "CONSUL_IMAGE"),
-    ]
-    .join(",")
+    ];
+    if kustomize::closes_idle_connections() {
+        values.push("extraConfig.limits.rpc_handshake_timeout=0s".to_owned());
+    }
+    values.join(",")
 }
 
 /// Installs or upgrades a release with backups enabled and the test cluster's images.
@@ -86,6 +89,12 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
         let refused = apply(&servers, "upgrade", "first", values).expect_err(values);
         assert!(refused.contains(expected_hint), "{refused}");
     }
+
+    let old_containers = servers.containers();
+    apply(&servers, "upgrade", "first", "extraConfig.log_level=warn").unwrap();
+    assert_eq!(servers.wait_for_cluster(3), voters);
+    let containers = servers.containers();
+    assert!(containers.iter().all(|id| !old_containers.contains(id)));
 
     // The servers' data and the backup volume are kept for the next release.
     let backup_pvc_uid = || servers.get("pvc consul-backup")[0]["metadata"]["uid"].clone();

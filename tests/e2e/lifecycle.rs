@@ -55,6 +55,9 @@ impl Lifecycle {
             defaults[value]["repository"] = json!(repository);
             defaults[value]["tag"] = json!(tag);
         }
+        if kustomize::closes_idle_connections() {
+            defaults["extraConfig"]["limits"]["rpc_handshake_timeout"] = json!("0s");
+        }
         fs::write(file, defaults.to_string()).unwrap();
         Self {
             servers,

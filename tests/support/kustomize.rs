@@ -20,6 +20,14 @@ pub fn image_from_env(variable: &str) -> (String, String) {
     (repository.to_owned(), tag.to_owned())
 }
 
+/// The setting that `docs/upgrade.md` recommends for Consul 2, which closes idle connections.
+pub const KEEP_IDLE_CONNECTIONS: &str = r#"limits { rpc_handshake_timeout = "0s" }"#;
+
+/// Whether the tested Consul needs [`KEEP_IDLE_CONNECTIONS`].
+pub fn closes_idle_connections() -> bool {
+    image_from_env("CONSUL_IMAGE").1.starts_with("2.")
+}
+
 /// Writes a kustomization that uses the test cluster's images. `resource` is a path in the
 /// repository, and `components` names directories in `deploy/components`.
 pub fn write(
@@ -38,13 +46,20 @@ pub fn write(
         ("hashicorp/consul", image_from_env("CONSUL_IMAGE")),
     ]
     .map(|(name, (new_name, tag))| json!({"name": name, "newName": new_name, "newTag": tag}));
-    let kustomization = json!({
+    let mut kustomization = json!({
         "namespace": namespace,
         "resources": [relative(directory, resource)],
         "components": components,
         "images": images,
         "patches": patches,
     });
+    if resource == "deploy/server" && closes_idle_connections() {
+        kustomization["configMapGenerator"] = json!([{
+            "name": "consul-server-config",
+            "behavior": "merge",
+            "literals": [format!("idle-connections.hcl={KEEP_IDLE_CONNECTIONS}")],
+        }]);
+    }
     fs::create_dir_all(directory).unwrap();
     fs::write(
         directory.join("kustomization.yaml"),

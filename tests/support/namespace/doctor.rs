@@ -14,13 +14,10 @@ const DOCTOR_INTERVAL: Duration = Duration::from_secs(8);
 
 impl TestNamespace {
     /// Asserts that `convene doctor` eventually reports no findings. A single run is not enough,
-    /// because `doctor` also reports transient conditions such as an election. Ignores
-    /// `WritesFail`, which is caused by a bug in some Consul versions.
+    /// because `doctor` also reports transient conditions such as an election.
     #[track_caller]
     pub fn assert_no_findings(&self, token: &str) {
-        self.wait_for_findings("doctor to report no findings", token, |findings| {
-            findings.iter().all(|it| it["reason"] == "WritesFail")
-        });
+        self.wait_for_findings("doctor to report no findings", token, <[Value]>::is_empty);
     }
 
     /// Waits until `doctor` reports `reason`, and runs its fix as printed. Then waits until that
