@@ -9,7 +9,7 @@ BINARY = $(TARGET)/$(HOST)/release/convene
 # Creates the test cluster if needed, loads the images and exports the tests' environment variables.
 ON_CLUSTER = variables=$$(tests/e2e/images); eval "$$variables";
 
-.PHONY: help demo test e2e bench-cluster bench-node bench-idle bench-inject bench-sync bench-secure bench-backup bench-helm bench-long-log bench-rescue chaos reference lint static clean
+.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-sync bench-secure bench-backup bench-helm bench-long-log bench-rescue chaos reference lint static clean
 
 help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
@@ -24,15 +24,12 @@ test: ## run every test that this machine can run without Kubernetes, and list t
 	@tests/run
 
 E2E = cargo test --locked --test e2e --
-# These tests measure write pauses, so only three run at a time. The fourth thread goes to
-# `absent_pods`, which starts first and mostly sleeps.
-MEASURED = absent_pods:: external:: formation:: migration:: restarts::
 
-# Four clusters saturate two cores. With more, their probes and heartbeats crowd out the tests'
-# steps, and the run takes longer.
 e2e: ## run the end-to-end tests in a kind cluster, or in the cluster that CLUSTER manages
-	$(ON_CLUSTER) $(E2E) --test-threads=4 $(MEASURED); \
-	$(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED))
+	$(ON_CLUSTER) tests/e2e/run
+
+e2e-core: ## run only the end-to-end tests in tests/e2e/core.txt
+	$(ON_CLUSTER) tests/e2e/run tests/e2e/core.txt
 
 # Pods always run the release build. PROFILE applies to the benches themselves, which mostly wait,
 # and to the `convene rescue` and `convene inject` that they run on this host.
@@ -88,7 +85,7 @@ lint: ## check formatting, code and documentation; also scripts and dependencies
 	cargo clippy --locked --package consul-convene --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	@if command -v shellcheck >/dev/null; then shellcheck $$(git grep -lE '^#!.*sh$$'); else echo "not checked: scripts (shellcheck)"; fi
-	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "not checked: dependencies (cargo install --locked cargo-deny)"; fi
+	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "not checked: dependencies (cargo install --locked cargo-deny@0.19.0)"; fi
 
 # RUSTFLAGS would replace the flags in static.toml.
 static: ## build the static release binary, with the same flags as the image
