@@ -7,11 +7,12 @@
 //! 2. `facts` reads the volume and the cluster marker, and queries the peers.
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it.
-//! 5. `old_address` makes the peers' gossip accept a new address.
-//! 6. `promotion` records whether the server joins as a non-voter.
-//! 7. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
+//! 5. `snapshot` moves aside the snapshot of an interrupted restore.
+//! 6. `old_address` makes the peers' gossip accept a new address.
+//! 7. `promotion` records whether the server joins as a non-voter.
+//! 8. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
 //!    and Consul's `server_metadata.json`.
-//! 8. `render` writes the agent's config.
+//! 9. `render` writes the agent's config.
 //!
 //! The steps are idempotent: a second run with the same inputs writes the same files.
 
@@ -24,6 +25,7 @@ mod old_address;
 mod overrides;
 mod progress;
 mod render;
+mod snapshot;
 mod state_file;
 
 use crate::lifecycle::cluster::claims::deleted_claim;
@@ -118,6 +120,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     let mut own_ips = context.config.own_addresses();
     own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
+    snapshot::move_conflicting_aside(context).await;
     identity::warn_if_node_id_changed(&facts, start);
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
     if facts.discovery.replicas.is_none()

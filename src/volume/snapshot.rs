@@ -1,10 +1,11 @@
 //! Raft's snapshots. Raft names each one's directory `TERM-INDEX-MILLISECONDS`, with the suffix
 //! `.tmp` until the snapshot is complete.
 
-use super::DataDir;
+use super::{DIRECTORY, DataDir, Error, MOVED_SNAPSHOT};
 use convene_consul::LogPosition;
 use convene_rules::volume::SnapshotFile;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -31,6 +32,27 @@ impl DataDir {
             .filter(|it| read(it, UNIX_EPOCH).is_some_and(|it| Some(it.position()) > last_log))
             .filter_map(|it| it.join(STATE_FILE).metadata().ok()?.modified().ok())
             .max()
+    }
+
+    /// Moves a snapshot to [`MOVED_SNAPSHOT`], in place of the one that was moved before.
+    pub fn move_snapshot_aside(&self, name: &str) -> Result<(), Error> {
+        let snapshot = format!("{SNAPSHOTS}/{name}");
+        self.delete_directory(MOVED_SNAPSHOT)?;
+        // `rename` would mistake a missing target directory for a missing snapshot.
+        self.create_directory(DIRECTORY)?;
+        match self.rename(&snapshot, MOVED_SNAPSHOT) {
+            Err(error) if error.cause.kind() == ErrorKind::CrossesDevices => {}
+            result => return result,
+        }
+        // The snapshots are on another volume.
+        if let Err(error) = self.copy_directory(&snapshot, MOVED_SNAPSHOT) {
+            self.delete_directory(MOVED_SNAPSHOT)?;
+            return Err(error);
+        }
+        // Raft ignores a partial snapshot, so it never sees one that is half deleted.
+        self.rename(&snapshot, &format!("{snapshot}.tmp"))?;
+        self.delete_partial_snapshots();
+        Ok(())
     }
 
     /// Deletes the partial snapshots that a kill or a full disk has left, which Raft never does. Call
@@ -84,6 +106,32 @@ mod tests {
         let (_directory, data) = with_snapshots(&["2-10-1", "2-10-2.tmp"]);
         assert_eq!(data.last_snapshot_receipt(Some((2, 10))), None);
         assert!(data.last_snapshot_receipt(Some((2, 9))).is_some());
+    }
+
+    #[test]
+    fn only_the_last_moved_snapshot_is_kept() {
+        let (_directory, data) = with_snapshots(&["2-10-1", "2-20-2", "2-30-3"]);
+        for name in ["2-30-3", "2-20-2"] {
+            data.write(&format!("{SNAPSHOTS}/{name}/meta.json"), name)
+                .unwrap();
+            data.move_snapshot_aside(name).unwrap();
+        }
+        assert_eq!(data.entries(SNAPSHOTS).unwrap(), ["2-10-1"]);
+        let kept = data.read(&format!("{MOVED_SNAPSHOT}/meta.json")).unwrap();
+        assert_eq!(kept.as_deref(), Some("2-20-2"));
+    }
+
+    #[test]
+    fn snapshot_on_another_file_system_is_moved_too() {
+        let (_directory, data) = with_snapshots(&[]);
+        let raft = tempfile::tempdir_in("/dev/shm").unwrap();
+        std::os::unix::fs::symlink(raft.path(), data.path.join("raft")).unwrap();
+        data.write(&format!("{SNAPSHOTS}/2-10-1/{STATE_FILE}"), "data")
+            .unwrap();
+        data.move_snapshot_aside("2-10-1").unwrap();
+        assert_eq!(data.entries(SNAPSHOTS).unwrap(), [""; 0]);
+        let kept = data.read(&format!("{MOVED_SNAPSHOT}/{STATE_FILE}"));
+        assert_eq!(kept.unwrap().as_deref(), Some("data"));
     }
 
     #[test]

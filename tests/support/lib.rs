@@ -18,6 +18,7 @@
 
 mod address;
 pub mod agent;
+pub mod backup;
 pub mod bench;
 pub mod command;
 pub mod deadline;

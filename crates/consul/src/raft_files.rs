@@ -1,17 +1,23 @@
-//! Reads the Raft files on a volume to determine which cluster it belongs to. This works while the
-//! agent is stopped, and for volumes that convene has never managed.
+//! Reads the Raft files on a volume, for example to determine which cluster it belongs to. This
+//! works while the agent is stopped, and for volumes that convene has never managed.
 //!
 //! Raft stores its configuration in the log as MessagePack, and in each snapshot as JSON. The
 //! cluster ID is part of the Connect CA config, which is in the log or in a snapshot (as of Consul
 //! 1.22.6). Entries are decoded by type instead of searched for byte patterns, because a KV value
 //! can contain anything, including another cluster's log.
 
+mod bolt;
 mod files;
 mod log;
 mod replay;
+mod snapshots;
+mod store;
+mod wal;
 
 pub use files::{ByteRange, Files};
 pub use replay::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
+pub use snapshots::Snapshot;
+pub use store::{LogStore, StoreKind};
 
 use crate::RaftPeer;
 use log::LogEntry;
@@ -61,6 +67,9 @@ struct SnapshotMeta {
     index: u64,
     #[serde(default)]
     size: u64,
+    /// The CRC-64 of `state.bin`, in Base64.
+    #[serde(default, rename = "CRC")]
+    crc: Option<String>,
     configuration: Configuration,
 }
 

@@ -89,6 +89,11 @@ reasons! {
     /// if `raft` is a mount point. To do: Delete the archived data when you no longer need it.
     /// convene never deletes it.
     DataArchived => Success,
+    /// The server had stopped while it was loading a restored snapshot or one from the leader.
+    /// convene moved that snapshot to `convene/moved-snapshot`, and the server starts with its Raft
+    /// log. To do: If you were restoring a backup, [restore it
+    /// again](../backups.md#if-a-restore-is-interrupted).
+    SnapshotMovedAside => Success,
     /// You created the file `convene/start-now` on the volume, so convene stopped waiting and
     /// started the agent. To do: Check for missing writes. A write can be missing if it was stored
     /// only on servers that are not running.

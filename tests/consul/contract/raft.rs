@@ -5,7 +5,7 @@ use super::{
     write_peers_json,
 };
 use convene_consul::Error;
-use convene_consul::raft_files::RaftFiles;
+use convene_consul::raft_files::{LogStore, RaftFiles, Snapshot};
 use convene_doctor::cluster::AgentState;
 use reqwest::Method;
 use serde_json::json;
@@ -13,6 +13,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use support::backup::Backup;
 use support::command::consul_binary;
 use support::server::{LocalServer, new_ip};
 
@@ -213,6 +214,39 @@ fn snapshots_appear_in_the_expected_files() {
     );
     assert!(created_ms > 1_000_000_000_000, "{name}");
     assert!(snapshots.join(name).join("state.bin").is_file());
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn restore_saves_its_snapshot_before_it_empties_the_wal() {
+    const FLAGS: [&str; 2] = ["-server", "-bootstrap"];
+    let newest_snapshot_and_entry = |server: &LocalServer| {
+        let snapshot = Snapshot::list(&server.data).unwrap().remove(0);
+        assert!(snapshot.is_intact());
+        let store = LogStore::open(&server.data).unwrap();
+        let (_, index) = snapshot.position;
+        (index, store.last_entry_up_to(index), store.verified_range())
+    };
+    let mut server = started("server", &FLAGS);
+    let backup = Backup::save(&server);
+    assert!(LogStore::open(&server.data).is_none(), "the agent's lock");
+    backup.restore(&server);
+    server.put("key", "value");
+    server.kill();
+    let (restored, entry, log) = newest_snapshot_and_entry(&server);
+    assert_eq!((entry, *log.unwrap().start()), (None, restored + 1));
+
+    start(&mut server, &FLAGS);
+    server.put("key", "value");
+    backup.interrupt_restore(&mut server);
+    let (interrupted, entry, log) = newest_snapshot_and_entry(&server);
+    assert_eq!(entry.unwrap().1, interrupted - 1);
+    assert_eq!(log, Some(restored + 1..=interrupted - 1));
+
+    start(&mut server, &FLAGS);
+    server.until("the WAL to refuse an entry", || {
+        server.output().contains("non-monotonic").then_some(())
+    });
 }
 
 fn names_in(directory: &Path) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Locates the files of a `raft` directory, either on a volume or inside an archive.
 
-use super::{SnapshotMeta, log};
+use super::{SnapshotMeta, bolt, log, wal};
 use crate::if_exists;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -52,13 +52,13 @@ impl Files {
     pub(super) fn read_log(&self, visit: &mut impl FnMut(log::LogEntry)) -> io::Result<()> {
         // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
         if let Some(database) = self.0.get(Path::new("raft/raft.db")) {
-            log::read_database(&File::open(&database.file)?, database.start, visit);
+            bolt::read_log(&File::open(&database.file)?, database.start, visit);
             return Ok(());
         }
         // Segment names start with the index of their first entry, so this iterates in log order.
         for (name, segment) in &self.0 {
             if name.starts_with("raft/wal") {
-                log::read_segment(segment.open()?, visit)?;
+                wal::read_segment(segment.open()?, visit)?;
             }
         }
         Ok(())

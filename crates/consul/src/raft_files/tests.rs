@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::fs;
 
 const KV_COMMAND: u8 = 2;
-const PAGE_SIZE: usize = 4096;
+pub const PAGE_SIZE: usize = 4096;
 
 /// An entry's index, type and data.
 type TestEntry = (u8, u64, Vec<u8>);
@@ -71,7 +71,7 @@ fn segment_from_payloads(payloads: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
 }
 
 /// Encodes key-value pairs as a bbolt leaf page.
-fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
+pub fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     let mut page = [[0; 8], [2, 0, pairs.len() as u8, 0, 0, 0, 0, 0]].concat();
     let mut data = Vec::new();
     for (position, (key, value)) in pairs.iter().enumerate() {
@@ -87,22 +87,27 @@ fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     page
 }
 
+/// Returns the first two pages of a bbolt database whose root is the third page.
+pub fn meta_pages() -> Vec<u8> {
+    let mut pages = vec![0; 2 * PAGE_SIZE];
+    pages[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
+    (pages[25], pages[32]) = ((PAGE_SIZE >> 8) as u8, 2);
+    pages
+}
+
 /// Encodes a log as a bbolt database.
 fn database(log: &[TestEntry]) -> Vec<u8> {
-    let mut meta_pages = vec![0; 2 * PAGE_SIZE];
-    meta_pages[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
-    (meta_pages[25], meta_pages[32]) = ((PAGE_SIZE >> 8) as u8, 2);
     let bucket = [3_u64.to_le_bytes(), [0; 8]].concat();
     let entries = Vec::from_iter(log.iter().map(|(index, kind, data)| {
         let data = rmp_serde::to_vec(&Bytes(data)).unwrap();
         let index_and_type = [b"\xa5Index", &[*index][..], b"\xa4Type", &[*kind as u8]].concat();
         (
             vec![*index],
-            [b"\x83\xa4Data", &data[..], &index_and_type].concat(),
+            [b"\x84\xa4Term\x01\xa4Data", &data[..], &index_and_type].concat(),
         )
     }));
     [
-        meta_pages,
+        meta_pages(),
         leaf(&[(b"logs".into(), bucket)]),
         leaf(&entries),
     ]
@@ -139,7 +144,7 @@ fn layouts(cluster: &str, value: &[u8]) -> [Vec<(&'static str, Vec<u8>)>; 3] {
 }
 
 /// Creates a temporary data directory with `files` in its `raft` directory.
-fn create_volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
+pub fn create_volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         let path = directory.path().join("raft").join(name);

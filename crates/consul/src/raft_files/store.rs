@@ -1,0 +1,93 @@
+//! The log store of a stopped server, read as Raft would see it.
+//!
+//! [`Files`](super::Files) salvages every entry that it can find. This module instead reads only the
+//! entries that are part of the log, and can prove that none of them is damaged or missing.
+
+use super::log::LogEntry;
+use super::{bolt, wal};
+use crate::{LogPosition, if_exists};
+use std::fs::File;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+/// Which of its log stores Consul uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreKind {
+    /// `raft/wal`, whose indexes cannot have gaps.
+    Wal,
+    /// `raft/raft.db`.
+    BoltDb,
+}
+
+/// A log store that no agent uses. An agent that starts meanwhile waits until this is dropped.
+pub struct LogStore {
+    pub kind: StoreKind,
+    /// `raft.db` or `wal-meta.db`, with a shared lock.
+    database: File,
+    wal_directory: PathBuf,
+}
+
+impl LogStore {
+    /// Opens the log store that Consul would use. Returns `None` if there is none, if it is
+    /// unreadable, or if an agent uses it.
+    pub fn open(data_dir: &Path) -> Option<Self> {
+        let wal_directory = data_dir.join("raft/wal");
+        // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
+        let (kind, database) = match if_exists(File::open(data_dir.join("raft/raft.db"))).ok()? {
+            Some(database) => (StoreKind::BoltDb, database),
+            None => (
+                StoreKind::Wal,
+                File::open(wal_directory.join("wal-meta.db")).ok()?,
+            ),
+        };
+        // bbolt holds an exclusive lock on its file for as long as the agent runs.
+        database.try_lock_shared().ok()?;
+        Some(Self {
+            kind,
+            database,
+            wal_directory,
+        })
+    }
+
+    /// Returns the position of the last entry whose index is at most `index`. `None` if there is no
+    /// such entry, or if it is unreadable.
+    ///
+    /// This reads a few pages or one segment, however long the log is. A damaged log can yield a
+    /// wrong result, so call [`Self::verified_range`] before you act on it.
+    pub fn last_entry_up_to(&self, index: u64) -> Option<LogPosition> {
+        if self.kind == StoreKind::BoltDb {
+            return bolt::last_entry_up_to(&self.database, index);
+        }
+        for segment in wal::segments(&self.database)?.iter().rev() {
+            if let Some(entry) = segment.last_entry_up_to(&self.wal_directory, index).ok()? {
+                return Some(entry);
+            }
+        }
+        None
+    }
+
+    /// Reads the whole log, and returns the indexes of the entries after its last gap. `None` if
+    /// the log is empty, unreadable or damaged.
+    pub fn verified_range(&self) -> Option<RangeInclusive<u64>> {
+        let mut range: Option<RangeInclusive<u64>> = None;
+        let mut extend = |entry: LogEntry| {
+            let first = match &range {
+                Some(range) if range.end().checked_add(1) == Some(entry.index) => *range.start(),
+                _ => entry.index,
+            };
+            range = Some(first..=entry.index);
+        };
+        match self.kind {
+            StoreKind::BoltDb => bolt::read_log(&self.database, 0, &mut extend)?,
+            StoreKind::Wal => {
+                for segment in wal::segments(&self.database)? {
+                    segment.read_verified(&self.wal_directory, &mut extend)?;
+                }
+            }
+        }
+        range
+    }
+}
+
+#[cfg(test)]
+mod tests;

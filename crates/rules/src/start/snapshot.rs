@@ -1,0 +1,93 @@
+//! Decides whether a server must start without its newest snapshot.
+//!
+//! A leader saves a restored snapshot, at its own term and at an index beyond its log, before it
+//! loads the snapshot or tells its followers. If it is killed in between, its next start loads that
+//! snapshot, although the cluster has continued with the old data. The server then serves the
+//! backup's data on its own, or, with a WAL, cannot append to its log. A follower that is killed
+//! while it installs the leader's snapshot leaves the same files. In both cases the log is intact,
+//! so the server can start without that snapshot, and keeps its vote.
+//!
+//! The snapshot must stay:
+//!
+//! - after a completed restore, snapshot installation or recovery. A WAL then has no entry up to
+//!   the snapshot's index, and BoltDB has none of a later term.
+//! - if a BoltDB log merely ends below the snapshot. BoltDB keeps its old entries, so the server
+//!   may have acknowledged that snapshot.
+//! - unless the previous snapshot and the log are intact and together hold all data.
+//! - while `peers.json` exists, or while another agent uses the volume.
+
+use convene_consul::LogPosition;
+use convene_consul::raft_files::StoreKind;
+use std::ops::RangeInclusive;
+
+/// Evidence that a snapshot is not part of the server's history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Conflict {
+    /// The WAL ends below the snapshot. Consul empties the WAL before it announces or acknowledges
+    /// such a snapshot, so no other server relies on it.
+    WalEndsEarlier,
+    /// The snapshot covers the index of an entry from a later term, which it cannot contain.
+    LaterTerm,
+}
+
+/// Compares a snapshot with `entry`, the last log entry up to the snapshot's index. Terms never
+/// decrease within a log, so no earlier entry needs to be checked.
+pub fn conflict(snapshot: LogPosition, entry: LogPosition, store: StoreKind) -> Option<Conflict> {
+    let ((snapshot_term, snapshot_index), (entry_term, entry_index)) = (snapshot, entry);
+    if entry_term > snapshot_term {
+        Some(Conflict::LaterTerm)
+    } else if store == StoreKind::Wal && entry_index < snapshot_index {
+        Some(Conflict::WalEndsEarlier)
+    } else {
+        None
+    }
+}
+
+/// Whether a log with these indexes has every entry since the `previous` snapshot, or since the
+/// cluster's start.
+pub fn log_is_complete(log: &RangeInclusive<u64>, previous: Option<LogPosition>) -> bool {
+    let (first, last) = (*log.start(), *log.end());
+    first == 1
+        || previous.is_some_and(|(_, index)| first <= index.saturating_add(1) && last >= index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Conflict::{LaterTerm, WalEndsEarlier};
+
+    #[test]
+    fn only_an_unannounced_or_superseded_snapshot_conflicts() {
+        for (case, entry, with_wal, with_bolt) in [
+            ("an ordinary snapshot", (3, 50), None, None),
+            (
+                "a log that ends earlier",
+                (3, 49),
+                Some(WalEndsEarlier),
+                None,
+            ),
+            ("a lagging follower", (2, 10), Some(WalEndsEarlier), None),
+            ("a new leader", (4, 50), Some(LaterTerm), Some(LaterTerm)),
+            ("new servers", (4, 9), Some(LaterTerm), Some(LaterTerm)),
+        ] {
+            let found = [StoreKind::Wal, StoreKind::BoltDb].map(|it| conflict((3, 50), entry, it));
+            assert_eq!(found, [with_wal, with_bolt], "{case}");
+        }
+    }
+
+    #[test]
+    fn log_must_continue_the_previous_snapshot_or_start_at_one() {
+        for (log, previous_index, expected) in [
+            (1..=40, None, true),
+            (2..=40, None, false),
+            (21..=40, Some(20), true),
+            (22..=40, Some(20), false),
+            (5..=20, Some(20), true),
+            (5..=19, Some(20), false),
+            (1..=19, Some(20), true),
+        ] {
+            let previous = previous_index.map(|index| (2, index));
+            assert_eq!(log_is_complete(&log, previous), expected, "{log:?}");
+        }
+    }
+}
