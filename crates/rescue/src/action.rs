@@ -25,7 +25,7 @@ pub enum Consent {
 pub enum Action {
     /// Copies the servers' Raft data to the operator's machine.
     Save(Vec<String>),
-    /// Like [`Self::Save`], for a server without a Pod. A helper Pod mounts its PVC.
+    /// Like [`Self::Save`], for a server without a running container. A helper Pod mounts its PVC.
     SaveStopped(String),
     /// Terminates the agents, so that their containers restart.
     Restart(Vec<String>),

@@ -549,10 +549,10 @@ impl CommandBuilder<'_> {
             "apiVersion": "apps/v1", "kind": "StatefulSet", "name": view.name,
             "uid": view.objects.metadata.uid,
         });
-        let (spec, script) = (
-            view.objects.pod_spec_of(server),
-            format!("sleep {SAVE_DEADLINE_SECS}"),
-        );
+        let mut spec = view.objects.pod_spec_of(server);
+        // A ReadWriteOnce volume is available only on the node of a Pod that already mounts it.
+        spec.node_name = view.server(server)?.node.clone();
+        let script = format!("sleep {SAVE_DEADLINE_SECS}");
         let content = self.helper_pod(&helper, &owner, &spec, &script, SAVE_DEADLINE_SECS)?;
         let file = self.directory.join(format!("{helper}.json"));
         let create = view

@@ -36,7 +36,7 @@ use situation::{RuleResult, Situation};
 
 /// Ordered from least to most invasive, except that a split cluster must be resolved before
 /// anything else.
-const RULES: [fn(&Situation) -> RuleResult; 22] = [
+const RULES: [fn(&Situation) -> RuleResult; 23] = [
     reverted::block_on_reverted_change,
     merge_split::merge_split,
     full_disk::block_on_full_disk,
@@ -52,6 +52,7 @@ const RULES: [fn(&Situation) -> RuleResult; 22] = [
     start::report_unremovable_file,
     force::fence_declared_lost,
     force::force_leader,
+    force::fence_all_lost,
     force::allow_new_cluster,
     rollout::correct_bootstrap_expect,
     join::block_on_missing_key,

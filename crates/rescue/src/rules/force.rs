@@ -4,7 +4,6 @@
 //! replacing its volume. Consul has no fencing of its own. If old disks come back and elect a
 //! leader, the forced leader follows it, and every write since the rescue is lost.
 
-use super::join::is_all_lost;
 use super::merge_split::{require_restartable, require_space};
 use super::replay::{self, ReplayOutcome};
 use super::rollout::template_with_corrected_expect;
@@ -12,7 +11,7 @@ use super::situation::{
     AGENT_START_TIMEOUT, ELECTION_TIMEOUT, RuleResult, Situation, server_names,
 };
 use super::start::{can_reach_disk, manual_scale_advice};
-use crate::action::{Action, Blocker, Loss, RescueStep};
+use crate::action::{Action, Blocker, Loss, Needs, RescueStep};
 use convene_consul::quorum::is_majority;
 use convene_consul::recovery::space_for_recovery;
 use convene_consul::survivors::OldVolume;
@@ -24,7 +23,7 @@ use convene_kubernetes::stateful_set::marker_name;
 /// Makes the server with the newest log the only member, if there is no leader and no quorum.
 pub fn force_leader(situation: &Situation) -> RuleResult {
     let view = situation.view;
-    if situation.has_leader() || situation.has_majority(&view.voters()) || is_all_lost(situation) {
+    if situation.has_leader() || situation.has_majority(&view.voters()) || situation.is_all_lost() {
         return Ok(Vec::new());
     }
     situation.require_data_status_known(&view.servers)?;
@@ -316,9 +315,10 @@ fn require_no_solo_bootstrap(situation: &Situation, server: &Server) -> Result<(
         view.all_servers()
             .any(|other| other.settings.bootstraps_alone)
     };
-    // The setting is harmless with convene, which overrides `bootstrap_expect` while a cluster
-    // exists.
-    if view.all_servers().any(Server::uses_convene)
+    // The setting is harmless for a single server, and with convene, which overrides
+    // `bootstrap_expect` while a cluster exists.
+    if view.all_servers().count() == 1
+        || view.all_servers().any(Server::uses_convene)
         || !bootstraps_alone && template_with_corrected_expect(view).is_none()
     {
         return Ok(());
@@ -421,6 +421,30 @@ pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
     Ok(steps)
 }
 
+/// Moves the data of all servers aside if it was all declared lost, so that a new cluster can form.
+/// Otherwise servers that crash on corrupt data would never start again.
+pub fn fence_all_lost(situation: &Situation) -> RuleResult {
+    if situation.has_leader() || !situation.is_all_lost() {
+        return Ok(Vec::new());
+    }
+    let mut steps = Vec::new();
+    for server in &situation.view.servers {
+        if !situation.is_declared_lost(server) || !may_have_data(situation, server) {
+            continue;
+        }
+        // An agent that is merely unreachable may be part of a working cluster.
+        if !server.is_down() {
+            let problem = format!("{} {}", server.name, situation.view.role_text(server));
+            let advice = "Its agent may be running with its data. Restore access to it.";
+            return Err(
+                Blocker::needs_operator(problem, advice).with_timeout(60, Needs::Connectivity)
+            );
+        }
+        steps.extend(fence(situation, server)?);
+    }
+    Ok(steps)
+}
+
 /// Deletes the cluster marker if all data was declared lost. While the marker records an existing
 /// cluster, convene does not let empty servers bootstrap a new one. Never deletes a ConfigMap that
 /// holds any of the user's keys.
@@ -437,7 +461,7 @@ pub fn allow_new_cluster(situation: &Situation) -> RuleResult {
     if view.has_marker != Some(true) || situation.declared_lost.is_empty() || is_marker_removed {
         return Ok(Vec::new());
     }
-    if !all_are_waiting || !is_all_lost(situation) {
+    if !all_are_waiting || !situation.is_all_lost() {
         return Ok(Vec::new());
     }
     let ownership = view.objects.marker_ownership;

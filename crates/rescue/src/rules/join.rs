@@ -246,16 +246,7 @@ fn may_join(situation: &Situation, server: &Server) -> bool {
     let voters = view.voters();
     let is_empty_voter = !server.has_data() && voters.iter().any(|voter| voter.reaches(server));
     !is_empty_voter && has_majority(view, &Vec::from_iter(view.all_servers()))
-        || is_all_lost(situation)
-}
-
-/// Whether the data of every server is known to be lost.
-pub fn is_all_lost(situation: &Situation) -> bool {
-    situation.view.servers_with_data().next().is_none()
-        && situation
-            .view
-            .all_servers()
-            .all(|server| situation.data(server) == ServerData::Lost)
+        || situation.is_all_lost()
 }
 
 #[cfg(test)]

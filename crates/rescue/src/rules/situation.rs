@@ -54,6 +54,15 @@ impl<'a> Situation<'a> {
         server.is_named_in(&self.declared_lost)
     }
 
+    /// Whether the data of every server is known to be lost.
+    pub fn is_all_lost(&self) -> bool {
+        self.view.servers_with_data().next().is_none()
+            && self
+                .view
+                .all_servers()
+                .all(|server| self.data(server) == ServerData::Lost)
+    }
+
     pub fn has_leader(&self) -> bool {
         self.view.all_servers().any(Server::reports_leader)
     }
@@ -186,15 +195,17 @@ impl<'a> Situation<'a> {
         }
         let has_known_cause =
             (unknown_servers.iter()).any(|server| known_cause(self.view, server).is_some());
-        // Never suggest `--lost` for the only servers that may still have data.
+        // For the only servers that may still have data, suggest `--lost` only with a backup.
         let can_suggest_lost = self.view.all_servers().any(Server::has_data)
-            || unknown_servers.iter().all(|server| server.is_empty());
+            || unknown_servers.iter().all(|server| server.is_empty())
+            || self.request.restore.is_some() && unknown_servers.iter().all(|it| it.is_down());
         let advice = if has_known_cause {
             "There is no sign that their data is lost. Fix that cause first.".to_owned()
         } else if can_suggest_lost {
             let lost = server_names(unknown_servers.iter().copied()).join(",");
             format!(
-                "Restore access to their data. Only if it is permanently lost, set --lost={lost}"
+                "Restore access to their data. Only if it is corrupt or permanently lost, set \
+                 --lost={lost}"
             )
         } else {
             "Restore access to their data.".to_owned()

@@ -41,20 +41,29 @@ pub fn can_restart(server: &Server) -> bool {
         && server.disk.get().is_some_and(|disk| !disk.has_peers_json)
 }
 
-/// Saves the PVCs of the servers that `steps` would start. Without a leader, a majority of servers
-/// with older logs could otherwise win the election, and overwrite the newest log before it has
-/// been read.
+/// Saves the PVCs that no running container can read, if `steps` put their data at risk.
+///
+/// Without a leader, a majority of servers with older logs could win the election, and overwrite
+/// the newest log before it has been read. And if all data is declared lost, no other server has a
+/// copy of what is moved aside.
 pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueStep> {
     let view = situation.view;
-    view.all_servers()
-        .filter(|server| {
-            steps
+    let starts_unread = |server: &Server| {
+        server.state == PodState::Missing
+            && situation.data(server) == ServerData::Unknown
+            && steps
                 .iter()
                 .any(|step| starts_before_disk_is_read(view, &step.action, server))
-        })
-        .filter(|server| server.state == PodState::Missing)
+    };
+    let loses_last_copy = |server: &Server| {
+        let move_aside = Action::MoveDataAside(server.name.clone());
+        situation.is_all_lost()
+            && server.disk.get().is_none()
+            && steps.iter().any(|step| step.action == move_aside)
+    };
+    view.all_servers()
+        .filter(|server| starts_unread(server) || loses_last_copy(server))
         .filter(|server| server.claim().is_some_and(|claim| claim.volume.is_some()))
-        .filter(|server| situation.data(server) == ServerData::Unknown)
         .map(|server| {
             Action::SaveStopped(server.name.clone()).because(format!(
                 "before {} starts, save its data, if a Pod can mount its disk",

@@ -179,6 +179,47 @@ fn possibly_unmounted_disk_is_fenced_or_warned_about() {
 }
 
 #[test]
+fn corrupt_data_of_all_servers_is_saved_and_moved_aside_if_declared_lost() {
+    for size in [1, 3] {
+        let all = Vec::from_iter(0..size);
+        let mut view = leaderless(size);
+        for number in 0..size {
+            crash(&mut view, number, "failed to load any existing snapshots");
+            view.servers[number].settings.bootstraps_alone = size == 1;
+        }
+        let saves = all.iter().map(|number| save_stopped(*number));
+        let moves = all
+            .iter()
+            .map(|number| Action::MoveDataAside(name(*number)));
+        assert_eq!(
+            outcome_of(&view, &lost(&all)),
+            Ok(saves.chain(moves).collect())
+        );
+        assert_eq!(outcome_of(&view, &lost(&all[1..])), Err(Needs::Operator));
+
+        let with_backup = RescueRequest {
+            restore: Some("backup.snap".into()),
+            ..RescueRequest::default()
+        };
+        let refusal = TestRescue::with(&view, &with_backup).plan().unwrap_err();
+        let flag = format!("--lost={}", names(&all).join(","));
+        assert!(refusal.advice.ends_with(&flag), "{refusal:?}");
+        assert!(!advice(&view).contains("--lost"));
+    }
+}
+
+#[test]
+fn servers_that_are_only_unreachable_keep_their_data() {
+    let mut view = healthy(3);
+    crash(&mut view, 0, "");
+    (1..3).for_each(|number| make_unresponsive(&mut view, number));
+    assert_eq!(
+        outcome_of(&view, &lost(&[0, 1, 2])),
+        Err(Needs::Connectivity)
+    );
+}
+
+#[test]
 fn deletes_marker_only_if_all_volumes_are_declared_lost() {
     let mut view = leaderless(3);
     view.has_marker = Some(true);
