@@ -274,6 +274,31 @@ fn verification_agent_exits_before_its_files_are_deleted() {
     assert!(job.run(&BACKUP, &server));
 }
 
+/// Retrying a restore that has killed the leader would kill the next one too.
+#[test]
+#[ignore = "needs consul, rclone"]
+fn slow_failure_is_retried_for_a_save_but_not_for_a_restore() {
+    let job = Job::new();
+    let server = job.cluster("key");
+    // The first attempt of each snapshot command fails, and advances the clock by a minute.
+    fs::write(job.file("now"), "1000").unwrap();
+    job.command("date", "cat now");
+    job.replace_consul(
+        r#"case "$1 $2" in "snapshot save" | "snapshot restore")
+             echo >>"$2-attempts"
+             if [ "$(wc -l <"$2-attempts")" = 1 ]; then echo $(($(cat now) + 60)) >later; mv later now; exit 1; fi
+           esac
+           exec "$consul" "$@""#,
+    );
+    let attempts = |name: &str| fs::read_to_string(job.file(name)).unwrap().len();
+    assert!(job.succeeds("save.sh backup.snap", &server));
+    assert_eq!(attempts("save-attempts"), 2);
+    fs::copy(job.file("backup.snap"), job.file("before.snap")).unwrap();
+    fs::write(job.file("fetched"), "backup.snap").unwrap();
+    assert!(!job.succeeds("restore.sh", &server));
+    assert_eq!(attempts("restore-attempts"), 1);
+}
+
 /// Pruning comes first so that lowering KEEP frees space on a full volume.
 #[test]
 #[ignore = "needs consul, rclone"]

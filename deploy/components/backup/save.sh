@@ -14,7 +14,9 @@ repeat find_cluster ||
     "\`convene doctor\` says why."
 sed -n 's/.*"TrustDomain": *"\([0-9a-f]*\).*/\1/p' roots >cluster
 
-repeat timeout 300 consul snapshot save "$1" ||
+# A slow transfer can break off, so the time for retries starts only after the first attempt.
+save() { timeout 300 consul snapshot save "$1"; }
+save "$1" >/dev/null 2>&1 || repeat save "$1" ||
   fail "Consul at $CONSUL_HTTP_ADDR saved no snapshot: $(last_line "$output"). If there is no leader, \`convene doctor\` says why. With ACLs," \
     "the Secret consul-management-acl must contain a management token."
 inspect "$1"
