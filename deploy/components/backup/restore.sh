@@ -24,7 +24,8 @@ echo "The backup $(cat fetched) is $((minutes / 60)) h $((minutes % 60)) min old
 if [ -n "${PREVIEW:-}" ]; then exit; fi
 
 repeat timeout 600 consul snapshot restore backup.snap || fail "The restore failed: $(last_line "$output"). Consul may have replaced its data" \
-  "all the same. The previous data is in the directory \`before-restore\` beside the backups."
+  "all the same. The previous data is in the directory \`before-restore\` beside the backups. If writes hang now, see" \
+  "docs/runbook.md#a-restore-deadlocks-a-server. If a server has crashed, see docs/backups.md#if-a-restore-is-interrupted."
 
 # The backup also contains the previous servers' catalog entries, which block new servers with the
 # same names from registering.
