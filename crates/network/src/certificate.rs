@@ -1,4 +1,4 @@
-//! Reads the validity periods of X.509 certificates.
+//! Reads the validity periods and the key usages of X.509 certificates.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use rustls::pki_types::CertificateDer;
@@ -20,6 +20,19 @@ pub fn lifetime(pem: &str) -> Option<SignedDuration> {
     let validity = certificate.validity();
     let seconds = validity.not_after.timestamp() - validity.not_before.timestamp();
     Some(SignedDuration::from_secs(seconds))
+}
+
+/// Whether a PEM certificate chain may authenticate a TLS client. As in Go, a certificate without
+/// any extended key usage allows everything.
+pub fn allows_client_auth(pem: &str) -> bool {
+    let forbids = |der: &[u8]| {
+        let (_, certificate) = parse_x509_certificate(der).ok()?;
+        let usage = certificate.extended_key_usage().ok()??.value;
+        Some(!usage.client_auth && !usage.any)
+    };
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .flatten()
+        .all(|der| forbids(&der) != Some(true))
 }
 
 fn not_after(certificate: &[u8]) -> Option<Timestamp> {

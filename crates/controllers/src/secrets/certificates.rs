@@ -8,6 +8,7 @@ use super::objects::{ObjectData, ObjectStore, StoredObject};
 use std::time::{Duration, SystemTime};
 use tracing::{info, warn};
 
+use convene_network::certificate::allows_client_auth;
 use convene_report::Reason;
 
 /// The Secret with the CA certificate and private key.
@@ -119,13 +120,20 @@ pub fn validation_error(
     let mut names = vec![server_hostname, "localhost", "consul"];
     let now = SystemTime::now();
     names.retain(|name| !is_valid_for(&server_pair.certificate, ca_bundle, &[(*name).into()], now));
-    // Only the names that failed verification remain. If there are none, there is no problem.
-    names.first()?;
-    Some(format!(
-        "the certificate in the Secret {SERVER_SECRET} is not valid for {}. It must include \
-         these names, be unexpired, and be signed by a CA in the ConfigMap {CA_CONFIG_MAP}",
-        names.join(", ")
-    ))
+    if !names.is_empty() {
+        return Some(format!(
+            "the certificate in the Secret {SERVER_SECRET} is not valid for {}. It must include \
+             these names, be unexpired, and be signed by a CA in the ConfigMap {CA_CONFIG_MAP}",
+            names.join(", ")
+        ));
+    }
+    (!allows_client_auth(&server_pair.certificate)).then(|| {
+        format!(
+            "the certificate in the Secret {SERVER_SECRET} does not allow client authentication, \
+             so the servers reject each other. Issue it with the extended key usages serverAuth \
+             and clientAuth"
+        )
+    })
 }
 
 /// Creates a CA. If a bundle already exists, the new CA is appended to it, because agents must
@@ -182,6 +190,29 @@ fn secret_data(pair: &CertificateWithKey) -> ObjectData {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn certificate_needs_client_authentication_unless_it_has_no_extended_usage() {
+        use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
+        let names = ["server.dc1.consul", "localhost", "consul"].map(str::to_owned);
+        for (usages, is_valid) in [
+            (vec![], true),
+            (vec![ServerAuth], false),
+            (vec![ServerAuth, ClientAuth], true),
+            (vec![ServerAuth, Any], true),
+        ] {
+            let mut params = rcgen::CertificateParams::new(names.clone()).unwrap();
+            params.extended_key_usages.clone_from(&usages);
+            let signed = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+            let der = signed.unwrap().der().to_vec();
+            let pair = CertificateWithKey {
+                certificate: pem::encode(&pem::Pem::new("CERTIFICATE", der)),
+                key: "key".to_owned(),
+            };
+            let problem = validation_error(&pair, &pair.certificate, &names[0]);
+            assert_eq!(problem.is_none(), is_valid, "{usages:?}: {problem:?}");
+        }
+    }
 
     #[test]
     fn certificate_needs_required_names_and_trusted_ca() {
