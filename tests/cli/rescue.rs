@@ -125,7 +125,15 @@ impl MockCluster {
         fs::write(self.path(&name).join("ip"), ips[number].to_string()).unwrap();
         fs::write(self.path(&name).join("node-id"), format!("id-{number}")).unwrap();
         let (led, candidate) = (self.path("led"), self.path("candidate"));
+        let (deadlocked, overloaded) = (self.path("deadlocked"), self.path("overloaded"));
         serve(SocketAddr::new(ips[number], 8500), move |request| {
+            if deadlocked.exists() && request.method == "DELETE" {
+                std::thread::sleep(support::wait::DEADLINE);
+                return None;
+            }
+            if overloaded.exists() && request.path.starts_with("/v1/catalog/") {
+                return Some((500, json!("rpc error")));
+            }
             if number == 0 && candidate.exists() && !led.exists() {
                 return Some(candidate_with_old_leader(request, ips));
             }
@@ -547,4 +555,32 @@ fn doctor_reports_objects_with_the_name_of_the_marker_or_the_lock() {
         assert_eq!(report.contains("NameCollision"), expected, "{report}");
         cluster.kubernetes.delete(key);
     }
+}
+
+#[test]
+#[ignore = "slow: two test writes time out"]
+fn doctor_reports_a_leader_that_completes_no_write() {
+    let cluster = MockCluster::healthy();
+    cluster.touch("deadlocked");
+    let report = cluster.doctor();
+    let finding = &report["findings"][0];
+    assert_eq!(
+        [&finding["reason"], &finding["object"]],
+        ["WritesHang", "pod/consul-0"]
+    );
+    assert_eq!(report["look"]["accepts_writes"], Value::Null);
+}
+
+#[test]
+fn doctor_lists_a_failed_query_as_not_checked_but_not_a_denied_one() {
+    let cluster = MockCluster::healthy();
+    let count = |text: &str| {
+        cluster.doctor()["not_checked"]
+            .to_string()
+            .matches(text)
+            .count()
+    };
+    assert_eq!(count("/v1/catalog/"), 0);
+    cluster.touch("overloaded");
+    assert_eq!(count("/v1/catalog/"), 1);
 }

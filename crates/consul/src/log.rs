@@ -25,6 +25,9 @@ pub enum LogPattern {
     TokenUnknown,
     /// This server rejected a peer's certificate, or a peer rejected this server's.
     CertificateRejected,
+    /// This server rejected an agent's certificate, because it does not allow client
+    /// authentication. The other side only logs a bad certificate.
+    IncompatibleKeyUsage,
     /// A candidate could not connect to a peer to request its vote.
     VoteNotDelivered,
     /// The server cannot forward a request, because the leader is missing from its server lookup
@@ -76,6 +79,7 @@ impl LogPattern {
                 &["x509: ", "agent.server.raft"],
                 &["remote error: tls: ", "agent.server.raft"],
             ],
+            Self::IncompatibleKeyUsage => &[&["agent.server.rpc", "incompatible key usage"]],
             // Match only failed dials. A timed-out request may only mean that the peer is
             // overloaded, whereas a failed dial shows that its port is unreachable, because the
             // kernel accepts connections even for a busy process.

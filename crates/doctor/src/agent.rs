@@ -33,6 +33,10 @@ pub struct AgentState {
     pub write_error: Option<String>,
     /// Whether ACLs denied the test write.
     pub is_write_denied: bool,
+    /// Whether no write was attempted, because the transport allows only reads.
+    pub is_write_untested: bool,
+    /// Whether the test write timed out twice on this leader, although its API responds.
+    pub are_writes_hung: bool,
     /// Whether the test write failed because the leader is missing from the table of servers that
     /// this server forwards requests to.
     pub is_leader_untracked: bool,
@@ -53,6 +57,8 @@ pub struct AgentState {
     pub cleanup_dead_servers: Option<bool>,
     /// Why some of the other fields could not be read.
     pub why_incomplete: Option<String>,
+    /// The queries for the catalog and for autopilot that failed, other than by an ACL denial.
+    pub failed_queries: Vec<String>,
 }
 
 /// The runtime configuration of an agent, from `/v1/agent/self`.
@@ -113,6 +119,7 @@ impl AgentState {
             leader,
             peers: server.raft_peers().await?,
             commits_writes: Some(leader.is_some()),
+            is_write_untested: true,
             last_log: server.stats().await?.last_log_position(),
             why_incomplete: Some("Consul's HTTP API is unreachable".to_owned()),
             ..Self::default()
@@ -145,11 +152,20 @@ impl AgentState {
             get_if::<AutopilotState>(has_leader, api, "/v1/operator/autopilot/state"),
             get_if::<AutopilotConfig>(has_leader, api, "/v1/operator/autopilot/configuration"),
         );
+        let mut failed_queries = Vec::new();
+        let catalog = note_failure("the catalog", catalog, &mut failed_queries);
+        let autopilot_state =
+            note_failure("autopilot's state", autopilot_state, &mut failed_queries);
+        let autopilot_config =
+            note_failure("autopilot's config", autopilot_config, &mut failed_queries);
         let parsed_self = agent_self
             .as_ref()
             .ok()
             .and_then(|agent_self| AgentSelf::deserialize(agent_self).ok());
-        let raft = raft.or_else(|| local_raft_config(parsed_self.as_ref()?));
+        let raft = raft
+            .ok()
+            .flatten()
+            .or_else(|| local_raft_config(parsed_self.as_ref()?));
         // After a restart, a server does not apply its log until a leader has contacted it. Its
         // count of KV entries is too low until then, and is reported as unknown.
         let commit_index = parsed_self
@@ -171,7 +187,11 @@ impl AgentState {
             is_leader_untracked: is_leader_untracked(&write_result),
             is_write_denied: write_result.is_err_and(|error| error.is_denied()),
             last_log: parsed_self.as_ref().and_then(AgentSelf::last_log_position),
+            is_write_untested: !can_write(api),
+            are_writes_hung: false,
             cluster_id: roots
+                .ok()
+                .flatten()
                 .map(|roots| roots.cluster_id())
                 .filter(|id| !id.is_empty()),
             // A server always lists itself, so an empty list means that ACLs filtered it.
@@ -188,7 +208,25 @@ impl AgentState {
             why_incomplete: agent_self
                 .err()
                 .map(|error| explain_unavailable(&error, has_leader)),
+            failed_queries,
         })
+    }
+
+    /// Repeats the test write on an agent that reported itself as the leader. The first attempt ran
+    /// alongside many other requests, so its failure may only mean that the tunnel is slow.
+    pub async fn repeat_test_write(&mut self, api: &AgentClient) {
+        let result = test_write(api, true).await;
+        self.are_writes_hung = matches!(result, Err(Error::Timeout { .. }))
+            && api.leader().await.is_ok_and(|leader| leader == self.leader);
+        self.commits_writes = is_committed_write(&result);
+        self.write_error = result.as_ref().err().map(ToString::to_string);
+        self.is_write_denied = result.is_err_and(|error| error.is_denied());
+    }
+
+    /// Whether the test write was committed. In contrast, `commits_writes` also accepts a denial or
+    /// a reported leader, neither of which needs a quorum.
+    pub fn has_committed_write(&self) -> bool {
+        self.commits_writes == Some(true) && !self.is_write_denied && !self.is_write_untested
     }
 
     /// Returns the ID and name of every node in the Raft configuration, gossip pool and catalog.
@@ -268,22 +306,48 @@ fn exposed_port(listener: &Value) -> Option<u16> {
     (!address.ip().is_loopback()).then_some(address.port())
 }
 
-/// Sends a request only if `condition` holds. `None` if it does not, or if the request fails.
-async fn send_if<T>(condition: bool, request: impl Future<Output = Result<T, Error>>) -> Option<T> {
+/// Sends a request only if `condition` holds.
+async fn send_if<T>(
+    condition: bool,
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<Option<T>, Error> {
     if !condition {
-        return None;
+        return Ok(None);
     }
-    request.await.ok()
+    request.await.map(Some)
 }
 
-async fn get_if<T: DeserializeOwned>(condition: bool, api: &AgentClient, path: &str) -> Option<T> {
+async fn get_if<T: DeserializeOwned>(
+    condition: bool,
+    api: &AgentClient,
+    path: &str,
+) -> Result<Option<T>, Error> {
     send_if(condition, api.get(path)).await
+}
+
+/// Returns the response to a query for `subject`, or adds its error to `failures`. Omits a denial,
+/// which [`AgentState::why_incomplete`] explains.
+fn note_failure<T>(
+    subject: &str,
+    result: Result<Option<T>, Error>,
+    failures: &mut Vec<String>,
+) -> Option<T> {
+    result.unwrap_or_else(|error| {
+        if !error.is_denied() {
+            failures.push(format!("{subject}: {error}"));
+        }
+        None
+    })
+}
+
+fn can_write(api: &AgentClient) -> bool {
+    matches!(api.route, Route::Tunnel(_))
 }
 
 /// Attempts a no-op write and returns whether it was committed. No write is possible through the
 /// Kubernetes API server's Pod proxy, so with that transport a reported leader counts as success.
 async fn test_write(api: &AgentClient, has_leader: bool) -> Result<bool, Error> {
-    if has_leader && matches!(api.route, Route::Tunnel(_)) {
+    if has_leader && can_write(api) {
         api.call(Method::DELETE, NONEXISTENT_KEY_PATH, LONG_TIMEOUT)
             .await?;
     }
@@ -294,7 +358,8 @@ async fn test_write(api: &AgentClient, has_leader: bool) -> Result<bool, Error> 
 fn is_committed_write(write_result: &Result<bool, Error>) -> Option<bool> {
     match write_result {
         Ok(is_committed) => Some(*is_committed),
-        // ACLs are enforced by the leader, so a denial proves that the request reached one.
+        // ACLs are enforced by the leader, so a denial proves that the request reached one. It does
+        // not prove a commit: see `AgentState::has_committed_write`.
         Err(error) if error.is_denied() => Some(true),
         Err(Error::Status { message, .. }) if message.contains("No cluster leader") => Some(false),
         Err(_) => None,

@@ -9,7 +9,7 @@ pub mod pod;
 pub(crate) mod redact;
 
 use crate::cluster::objects::Objects;
-use crate::cluster::{DataCounts, RaftRole, Server, View, WriteAvailability};
+use crate::cluster::{DataCounts, Known, RaftRole, Server, View, WriteAvailability};
 use crate::kubectl::{Kubectl, connect, supports_interactive};
 use convene_consul::credentials::Secret;
 use convene_consul::{AgentClient, env_var};
@@ -134,6 +134,7 @@ impl Collector {
             kubernetes::read_doctor_objects(&kube, &name)
         );
         let mut view = view?;
+        self.repeat_test_write(&mut view).await;
         self.mark_stalled_servers(&mut view).await;
         self.read_diagnoses(&mut view).await;
         let objects = &mut view.objects;
@@ -148,6 +149,27 @@ impl Collector {
         objects.prunable_volume = kubernetes::read_prunable_volume(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (doctor_objects.nodes, doctor_objects.all_pods);
         Ok(view)
+    }
+
+    /// Repeats the test write on the leader if it was neither committed nor denied on any server.
+    /// No other request may be in flight.
+    async fn repeat_test_write(&self, view: &mut View) {
+        if view
+            .agents()
+            .any(|(_, agent)| agent.has_committed_write() || agent.is_write_denied)
+        {
+            return;
+        }
+        let leaders = view.server_names_where(|server| view.role(server) == RaftRole::Leader);
+        let [leader] = leaders[..] else { return };
+        let leader = leader.to_owned();
+        if let Some(api) = self.api(&leader)
+            && let Some(server) = view.all_servers_mut().find(|it| it.name == leader)
+            && let Known::Is(agent) = &mut server.agent
+            && agent.write_error.is_some()
+        {
+            agent.repeat_test_write(&api).await;
+        }
     }
 
     /// Collects convene's own diagnosis from each Pod with a running agent.

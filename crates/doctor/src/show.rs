@@ -55,7 +55,7 @@ pub fn status(view: &View) -> String {
 
 /// Returns the first line of the status summary, and its color.
 fn headline(view: &View) -> (Style, String) {
-    match view.writes() {
+    match view.reported_writes() {
         WriteAvailability::Accepted => {
             let local_voters = view
                 .servers
@@ -256,7 +256,7 @@ pub fn status_json(view: &View, report: &DoctorReport) -> Value {
         "context": view.kubectl.context,
         "namespace": view.kubectl.namespace,
         "stateful_set": view.name,
-        "accepts_writes": (view.writes() != WriteAvailability::Unknown).then(|| view.accepts_writes()),
+        "accepts_writes": (view.reported_writes() != WriteAvailability::Unknown).then(|| view.accepts_writes()),
         "leader": view.leader().map(|leader| &leader.name),
         "may_fail": view.failure_tolerance(),
         "raft_peers": view.raft_peer_count(),

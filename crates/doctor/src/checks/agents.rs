@@ -100,6 +100,21 @@ pub fn no_leader(view: &View) -> Option<Finding> {
     ))
 }
 
+/// Finds a leader that does not complete writes, as after a deadlock in a restore.
+pub fn writes_hang(view: &View) -> Option<Finding> {
+    let (leader, _) = view.agents().find(|(_, agent)| agent.are_writes_hung)?;
+    let name = &leader.name;
+    let fix = format!(
+        "# if a restore is running, wait while its progress grows in the log of the leader\n{}\n\
+         # if it stays at 100%, restart {name} and restore again: \
+         docs/runbook.md#a-restore-deadlocks-a-server\n\
+         # without a restore, check the disks: docs/runbook.md#a-disk-hangs",
+        commands::logs(view, name)
+    );
+    let details = format!("a test write on {name} timed out twice");
+    Some(Finding::new(format!("pod/{name}"), details, fix))
+}
+
 /// Returns the servers that follow the leader, but cannot forward requests to it.
 pub fn servers_not_tracking_leader(view: &View) -> Vec<&Server> {
     // Skip servers that have just started: they can hear from the leader through Raft before they
@@ -179,6 +194,14 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     }
     let error = server_join_error(view, |line| LogPattern::JoinFailed.matches(line));
     let (reachable, error) = (view.agents().count(), error.unwrap_or_default());
+    if reachable == replicas && error.is_empty() && have_never_joined(view) {
+        let fix = format!(
+            "# this joins them. Also set retry_join, so that they find each other after a restart\n{}",
+            commands::rescue(view)
+        );
+        let details = "the servers are not in the same gossip pool, and have logged no failed join";
+        return Some(Finding::for_stateful_set(view, details, fix));
+    }
     let hint = if reachable < replicas {
         "a new cluster forms only when all servers run"
     } else {
@@ -189,6 +212,15 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
         format!("{reachable} of {replicas} servers are reachable. {error}"),
         format!("# {hint}\n{}", commands::logs(view, &server.name)),
     ))
+}
+
+/// Whether servers without convene, which would join them, are in separate gossip pools.
+fn have_never_joined(view: &View) -> bool {
+    let lacks_a_peer = |server: &Server| {
+        let mut others = view.servers.iter();
+        others.any(|other| server.lists_as_alive(other) == Some(false))
+    };
+    !view.servers.iter().any(Server::uses_convene) && view.servers.iter().any(lacks_a_peer)
 }
 
 /// Returns the most current agent if it has a leader, its live members, and the other servers.

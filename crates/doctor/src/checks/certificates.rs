@@ -2,9 +2,9 @@
 
 use super::check::Finding;
 use super::commands;
-use super::log_search::{recent_log_line, repeated_log_line};
-use crate::cluster::{Server, View, WriteAvailability, names};
-use convene_consul::log::LogPattern;
+use super::log_search::repeated_log_line;
+use crate::cluster::{Server, View, names};
+use convene_consul::log::{LogPattern, sender_ip};
 use convene_network::certificate::CA_EXPIRY_WARNING;
 use convene_pod::volumes::mount_at;
 use k8s_openapi::jiff::SignedDuration;
@@ -17,20 +17,12 @@ const MIN_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_mins(15);
 const MAX_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_hours(14 * 24);
 
 pub fn certificate_rejected(view: &View) -> Option<Finding> {
-    // A healthy cluster can log certificate errors briefly during a rotation. So while writes
-    // succeed, require the error to repeat.
-    let line = match view.writes() {
-        WriteAvailability::Accepted => {
-            repeated_log_line(view, |line| LogPattern::CertificateRejected.matches(line))
-        }
-        _ => view.servers.iter().find_map(|server| {
-            Some(
-                recent_log_line(view, server, LogPattern::CertificateRejected)?
-                    .text
-                    .as_str(),
-            )
-        }),
-    };
+    let line = ongoing_error(view, |line| LogPattern::CertificateRejected.matches(line));
+    // A client agent can cause this line too, so on its own it counts only if a server sent it.
+    let usage_line = ongoing_error(view, |text| {
+        LogPattern::IncompatibleKeyUsage.matches(text)
+            && (line.is_some() || is_from_a_server(view, text))
+    });
     let expiry_message = view.servers.iter().find_map(|server| {
         let expiry = server
             .disk
@@ -42,7 +34,11 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
             server.name
         ))
     });
-    let details: Vec<_> = expiry_message.as_deref().into_iter().chain(line).collect();
+    let usage_message = usage_line.map(|line| {
+        format!("the certificate must allow both server and client authentication: {line}")
+    });
+    let details = [expiry_message.as_deref(), usage_message.as_deref(), line];
+    let details = Vec::from_iter(details.into_iter().flatten());
     details.first()?;
     let fix = if view.objects.consul_secure_pod.is_some() {
         let delete_command = commands::delete(
@@ -73,6 +69,25 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(view, details.join("\n"), fix))
 }
 
+/// Returns a recent log line that matches. A healthy cluster can log certificate errors briefly
+/// during a rotation, so while writes succeed, the line must repeat.
+fn ongoing_error(view: &View, matches: impl Fn(&str) -> bool) -> Option<&str> {
+    if view.accepts_writes() {
+        return repeated_log_line(view, matches);
+    }
+    view.servers.iter().find_map(|server| {
+        let line = server
+            .unresolved_log()
+            .iter()
+            .rfind(|it| matches(&it.text))?;
+        view.is_recent(line.time).then_some(line.text.as_str())
+    })
+}
+
+fn is_from_a_server(view: &View, line: &str) -> bool {
+    sender_ip(line).is_some_and(|ip| view.servers.iter().any(|it| it.addresses.contains(&ip)))
+}
+
 /// Returns the steps that make the servers present a renewed certificate. All of them must, because
 /// a running server keeps its old one, and a restarted server cannot join while they do.
 fn load_certificate_fix(view: &View, suspects: &[&Server]) -> String {
@@ -92,7 +107,8 @@ fn load_certificate_fix(view: &View, suspects: &[&Server]) -> String {
         .iter()
         .map(|it| commands::reload(view, &it.name));
     format!(
-        "# wait two minutes for the kubelet to update that file. Then reload every server\n{}",
+        "# wait two minutes for the kubelet to update that file. Then reload every server, \
+         or restart it if its image has no pidof\n{}",
         Vec::from_iter(reloads).join("\n")
     )
 }
@@ -235,6 +251,12 @@ pub(super) mod tests {
             |view| disk(view, 1).certificate_expiry = "2026-01-02T00:00:00Z".parse().ok(),
         ),
         (
+            "CertificateRejected",
+            |view| log(view, &key_usage_error(&address(2).ip().to_string())),
+            // A client agent's certificate.
+            |view| log(view, &key_usage_error("10.9.9.9")),
+        ),
+        (
             "CertificateEnds",
             |view| set_certificate(view, "312h", "8760h"),
             |view| set_certificate(view, "360h", "8760h"),
@@ -250,6 +272,24 @@ pub(super) mod tests {
             |view| disk(view, 1).ca_expiry = "2026-04-02T00:00:00Z".parse().ok(),
         ),
     ];
+
+    fn key_usage_error(sender: &str) -> String {
+        format!(
+            "[ERROR] agent.server.rpc: failed to read byte: conn=from={sender}:41234 error=\"tls: \
+             failed to verify certificate: x509: certificate specifies an incompatible key usage\""
+        )
+    }
+
+    #[test]
+    fn key_usage_error_of_the_receiving_server_is_quoted() {
+        let mut view = example_cluster(3);
+        let of_sender =
+            "agent.server.raft: failed to heartbeat: remote error: tls: bad certificate";
+        let of_receiver = key_usage_error("10.9.9.9");
+        log(&mut view, &format!("{of_receiver}\n{of_sender}"));
+        let message = super::certificate_rejected(&view).unwrap().message;
+        assert!(message.contains(&of_receiver), "{message}");
+    }
 
     /// Server 2 has restarted with a renewed certificate, and rejects those of the others.
     fn after_one_restart() -> View {

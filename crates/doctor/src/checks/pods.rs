@@ -8,7 +8,7 @@ use super::{storage_class, zones};
 use crate::cluster::slow::{SETTLE_TIME, STARTING_REASONS, missing_object};
 use crate::cluster::{InitContainer, PodState, RaftRole, Server, View};
 use crate::collect::redact::redact_kubelet_message;
-use convene_consul::log::redact_secrets;
+use convene_consul::log::{LogPattern, redact_secrets};
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
@@ -302,12 +302,10 @@ fn why_waiting(
         last_exit.map(|_| log.collect::<Vec<_>>().join("\n")),
         waiting.message.as_deref().map(redact_kubelet_message),
     ];
-    let text = texts
-        .into_iter()
-        .flatten()
-        .find(|text| !text.trim().is_empty())
-        .unwrap_or_default();
-    let last_lines = exit_message(&text);
+    let texts = Vec::from_iter(texts.iter().flatten().filter(|it| !it.trim().is_empty()));
+    // The termination message is only the end of the log, which after a panic is its stack trace.
+    let with_panic = texts.iter().find(|it| it.lines().any(LogPattern::is_panic));
+    let last_lines = exit_message(with_panic.or(texts.first()).map_or("", |text| text));
     Some(format!(
         "container {} is in {reason}{exit_note}: {last_lines}",
         container.name

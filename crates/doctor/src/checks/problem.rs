@@ -87,5 +87,6 @@ pub enum Problem {
     VolumesOnOneNode,
     VoterMissing,
     WritesFail,
+    WritesHang,
     WrongDatacenter,
 }

@@ -47,6 +47,9 @@ checks! {
             DiskFull, LogSealed, CertificateRejected, ServerPortClosed, DataDiverged,
             GossipKeyDiffers, WrongDatacenter, SameNodeId, SameNodeName, ServerService
         ];
+    WritesHang Error Outage [Agents] agents::writes_hang,
+        "The leader responds, but does not complete writes, so Consul accepts none.",
+        explained_by [NotStoring, DiskFull, LogSealed];
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "A server ran out of memory and was killed by the kernel.";
     CertificateRejected Error Cause [Logs, ContainerFiles] certificates::certificate_rejected,
@@ -348,14 +351,19 @@ pub fn examine(view: &View) -> DoctorReport {
             CheckOutcome::Unknown(reasons) => report.not_checked.extend(reasons),
         }
     }
-    if view.writes() == WriteAvailability::Unknown
-        && let Some(error) = view
-            .agents()
-            .find_map(|(_, agent)| agent.write_error.as_ref())
-    {
+    if let Some(why) = why_writes_are_unknown(view) {
         report
             .not_checked
-            .push(format!("whether Consul accepts writes: {error}"));
+            .push(format!("whether Consul accepts writes: {why}"));
+    }
+    // The checks read the catalog and autopilot's state from this server.
+    if let Some((_, agent)) = view.most_current_server() {
+        report.not_checked.extend(agent.failed_queries.clone());
+    }
+    if let Some(error) = &view.objects.consul_secure_log_error {
+        report
+            .not_checked
+            .push(format!("the log of consul-secure: {error}"));
     }
     let settling_names = view.settling_servers().join(", ");
     if !settling_names.is_empty() {
@@ -388,6 +396,16 @@ pub fn examine(view: &View) -> DoctorReport {
         findings.truncate(1);
     }
     report
+}
+
+fn why_writes_are_unknown(view: &View) -> Option<&str> {
+    match view.writes() {
+        WriteAvailability::Accepted => view.why_writes_are_doubtful(),
+        WriteAvailability::Unknown => view
+            .agents()
+            .find_map(|(_, agent)| agent.write_error.as_deref()),
+        WriteAvailability::Refused | WriteAvailability::SeveralLeaders => None,
+    }
 }
 
 /// Whether any check for `problem` has a finding. Skips all other checks.

@@ -49,6 +49,8 @@ pub struct Objects {
     pub consul_secure_pod: Option<Pod>,
     /// The last ten minutes of the log of `consul_secure_pod`.
     pub consul_secure_log: Vec<LogLine>,
+    /// Why that log could not be read, although its Pod is running.
+    pub consul_secure_log_error: Option<String>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
     pub has_limit_range: Option<bool>,
     /// Whose data the ConfigMap with the cluster marker's name holds. `None` if it is missing or

@@ -90,6 +90,36 @@ impl View {
         }
     }
 
+    /// Returns what to tell the operator, who may delete a PVC if Consul accepts writes. Unlike
+    /// [`Self::writes`], this does not take a leader for proof of that if there is contrary evidence.
+    pub fn reported_writes(&self) -> WriteAvailability {
+        match self.writes() {
+            WriteAvailability::Accepted if self.why_writes_are_doubtful().is_some() => {
+                WriteAvailability::Unknown
+            }
+            writes => writes,
+        }
+    }
+
+    /// Returns the evidence that a leader may commit nothing, unless a test write was committed.
+    pub fn why_writes_are_doubtful(&self) -> Option<&'static str> {
+        if self.agents().any(|(_, agent)| agent.has_committed_write()) {
+            return None;
+        }
+        if self.agents().any(|(_, agent)| agent.are_writes_hung) {
+            return Some("a test write on the leader timed out");
+        }
+        let voters = self.voters();
+        let may_persist = |voter: &&Voter| {
+            self.server_of(voter)
+                .is_none_or(|server| !server.is_down() && !server.is_not_persisting())
+        };
+        let may_have_quorum = is_majority(voters.iter().filter(may_persist).count(), voters.len());
+        (!voters.is_empty() && !may_have_quorum).then_some(
+            "too many voters are down or stalled, and the test write was denied or impossible",
+        )
+    }
+
     pub fn accepts_writes(&self) -> bool {
         self.writes() == WriteAvailability::Accepted
     }

@@ -109,8 +109,13 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<View, Error>
     objects.consul_secure_pod = consul_secure_pods.unwrap_or_default().pop();
     objects.has_limit_range = kube.has_any("limitranges").await.ok();
     if let Some(pod) = &objects.consul_secure_pod {
-        let log = kube.log(&pod.name_any(), SECURE_CONTAINER).await;
-        objects.consul_secure_log = log.unwrap_or_default();
+        let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
+        match kube.log(&pod.name_any(), SECURE_CONTAINER).await {
+            Ok(log) => objects.consul_secure_log = log,
+            // A container that has not started has no log.
+            Err(_) if phase != Some("Running") => {}
+            Err(error) => objects.consul_secure_log_error = Some(error.to_string()),
+        }
     }
     let ownership = marker
         .ok()

@@ -1,5 +1,6 @@
 //! Tests the checks that are based on agent state.
 
+use crate::checks::examine;
 use crate::checks::fixtures::*;
 
 /// Serf's member status `failed`.
@@ -20,6 +21,11 @@ pub const CASES: &[CheckCase] = &[
             view.servers[2].started = JUST_NOW.parse().ok();
         },
     ),
+    ("WritesHang", hang_writes, |view| {
+        // The repeated write was inconclusive, but did not time out.
+        hang_writes(view);
+        agent(view, 0).are_writes_hung = false;
+    }),
     ("QuorumLost", lose_quorum, |view| {
         make_pending(view, 1);
         make_pending(view, 2);
@@ -140,6 +146,7 @@ pub const FIXES: &[FixCase] = &[
         RESCUE,
     ),
     (lose_quorum, RESCUE),
+    (hang_writes, "logs consul-server-0"),
     // The live replacement has the dead voter's name.
     (
         |view| add_dead_voter(view, "consul-server-1"),
@@ -166,6 +173,82 @@ pub const FIXES: &[FixCase] = &[
         r#"/args/1","value":"-bootstrap-expect=3""#,
     ),
 ];
+
+fn hang_writes(view: &mut View) {
+    agents(view).for_each(|agent| agent.commits_writes = None);
+    agent(view, 0).are_writes_hung = true;
+}
+
+#[test]
+fn hung_disk_explains_hanging_writes() {
+    for number in [0, 1] {
+        let mut view = changed(example_cluster(3), hang_writes);
+        view.servers[number].disk_wait_seconds = Some(30);
+        assert_eq!(reported_checks(&view), ["NotStoring"]);
+    }
+}
+
+#[test]
+fn writes_are_unknown_if_none_was_committed_and_no_majority_can_commit() {
+    type AgentMutation = fn(&mut AgentState);
+    let write_results: [(AgentMutation, bool); 3] = [
+        (|_| (), true),
+        (|agent| agent.is_write_denied = true, false),
+        (|agent| agent.is_write_untested = true, false),
+    ];
+    let faults: [(ViewMutation, bool); 5] = [
+        (|_| (), true),
+        (|view| view.servers[1].is_stalled = true, true),
+        // An unreachable server may be working.
+        (
+            |view| (1..3).for_each(|it| view.servers[it].agent = Known::default()),
+            true,
+        ),
+        (
+            |view| (1..3).for_each(|it| view.servers[it].is_stalled = true),
+            false,
+        ),
+        (
+            |view| {
+                view.servers[1].disk_wait_seconds = Some(30);
+                crash(view, "");
+                view.servers[2].is_stalled = true;
+            },
+            false,
+        ),
+    ];
+    for (set_result, is_committed) in write_results {
+        for (number, (fault, may_have_quorum)) in faults.into_iter().enumerate() {
+            let mut view = example_cluster(3);
+            agents(&mut view).for_each(set_result);
+            fault(&mut view);
+            let expected = (is_committed || may_have_quorum).then_some(true);
+            let status = crate::show::status_json(&view, &examine(&view));
+            assert_eq!(status["accepts_writes"], json!(expected), "fault {number}");
+            assert!(view.accepts_writes(), "rescue acts on this");
+        }
+    }
+}
+
+#[test]
+fn plain_servers_that_have_never_joined_are_sent_to_rescue() {
+    for (has_joined, has_convene, expected) in [
+        (false, false, true),
+        (true, false, false),
+        (false, true, false),
+    ] {
+        let mut view = example_cluster(3);
+        let members = agent(&mut view, 0).members.clone().unwrap();
+        set_never_bootstrapped(&mut view, 3);
+        for number in 0..3 {
+            let known = if has_joined { 0..3 } else { number..number + 1 };
+            agent(&mut view, number).members = Some(members[known].to_vec());
+            disk(&mut view, number).has_convene = has_convene;
+        }
+        let fix = super::not_bootstrapped(&view).unwrap().fix;
+        assert_eq!(fix.contains("convene rescue"), expected, "{fix}");
+    }
+}
 
 fn set_never_bootstrapped(view: &mut View, expect: u32) {
     agents(view).for_each(|agent| *agent = AgentState::default());

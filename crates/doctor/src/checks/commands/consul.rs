@@ -8,11 +8,14 @@ use convene_consul::http::HTTP_PORT;
 use serde_json::json;
 
 /// Sends the JSON in `$0` to the catalog, for which the CLI has no command. The address is the
-/// Pod's own agent, so its certificate need not be verified.
+/// Pod's own agent, so its certificate need not be verified. As in the CLI, `CONSUL_HTTP_SSL`
+/// overrides the address's scheme.
 const DEREGISTER: &str = concat!(
+    r#"url=${CONSUL_HTTP_ADDR:-127.0.0.1:8500}; "#,
+    r#"case $CONSUL_HTTP_SSL in [1tT]*) url=https://${url#*://};; esac; "#,
     r#"sed "s/^/X-Consul-Token: /" "${CONSUL_HTTP_TOKEN_FILE:-/dev/null}" | curl -fsSk -H @- "#,
     r#"${CONSUL_CLIENT_CERT:+--cert $CONSUL_CLIENT_CERT --key $CONSUL_CLIENT_KEY} -X PUT -d "$0" "#,
-    r#""${CONSUL_HTTP_ADDR:-127.0.0.1:8500}/v1/catalog/deregister""#,
+    r#""$url/v1/catalog/deregister""#,
 );
 
 /// Returns the name of the most up-to-date server, or else of any reachable one, or else the
@@ -202,4 +205,29 @@ pub fn use_gossip_key(view: &View, secret: &str) -> String {
         kubectl(view, &get),
         kubectl(view, install)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DEREGISTER;
+    use std::process::Command;
+
+    #[test]
+    fn deregistration_uses_the_scheme_of_the_cli() {
+        for (address, ssl, expected) in [
+            ("", "", "127.0.0.1:8500"),
+            ("localhost:8501", "true", "https://localhost:8501"),
+            ("http://localhost:8501", "1", "https://localhost:8501"),
+            ("https://localhost:8501", "false", "https://localhost:8501"),
+            ("localhost:8500", "false", "localhost:8500"),
+        ] {
+            let script = format!(r#"curl() {{ for url; do :; done; echo "$url"; }}; {DEREGISTER}"#);
+            let output = Command::new("sh")
+                .args(["-c", &script])
+                .envs([("CONSUL_HTTP_ADDR", address), ("CONSUL_HTTP_SSL", ssl)])
+                .output();
+            let url = String::from_utf8(output.unwrap().stdout).unwrap();
+            assert_eq!(url, format!("{expected}/v1/catalog/deregister\n"));
+        }
+    }
 }

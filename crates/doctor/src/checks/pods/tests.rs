@@ -456,3 +456,21 @@ fn fix_waits_for_objects_that_consul_secure_creates() {
     add_consul_secure(&mut view);
     assert!(advises(&view, "component=secure"));
 }
+
+#[test]
+fn panic_is_quoted_instead_of_the_termination_message() {
+    let frames = "main.main()\n\tgithub.com/hashicorp/consul/main.go:23 +0x13";
+    for (first_line, expected) in [
+        ("panic: invalid page type", "panic: invalid page type"),
+        ("fatal error: fault", "fatal error: fault"),
+        ("[ERROR] agent: an earlier error", "main.main()"),
+    ] {
+        let mut view = example_cluster(3);
+        crash(&mut view, &format!("{first_line}\n{frames}"));
+        let state = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+        let last_state = json!({"terminated": {"exitCode": 2, "message": frames}});
+        set_container_state(&mut view, state, last_state);
+        let message = super::not_running(&view).unwrap().message;
+        assert!(message.contains(expected), "{message}");
+    }
+}
