@@ -5,15 +5,29 @@
 //! cannot be written or read, the server does not wait.
 
 use crate::volume::{DataDir, PROMOTION, unix_time};
-use convene_report::Reason;
+use convene_report::{Reason, error_chain};
 use convene_rules::monitor::check_error::{VoterCheckError, failed};
 use convene_rules::start::promotion::PROMOTION_TIME;
+use tracing::warn;
 
 /// Records whether the agent that is about to start must wait.
 pub fn record_start(data: &DataDir, must_wait: bool) {
     let _ = data.delete_file(PROMOTION);
-    if must_wait {
-        let _ = data.write_without_fsync(PROMOTION, "");
+    if must_wait && let Err(error) = data.write_without_fsync(PROMOTION, "") {
+        warn!(
+            reason = %Reason::VolumeNotWritable,
+            "{}. Without an ACL token, this server becomes ready before it votes",
+            error_chain(&error)
+        );
+    }
+}
+
+/// Ends the wait, because the server is known to vote. Otherwise it would begin whenever convene
+/// loses its token.
+pub(super) fn record_vote(data: &DataDir) {
+    // Deleting blocks on a frozen file system, even if there is no such file.
+    if data.path.join(PROMOTION).exists() {
+        let _ = data.delete_file(PROMOTION);
     }
 }
 

@@ -130,7 +130,11 @@ async fn check_membership(
                 Some(agent_self) => server.id == agent_self.config.node_id,
                 None => state.node_name.as_ref() == Some(&server.node),
             });
-            return check_entry(own_entry, own_ip);
+            let summary = check_entry(own_entry, own_ip)?;
+            if let Some(data) = data {
+                promotion::record_vote(data);
+            }
+            return Ok(summary);
         }
         Err(error) if error.is_denied() => error,
         Err(error) => return Err(error.into()),

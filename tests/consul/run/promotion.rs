@@ -39,3 +39,15 @@ fn only_a_server_that_left_waits_for_its_promotion() {
     until_ready(server);
     server.until_logged("Ready");
 }
+
+/// A file that stayed would start the wait whenever the token is revoked.
+#[test]
+#[ignore = "needs consul"]
+fn confirmed_vote_ends_the_wait() {
+    let pods = Pods::formed(consul_binary(), 1, &[]);
+    let server = &pods.servers[0];
+    let file = server.data.join(PROMOTION);
+    fs::write(&file, "").unwrap();
+    until_ready(server);
+    assert!(!file.exists());
+}
