@@ -196,9 +196,18 @@ async fn record_readiness(
     else {
         return Ok(());
     };
-    // If `convene run` holds the data directory lock, it records readiness itself.
-    let Ok(Some(_lock)) = context.data.try_lock() else {
-        return Ok(());
+    let _lock = match context.data.try_lock() {
+        Ok(Some(lock)) => lock,
+        // `convene run` holds the data directory lock, and records readiness itself.
+        Ok(None) => return Ok(()),
+        Err(error) => {
+            warn!(
+                reason = %Reason::VolumeNotWritable,
+                "could not record that the server is ready, or release the restart lock: {}",
+                error_chain(&error)
+            );
+            return Ok(());
+        }
     };
     let pod_request = context.kube.get::<Pod>(context.config.pod_name());
     let budget = match timeout_at(start_time + DEFAULT_TIME_BUDGET, pod_request).await? {

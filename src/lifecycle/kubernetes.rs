@@ -2,21 +2,41 @@
 //! Kubernetes, every request fails as forbidden, so the code that handles a missing Role covers
 //! these cases too.
 
-use convene_kubernetes::{Error, Kube, Object};
+use convene_kubernetes::{Error, Kube, Object, has_credentials};
+use convene_report::{Failure, Reason};
+use tracing::warn;
 
 /// The Kubernetes client, or the reason why there is none.
 #[derive(Clone)]
 pub struct KubeApi(pub Result<Kube, Error>);
 
 impl KubeApi {
-    /// Creates the client of a Pod in `namespace`.
+    /// Creates the client of a Pod in `namespace`. Warns if its credentials are unusable.
     pub async fn new(namespace: Option<&str>) -> Self {
-        if namespace.is_some()
-            && let Ok(kube) = Kube::new(namespace, true).await
-        {
-            return Self(Ok(kube));
+        if namespace.is_none() {
+            return Self::without_credentials();
         }
-        Self::without_credentials()
+        let this = Self(Kube::new(namespace, true).await);
+        match this.credentials_problem() {
+            Some(problem) => warn!(reason = %problem.reason, "{problem}"),
+            None if this.0.is_err() => return Self::without_credentials(),
+            None => {}
+        }
+        this
+    }
+
+    /// Explains why there is no client although the Pod has credentials. Running without any is a
+    /// supported setup.
+    pub fn credentials_problem(&self) -> Option<Failure> {
+        let error = self.0.as_ref().err()?;
+        has_credentials().then(|| {
+            let message = format!(
+                "this Pod's Kubernetes credentials are unusable, so convene runs without the \
+                 cluster marker and the restart lock: {error}. Let the container's user read the \
+                 ServiceAccount token, for example with fsGroup, and restart the Pod"
+            );
+            Failure::new(Reason::KubernetesUnavailable, message)
+        })
     }
 
     /// Returns the client of a Pod that has no credentials.

@@ -130,6 +130,11 @@ pub fn diagnose_sources(
 /// Tests whether this Pod can use the Kubernetes API. Missing RBAC permissions and a missing
 /// ServiceAccount token are supported setups, so neither is reported as a failure.
 pub async fn api_unavailable(context: &DisklessContext) -> Option<Failure> {
+    if context.config.namespace().is_some()
+        && let Some(problem) = context.kube.credentials_problem()
+    {
+        return Some(problem);
+    }
     let Err(error @ Error::Failed(_)) = context.kube.get::<Pod>(context.config.pod_name()).await
     else {
         return None;

@@ -38,6 +38,32 @@ fn init_is_idempotent() {
     assert_eq!(written_files(&server), first);
 }
 
+#[test]
+fn unusable_kubernetes_token_is_reported_but_a_missing_one_is_not() {
+    for has_token in [true, false] {
+        let mut server = fake("");
+        let (kubeconfig, token) = (server.file("kubeconfig"), server.file("token"));
+        if has_token {
+            fs::create_dir(&token).unwrap();
+            let content = json!({
+                "current-context": "test",
+                "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+                "clusters": [{"name": "test", "cluster": {"server": format!("http://{}", server.ip)}}],
+                "users": [{"name": "test", "user": {"tokenFile": token}}],
+            });
+            fs::write(&kubeconfig, content.to_string()).unwrap();
+        }
+        server
+            .in_namespace("demo")
+            .set("KUBECONFIG", kubeconfig.to_str().unwrap());
+        let command = agent(&server);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+        let warnings = server.count_mentioning("KubernetesUnavailable", token.to_str().unwrap());
+        assert_eq!(warnings, usize::from(has_token));
+        assert_eq!(server.count("KubernetesUnavailable"), warnings);
+    }
+}
+
 /// A hostname can end in a number, like the name of a StatefulSet Pod.
 #[test]
 fn leave_settings_are_untouched_outside_kubernetes() {

@@ -10,6 +10,16 @@ use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use nix::unistd::getuid;
 use std::path::{Path, PathBuf};
 
+const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+
+/// Whether a ServiceAccount token or a file in `KUBECONFIG` exists, even if it is unusable.
+pub fn has_credentials() -> bool {
+    let kubeconfigs = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    std::env::split_paths(&kubeconfigs)
+        .chain([SERVICE_ACCOUNT_TOKEN.into()])
+        .any(|file| file.try_exists().unwrap_or(true))
+}
+
 /// Loads the default kubeconfig, and falls back to the in-cluster configuration. Also returns the
 /// name of the context, if there is one.
 pub async fn infer() -> Result<(Config, Option<String>), Error> {

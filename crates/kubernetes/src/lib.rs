@@ -41,6 +41,7 @@ use transport::Transport;
 use watched_pod::WatchedPod;
 
 pub use cli::{CredentialPlugins, Destination};
+pub use config::has_credentials;
 
 /// The timeout of one API request when convene runs in a Pod. Writes get extra time for admission
 /// webhooks: see `request.rs`.

@@ -329,8 +329,8 @@ reasons! {
     /// The TLS files are missing or invalid. convene falls back to the last certificate that
     /// worked, or connects without one. To do: Fix the files before the agent restarts.
     CertificateUnusable => Unavailable,
-    /// The Kubernetes API is unavailable. To do: Restore access to the API. A server that has data
-    /// starts without it.
+    /// The Kubernetes API is unavailable, or the Pod's ServiceAccount token is unusable. To do:
+    /// Restore access to the API. A server that has data starts without it.
     KubernetesUnavailable => Unavailable,
     /// It is unknown whether the server has a per-Pod Service, because convene could not look it
     /// up. To do: Restore the Kubernetes API or DNS. Until then, the server keeps its last address.
@@ -390,8 +390,8 @@ reasons! {
     /// The file `node-id` is empty, but the volume has data. To do: See [a lost node
     /// ID](../runbook.md#a-lost-node-id).
     NodeIdEmpty => NeedsOperator,
-    /// The file `node-id` is missing or invalid, but the volume has data. This is only a warning,
-    /// unless the file is missing on a single server. To do: See [a lost node
+    /// The file `node-id` is missing or invalid, but the volume has data. A single server does not
+    /// start without the file, and with an invalid one, a server waits for a leader. To do: See [a lost node
     /// ID](../runbook.md#a-lost-node-id).
     NodeIdLost => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at

@@ -565,11 +565,15 @@ fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
 /// Whether the data is stale, because the cluster continued without this volume. Only the cluster
 /// marker can prove that. Data chosen with `convene recover` is never stale.
 fn is_stale(facts: &StartFacts<'_>) -> bool {
-    let VolumeRecord { state, node_id, .. } = &facts.volume;
+    is_stale_with(facts, facts.volume.node_id.as_deref())
+}
+
+/// Whether the data would be stale if the volume had this node ID.
+fn is_stale_with(facts: &StartFacts<'_>, node_id: Option<&str>) -> bool {
     let is_superseded = facts
         .marker
         .marker()
-        .is_some_and(|marker| marker.is_stale(facts.pod_name, node_id.as_deref(), state.as_ref()));
+        .is_some_and(|marker| marker.is_stale(facts.pod_name, node_id, facts.state()));
     !facts.volume.has_peers_json && (is_superseded || facts.peer_on_old_claim.is_some())
 }
 
@@ -590,6 +594,11 @@ fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
         );
     }
     if facts.discovery.leader().is_none() {
+        if let Some(blocker) = node_id::invalid_file_blocker(facts)
+            && !is_stale_with(facts, None)
+        {
+            return Decision::Wait(blocker);
+        }
         return wait(
             Reason::VolumeOutdated,
             "waiting until the cluster has a leader. This volume's data is stale: the cluster was \

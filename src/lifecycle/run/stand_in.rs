@@ -20,7 +20,7 @@ use std::sync::Once;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
-use tracing::info;
+use tracing::{info, warn};
 
 /// Serves the stand-in API on a loopback port until it is dropped.
 #[derive(Debug)]
@@ -54,7 +54,14 @@ impl StandIn {
             log_start_without_stand_in(config);
             return None;
         }
-        Self::open(config).await.ok()
+        let warn = |failure: &Failure| {
+            warn!(
+                reason = %Reason::StartCanDropEntries,
+                "could not listen on a loopback port, so Consul 1.22 and later can drop the most \
+                 recent intentions at this start: {failure}"
+            );
+        };
+        Self::open(config).await.inspect_err(warn).ok()
     }
 
     /// The launch mode for an agent that should use this stand-in.

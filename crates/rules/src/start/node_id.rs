@@ -18,7 +18,7 @@
 //! The lost ID is never restored automatically, and is taken only from the volume's own state file.
 //! The peers list the server's current ID, which would make a stale volume look valid.
 
-use super::{StartFacts, StartPlan};
+use super::{Rule, StartFacts, StartPlan};
 use crate::volume::PersistedState;
 use convene_report::{Failure, Reason};
 
@@ -74,12 +74,29 @@ pub fn warning(facts: &StartFacts<'_>, start: StartPlan) -> Option<Failure> {
     let effect = match (damage, facts.node_id_setting) {
         // Consul never writes the file if its config has an ID.
         (Damage::Missing, NodeIdSetting::Unknown) => return None,
+        // Once the leader has added the new ID, the old one would make the data look stale.
+        (Damage::Missing, _) if facts.discovery.leader().is_some() => {
+            let old_id = lost_id(facts, start).unwrap_or("unknown");
+            let message = format!(
+                "the volume has data, but its file node-id is missing, so the server starts with a \
+                 new ID. It votes again once the leader has added it. Don't restore its old ID \
+                 ({old_id})"
+            );
+            return Some(Failure::new(Reason::NodeIdLost, message));
+        }
         (Damage::Missing, _) => {
             "the server starts with a new ID, and cannot vote until a leader adds it"
         }
         _ => "Consul may fail to start",
     };
     Some(describe(facts, damage, effect))
+}
+
+/// Explains the wait of a server whose invalid file does not match the cluster marker. With a
+/// leader, such a server archives its data and joins as an empty one.
+pub(super) fn invalid_file_blocker(facts: &StartFacts<'_>) -> Option<Failure> {
+    let is_invalid = damage(facts, Rule::Data.start()) == Some(Damage::Invalid);
+    is_invalid.then(|| describe(facts, Damage::Invalid, "the server waits for a leader"))
 }
 
 /// Returns the ID that the data had, if the agent starts without it.

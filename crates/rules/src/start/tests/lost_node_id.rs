@@ -94,6 +94,39 @@ fn stale_data_is_archived_despite_an_empty_file() {
 }
 
 #[test]
+fn invalid_file_is_reported_as_such_unless_the_data_is_stale_anyway() {
+    let scenario = |is_outdated: bool| {
+        let mut marker = formed_marker().marker().unwrap().clone();
+        marker.record_data(THIS_SERVER, Some("id-2"), None);
+        let mut scenario = StartScenario {
+            node_id: Some("the-id-from-the-message"),
+            marker: MarkerStatus::Present(marker),
+            ..lost(Invalid, &[0, 1, 2])
+        };
+        scenario.state.as_mut().unwrap().is_outdated = is_outdated;
+        scenario
+    };
+    for (is_outdated, expected) in [(false, Reason::NodeIdLost), (true, Reason::VolumeOutdated)] {
+        let decision = scenario(is_outdated).with_facts(decide);
+        assert!(
+            matches!(&decision, Decision::Wait(it) if it.reason == expected),
+            "{decision:?}"
+        );
+    }
+    let with_leader = || StartScenario {
+        peers: two_peers_listing(&[0, 1]),
+        ..scenario(false)
+    };
+    with_leader().archives_and_starts(Rule::OldData);
+    with_leader().with_facts(|facts| {
+        let Decision::Start(start) = decide(facts) else {
+            unreachable!()
+        };
+        assert_eq!(warning(facts, start), None);
+    });
+}
+
+#[test]
 fn operator_cannot_force_a_refused_start() {
     for (damage, expected) in [(Empty, false), (Missing, true)] {
         let scenario = StartScenario {
