@@ -33,6 +33,9 @@ pub const NODE_ID: &str = "node-id";
 /// The settings that convene adds to the agent's configuration: see [the agent's
 /// configuration](agent.md#the-agents-configuration).
 pub const RENDERED_CONFIG: &str = command::RENDERED_CONFIG;
+/// The rate limit with which a server refuses reads after its start: see [wrong answers from a
+/// restarted server](../limits.md#wrong-answers-from-a-restarted-server).
+pub const READ_LIMIT: &str = "convene/read-limit/limit.json";
 /// The state that convene persists across restarts.
 pub const STATE: &str = convene_rules::volume::STATE;
 /// A damaged state file that convene has replaced: see [a damaged state

@@ -1,7 +1,8 @@
 # Installs a Consul client on every node. Applications reach it on port 8500 of their node's IP
 # (status.hostIP).
 #     kubectl apply -k deploy/client
-# The namespace needs the privileged Pod Security level, because the client uses a hostPort.
+# The namespace needs the privileged Pod Security level, because the client uses a hostPort. Also
+# add components/refuse-reads to the servers.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -6,11 +6,13 @@ use crate::cli::RunArgs;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::monitor::queries::AgentObserver;
+use crate::lifecycle::monitor::read_limit;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::run::probes::{ProbePort, Probes};
 use crate::lifecycle::run::process::{Launch, SignalReceiver, check_executable, exec};
 use crate::lifecycle::run::{
-    Preparation, prepare_start, run as run_agent, run_unprepared, stand_in, unless_terminated,
+    Preparation, RunOptions, prepare_start, run as run_agent, run_unprepared, stand_in,
+    unless_terminated,
 };
 use crate::lifecycle::worker::VolumeWorker;
 use crate::settings::args::StartArgs;
@@ -20,7 +22,7 @@ use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::events::{EventType, Events};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
-use convene_rules::monitor::auto_repair::AutoRepair;
+use convene_rules::start::read_limit::Obstacle;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -46,7 +48,11 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         Err(code) => return Ok(code),
     };
     if args.exec {
-        stand_in::log_start_without_stand_in(&worker.context().config);
+        let config = &worker.context().config;
+        stand_in::log_start_without_stand_in(config);
+        if args.refuse_reads_until_ready && config.is_server() {
+            read_limit::warn_skipped(Obstacle::Exec);
+        }
         return match prepare_start(&mut signals, &worker, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.words_with_final_argument(&prepared.config_argument),
@@ -61,16 +67,13 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
             Role::Client => DiskWatcher::default(),
         })
         .await;
-    run_agent(
-        signals,
-        worker,
-        disk,
-        args.probe_port,
-        AutoRepair::new(args.auto_repair),
-        &command,
-        &args.shutdown,
-    )
-    .await
+    let options = RunOptions {
+        probe_port: args.probe_port,
+        auto_repair: args.auto_repair,
+        refuse_reads_until_ready: args.refuse_reads_until_ready,
+        shutdown: args.shutdown,
+    };
+    run_agent(signals, worker, disk, &command, &options).await
 }
 
 /// Resolves the config, logs any warnings about it, and opens the data directory.

@@ -7,12 +7,13 @@
 //! |---|---|---|
 //! | observations | [`super::observe`] | query the agent, the disk, the peers and Kubernetes |
 //! | state and rules | [`convene_rules::monitor`] | remember the results, and decide which queries and actions are due |
-//! | actions | [`queries`], `tasks`, `search`, `step_down`, [`disk_status`] | run them and record the results |
+//! | actions | [`queries`], `tasks`, `search`, `step_down`, [`disk_status`], [`read_limit`] | run them and record the results |
 //!
 //! The HTTP probes and `convene check` read the same state through [`AgentObserver`].
 
 pub mod disk_status;
 pub mod queries;
+pub mod read_limit;
 mod search;
 mod step_down;
 mod tasks;

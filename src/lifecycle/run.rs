@@ -12,7 +12,7 @@ use super::monitor::queries::AgentObserver;
 use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::executor::restart_on_panic;
-use crate::lifecycle::monitor::Monitor;
+use crate::lifecycle::monitor::{Monitor, read_limit};
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::start::{Prepared, prepare};
 use crate::lifecycle::stop::{ShutdownOutcome, Trigger, shut_down};
@@ -25,11 +25,12 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::auto_repair::AutoRepair;
 use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::start::read_limit::ReadLimitFacts;
 use convene_rules::stop::restore::has_snapshot_timed_out;
 use convene_rules::stop::timing::KILL_AFTER;
 use nix::sys::signal::Signal;
 use probes::{ProbePort, Probes};
-use process::{Launch, Process, SignalReceiver, exit_code_of};
+use process::{Launch, Process, SignalReceiver, exit_code_of, is_script};
 use recovery_agent::{RecoveryOutcome, complete_recovery};
 use stand_in::StandIn;
 use std::ffi::OsString;
@@ -57,6 +58,14 @@ const MAX_DISK_BACKOFF: Duration = Duration::from_secs(30);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a shutdown checks whether a snapshot explains a disk that seems to hang.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The flags of `convene run` that apply to a supervised agent.
+pub struct RunOptions {
+    pub probe_port: Option<ProbePort>,
+    pub auto_repair: bool,
+    pub refuse_reads_until_ready: bool,
+    pub shutdown: ShutdownArgs,
+}
 
 /// The agent's process, and the signals that convene receives while it runs.
 struct Supervisor<'a> {
@@ -146,11 +155,10 @@ pub async fn run(
     mut signals: SignalReceiver,
     worker: VolumeWorker,
     disk: DiskWatcher,
-    probe_port: Option<ProbePort>,
-    mut auto_repair: AutoRepair,
     command: &AgentCommand,
-    args: &ShutdownArgs,
+    options: &RunOptions,
 ) -> Result<ExitCode, Failure> {
+    let (probe_port, mut auto_repair) = (options.probe_port, AutoRepair::new(options.auto_repair));
     let context = worker.context();
     let mut monitor = Monitor {
         observer: AgentObserver::new(&context.config, &context.consul, disk.clone()),
@@ -182,7 +190,7 @@ pub async fn run(
             .state()
             .replication
             .set_stall_before_restart(stall_before_restart);
-        let cause = match run_once(&mut signals, &monitor, command, args).await? {
+        let cause = match run_once(&mut signals, &monitor, command, options).await? {
             AfterRun::Exit(code) => return Ok(code),
             AfterRun::Restart(cause) => cause,
         };
@@ -226,7 +234,7 @@ async fn run_once(
     signals: &mut SignalReceiver,
     monitor: &Monitor,
     command: &AgentCommand,
-    args: &ShutdownArgs,
+    options: &RunOptions,
 ) -> Result<AfterRun, Failure> {
     let Monitor {
         context, worker, ..
@@ -241,14 +249,24 @@ async fn run_once(
         Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
     };
     let argv = command.words_with_final_argument(&prepared.config_argument);
+    let mut first_argv = argv.clone();
+    if options.refuse_reads_until_ready {
+        let facts = read_limit_facts(monitor, command, &prepared);
+        match unless_terminated(signals, read_limit::set(monitor, facts)).await {
+            // `convene check` recognizes the rendered config only as the final argument.
+            Ok(Some(flag)) => first_argv.insert(command.words.len(), flag),
+            Ok(None) => {}
+            Err(code) => return Ok(AfterRun::Exit(code)),
+        }
+    }
     let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
     // `stand_in` serves requests until it is dropped, so it too must live as long as the agent.
     let mut supervisor = Supervisor {
-        process: Process::start(&argv, launch)?,
+        process: Process::start(&first_argv, launch)?,
         launch,
         signals,
         monitor,
-        args,
+        args: &options.shutdown,
         must_exit: false,
     };
     info!("started the agent");
@@ -269,6 +287,23 @@ async fn run_once(
         SuperviseOutcome::Signaled(signal) => supervisor.shut_down_on_signal(signal, &argv).await?,
     }
     Ok(AfterRun::Exit(ExitCode::SUCCESS))
+}
+
+fn read_limit_facts(
+    monitor: &Monitor,
+    command: &AgentCommand,
+    prepared: &Prepared,
+) -> ReadLimitFacts {
+    let config = &monitor.context.config;
+    ReadLimitFacts {
+        is_client: config.is_client(),
+        has_other_leader: prepared.has_other_leader,
+        has_probe_port: monitor.probe_port.is_some(),
+        has_wrapper: command.is_started_indirectly || is_script(&command.words),
+        runs_other_programs: command.runs_other_programs(),
+        is_config_complete: !config.may_be_incomplete(),
+        has_request_limits: command.config.get("limits.request_limits").is_some(),
+    }
 }
 
 /// Abandons the shutdown steps, which could block on the disk forever. A server with a hung disk
@@ -382,6 +417,7 @@ impl Supervisor<'_> {
             .worker
             .run(async move |context| shut_down(context, &args, started, trigger).await);
         let mut steps = pin!(async {
+            read_limit::lift_for_shutdown(monitor).await;
             tokio::select! {
                 outcome = steps => outcome,
                 () = until_disk_hangs(monitor) => skip_shutdown_steps(),

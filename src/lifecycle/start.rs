@@ -37,7 +37,7 @@ use crate::lifecycle::observe::promotion;
 use crate::lifecycle::peers::find_for_client;
 use crate::lifecycle::wiring;
 use crate::settings::Config;
-use crate::volume::START_NOW;
+use crate::volume::{READ_LIMIT, START_NOW};
 use advertise::Advertised;
 use commit::{record_start, state_to_persist};
 use convene_report::{Failure, Reason};
@@ -67,6 +67,8 @@ const SERVER_METADATA_FILE: &str = "server_metadata.json";
 pub struct Prepared {
     /// The `-hcl=…` flag to append to the agent's command. It overrides all other flags and files.
     pub config_argument: OsString,
+    /// Whether another server reported itself as the leader.
+    pub has_other_leader: bool,
     /// The data directory lock, held until the agent has exited.
     pub _lock: Option<File>,
 }
@@ -83,14 +85,10 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
     // Until the agent starts, respond on the server RPC port with a greeting, so that peers can see
     // that this server is starting and whether it has data.
     let greeting = advertise::greet(&context.config, context.data.has_raft_log()?);
-    let config_argument = tokio::select! {
-        argument = prepare_server(context) => argument?,
+    tokio::select! {
+        prepared = prepare_server(context, lock) => prepared,
         never = greeting => match never {},
-    };
-    Ok(Prepared {
-        config_argument,
-        _lock: lock,
-    })
+    }
 }
 
 /// Locks the data directory, waiting while another process holds the lock, such as the agent of a
@@ -111,8 +109,8 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
     }
 }
 
-/// Runs the steps listed in the module docs, and returns the flag to append to the agent's command.
-async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
+/// Runs the steps listed in the module docs.
+async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepared, Failure> {
     context.add_to_service().await;
     warn_if_token_missing(context);
     warn_if_shutdown_is_bypassed(&context.config);
@@ -148,7 +146,13 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     );
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
-    write_config(context, start, &address, &facts.discovery)
+    // A killed agent leaves its read limit behind. No agent loads that file unless it is set again.
+    let _ = context.data.delete_file(READ_LIMIT);
+    Ok(Prepared {
+        config_argument: write_config(context, start, &address, &facts.discovery)?,
+        has_other_leader: facts.discovery.leader().is_some(),
+        _lock: lock,
+    })
 }
 
 /// Observes and decides in a loop until a start is allowed and recorded.
@@ -381,6 +385,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {
         config_argument,
+        has_other_leader: false,
         _lock: lock,
     })
 }

@@ -26,6 +26,7 @@ components:
   {{- range .Values.components }}
   - components/{{ . }}
   {{- end }}
+  - components/refuse-reads
 images:
   - {name: hashicorp/consul, newName: docker.io/hashicorp/consul}
   - {name: rclone/rclone, newName: docker.io/rclone/rclone}

@@ -41,7 +41,7 @@ const RELEASED_DIRECTORIES: [&str; 27] = [
 ];
 
 /// The components for `deploy/server`.
-const SERVER_COMPONENTS: [&str; 15] = [
+const SERVER_COMPONENTS: [&str; 16] = [
     "backup",
     "backup-volume",
     "secure",
@@ -57,6 +57,7 @@ const SERVER_COMPONENTS: [&str; 15] = [
     "external",
     "locks",
     "fast-failover",
+    "refuse-reads",
 ];
 
 /// The components that `secure` contains.

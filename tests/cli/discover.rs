@@ -314,6 +314,25 @@ fn raft_configuration_is_not_queried_from_a_server_without_leader_contact() {
 }
 
 #[test]
+fn log_position_is_read_from_a_server_that_refuses_reads() {
+    let other = LocalServer::new("a");
+    let mut responses = healthy(&other);
+    responses["/v1/catalog/datacenters"] = json!(support::rpc::RATE_LIMITED);
+    let calls = serve_peer_recording(other.ip, responses);
+    let source = format!("--discover=static:{}", other.ip);
+    let mut server = LocalServer::new("b");
+    let command = server.consul("consul".as_ref(), &["-server"]);
+    assert_eq!(
+        support::subcommands::init(&mut server, &[&source], &command),
+        0
+    );
+    let mut later_calls = calls
+        .try_iter()
+        .skip_while(|call| call != "Catalog.ListDatacenters");
+    assert!(later_calls.any(|call| call == "Status.RaftStats"));
+}
+
+#[test]
 fn nameservers_are_queried_in_order() {
     let peer = LocalServer::new("a");
     serve_peer(peer.ip, healthy(&peer));

@@ -28,6 +28,8 @@
 //! | `KVS.List`, `Health.NodeChecks` | the index of a missing name follows all writes | `raft::server_reports_its_raft_state` |
 //! | | a consistent read times out on a blocked leader | `follower_delays_its_restart_while_the_leaders_disk_hangs` |
 //! | `ConnectCA.Roots`, `Catalog.ServiceNodes`, `Catalog.ListDatacenters` | the cluster ID, server names, the datacenter | `raft::server_reports_its_raft_state` |
+//! | `limits.request_limits` | a read rate of 0 refuses reads and closes the connection, until a reload | `raft::read_rate_of_zero_refuses_only_reads_until_a_reload` |
+//! | | a client retries a refused read on another server | `RPC` in `agent/consul/client.go` |
 //! | forwarded requests | 500 without a leader | `raft::server_reports_its_raft_state` |
 //! | | `No cluster leader` although a leader is reported | `gossip::members_report_joins_failures_and_leaves` |
 //! | | `Raft leader not found in server lookup mapping` | `server_that_lost_track_of_the_leader_restarts_in_place` |

@@ -15,6 +15,7 @@ mod missing_information;
 mod new_address;
 pub mod pods;
 mod promotion;
+mod read_limit;
 mod restores;
 mod revert;
 mod stale_data;

@@ -15,6 +15,9 @@ const HTTP_PATHS: [(&str, &str); 4] = [
     ("ConnectCA.Roots", "/v1/connect/ca/roots"),
 ];
 
+/// The response with which the mock refuses a request and closes the connection, as Consul does.
+pub const RATE_LIMITED: &str = "rate limit exceeded";
+
 /// Serves the RPC port at `ip`. Methods that are missing from `responses` fail with "Permission
 /// denied".
 pub fn serve_peer(ip: IpAddr, responses: Value) {
@@ -78,10 +81,10 @@ fn handle_connection(
         let method = request_header["ServiceMethod"].as_str().unwrap();
         on_call(method);
         let response = response_for(method, responses);
-        let error = if response.is_none() {
-            "Permission denied"
-        } else {
-            ""
+        let error = match &response {
+            None => "Permission denied",
+            Some(response) if response == RATE_LIMITED => RATE_LIMITED,
+            Some(_) => "",
         };
         let response_header =
             json!({"ServiceMethod": method, "Seq": request_header["Seq"], "Error": error});
@@ -89,6 +92,9 @@ fn handle_connection(
         let parts = [response_header, response.unwrap_or_default()]
             .map(|value| rmp_serde::to_vec_named(&value).unwrap());
         stream.write_all(&parts.concat())?;
+        if error == RATE_LIMITED {
+            break;
+        }
     }
     Ok(())
 }

@@ -67,6 +67,12 @@ impl Error {
         matches!(self, Self::Status { status: 403, message, .. } if message.contains("Permission denied"))
     }
 
+    /// Whether a server refused an RPC because of its `request_limits`. The HTTP API cannot show
+    /// this, because it also responds with 429 beyond `rpc_rate` and the connection limit.
+    pub fn is_over_request_limit(&self) -> bool {
+        matches!(self, Self::Rpc { message, .. } if message.contains("rate limit exceeded"))
+    }
+
     /// Whether the removal of a Raft peer failed because there is no such peer.
     pub fn is_unknown_raft_peer(&self) -> bool {
         matches!(self, Self::Status { message, .. } if message.contains("not found in the Raft configuration"))

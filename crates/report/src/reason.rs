@@ -107,6 +107,10 @@ reasons! {
     /// script checks or `consul exec`. To do: If you use Consul's service mesh, [use `convene
     /// run`](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Success,
+    /// `--refuse-reads-until-ready` has no effect on this start, so client agents can get wrong
+    /// answers from this server for up to 10 s. To do: Remove the cause that the message names, or
+    /// [turn the flag off](../limits.md#wrong-answers-from-a-restarted-server).
+    ReadLimitSkipped => Success,
     /// The ServiceAccount lacks the RBAC permission named in the message. convene continues without
     /// the feature that needs it. If that feature is discovery by label selector, convene cannot
     /// find the servers that way. To do: Unless you omitted the permission on purpose, apply
@@ -196,6 +200,11 @@ reasons! {
     /// The server has not applied the leader's log yet, so stale reads from it would miss data. To
     /// do: Wait.
     NotCaughtUp => Negative,
+    /// The server still refuses reads because of `--refuse-reads-until-ready`. convene lifts that
+    /// limit with a config reload, which can take a few seconds. A leader gives up its leadership
+    /// after 2 s. To do: If this lasts, search the agent's log for "Reload config failed", and
+    /// correct the config. Don't restart the server first, because that config also fails a start.
+    ReadsRefused => Negative,
     /// The server is not persisting new writes: its Raft log has been stalled for 30 s while a
     /// majority commits writes without it. To do: Check whether its disk
     /// [hangs](../runbook.md#a-disk-hangs) or [is full](../runbook.md#the-disk-is-full).

@@ -10,6 +10,7 @@
 //! | Rejoin a server or a client | It has lost contact with the cluster. | no |
 //! | Turn off autopilot's `cleanup_dead_servers` | A server with a stable address is ready. | no |
 //! | Remove a Raft peer | Its server was scaled down without leaving. | no |
+//! | Reload a server's config, so that it accepts reads | It started with `--refuse-reads-until-ready`, and has caught up, leads, or has been running for 30 s. | no |
 //! | Restart a server | Its per-Pod Service has a new address. | no |
 //! | Restart the container | The StatefulSet was scaled before a cluster had formed. | no |
 //! | Mark another server's Pod as not ready | The leader cannot reach that Pod for 3 s. | yes |
@@ -17,6 +18,7 @@
 //! | Kill the leader | Its disk hangs for `--disk-timeout`. | yes |
 //! | Restart a server | Its Raft log stays stalled after its volume was full. | yes |
 //! | Transfer leadership, or restart the leader | Replication to a follower stays stuck after that follower's volume was full. | yes |
+//! | Transfer leadership, or restart the leader | It still refuses reads after 2 s, because that reload is slow or fails. | yes |
 //! | Restart a server | It cannot forward requests to the leader for 60 s. | yes |
 //! | Restart a client | Its gossip has shut down, or rejoining has not helped for 60 s. | yes |
 //!
@@ -28,6 +30,7 @@ pub mod certificate;
 pub mod check_error;
 pub mod failover;
 pub mod polling;
+pub mod read_limit;
 pub mod readiness;
 pub mod restart_cause;
 pub mod schedule;
@@ -149,14 +152,14 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     // to a twentieth of the agent's uptime, because a wrong token stays unknown forever.
     let awaits_token = voter.is_readiness_recorded() && !voter.is_done_disabling_cleanup();
     let token_backoff = RETRY_INTERVAL.max(state.now() / 20);
-    let is_leader = agent
-        .leader_status()
-        .leader()
-        .is_some_and(|leader| state.replication.view().own_addresses.contains(&leader));
-    let must_mark_pod = is_leader && state.failover.pod_to_mark().is_some();
+    let must_mark_pod = state.is_leader() && state.failover.pod_to_mark().is_some();
     vec![
         search,
         (Task::AddToService, Some(RETRY_INTERVAL)),
+        (
+            Task::LiftReadLimit,
+            read_limit::must_reload(state).then_some(read_limit::RELOAD_INTERVAL),
+        ),
         (
             Task::RecordReady,
             is_verified_ready.then_some(record_ready_interval),
@@ -180,6 +183,10 @@ fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         (
             Task::ReplaceStuckLeader,
             starved_follower(state).and(Some(STUCK_LEADER_TRANSFER_INTERVAL)),
+        ),
+        (
+            Task::ReplaceLimitedLeader,
+            read_limit::is_limited_leader(state).then_some(STUCK_LEADER_TRANSFER_INTERVAL),
         ),
     ]
 }
@@ -213,7 +220,7 @@ fn restarts(state: &MonitorState) -> Vec<RestartCause> {
     if state.voter.leader_untracked_for() >= STUCK_AFTER && is_majority_caught_up(state) {
         causes.push(RestartCause::LeaderUntracked);
     }
-    // Requested by a search for servers, or by a stuck leader whose transfer failed.
+    // Requested by a search for servers, or by a leader whose transfer failed.
     causes.extend(state.restart.requested());
     causes
 }
@@ -430,6 +437,7 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
             .token_problem_for(TOKEN_CREATION_TIMEOUT)
             .cloned(),
     );
+    warnings.extend(read_limit::warning(state));
     if disk.space() == DiskSpace::Full {
         let message = "the volume is almost full, so Consul may be unable to write its Raft log";
         warnings.push(Failure::new(Reason::VolumeNotWritable, message));

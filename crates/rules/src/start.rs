@@ -43,6 +43,7 @@ mod join;
 pub mod node_id;
 pub mod old_address;
 pub mod promotion;
+pub mod read_limit;
 pub mod snapshot;
 pub mod state_file;
 mod vote;

@@ -1,6 +1,6 @@
 //! Executes the tasks that the [rules](convene_rules::monitor) have found to be due.
 
-use super::Monitor;
+use super::{Monitor, read_limit};
 use crate::lifecycle::cluster::autopilot::disable_cleanup;
 use crate::lifecycle::cluster::confirm::{confirm_ready, save_cluster};
 use crate::lifecycle::cluster::record;
@@ -39,6 +39,7 @@ impl Monitor {
                 let problem = wiring::diagnose_token(&self.context.agent_client().await).await;
                 self.state().record_token_check(problem);
             }
+            Task::QueryReadLimit => read_limit::query(self).await,
             Task::QueryPeerDisks => self.query_peer_disks().await,
             Task::ReadVolume => {
                 concurrent
@@ -53,6 +54,7 @@ impl Monitor {
             Task::ReadAutoRepairAnnotation => self.read_auto_repair_annotation().await,
             Task::ConnectToPods => self.connect_to_pods().await,
             Task::AddToService => self.context.add_to_service().await,
+            Task::LiftReadLimit => read_limit::lift(self).await,
             Task::RecordReady if self.state().voter.is_readiness_recorded() => {
                 serial.run(save_cluster_state).await;
             }
@@ -82,6 +84,7 @@ impl Monitor {
             }
             Task::ReplaceSlowLeader => self.replace_slow_leader().await,
             Task::ReplaceStuckLeader => self.replace_stuck_leader().await,
+            Task::ReplaceLimitedLeader => self.replace_limited_leader().await,
             Task::ReportSkipped(repair) => {
                 let message = format!("auto-repair is disabled; convene would {repair}");
                 self.warn(Failure::new(Reason::RepairSkipped, message));

@@ -46,13 +46,18 @@ impl LocalAgent {
         }
     }
 
-    /// Queries the local server port, trying the advertised address first.
+    /// Returns the addresses of the local server port, the advertised one first.
+    pub fn addresses_by_priority(&self) -> Vec<SocketAddr> {
+        let mut addresses = Vec::from_iter(self.own_addresses.iter().copied());
+        addresses.sort_by_key(|address| Some(*address) != self.advertised);
+        addresses
+    }
+
+    /// Queries the local server port.
     pub async fn server_status(&self) -> Option<ServerStatus> {
-        let mut addresses = Vec::from_iter(&self.own_addresses);
-        addresses.sort_by_key(|address| Some(**address) != self.advertised);
-        for address in addresses {
+        for address in self.addresses_by_priority() {
             if let Some(own_status) =
-                port::query_status(&self.agent, *address, port::RESPONSE_TIMEOUT).await
+                port::query_status(&self.agent, address, port::RESPONSE_TIMEOUT).await
             {
                 return Some(own_status);
             }

@@ -3,6 +3,7 @@
 
 use convene_consul::rpc::{Connection, connect, connect_with_timeout};
 use convene_consul::{AgentClient, DataIndexes, Error, RaftServer};
+use convene_rules::monitor::state::ReadResponse;
 use convene_rules::view::{ServerAddrs, ServerStatus};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -112,6 +113,17 @@ pub async fn is_blocked(agent: &AgentClient, leader: SocketAddr) -> bool {
             .await
     };
     matches!(read.await, Err(Error::Timeout { .. }))
+}
+
+/// Whether a server accepts a read, or its request limit refuses it. `None` if it does not respond.
+pub async fn test_read(agent: &AgentClient, server: SocketAddr) -> Option<ReadResponse> {
+    let mut connection = Connection::connect(agent, server).await.ok()?;
+    match connection.datacenter().await {
+        Err(error) if error.is_over_request_limit() => Some(ReadResponse::Refused),
+        // Consul applies the limit before it runs a method, so any other error is past it.
+        Ok(_) | Err(Error::Rpc { .. }) => Some(ReadResponse::Accepted),
+        Err(_) => None,
+    }
 }
 
 /// The server's last log index.

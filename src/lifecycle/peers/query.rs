@@ -57,14 +57,23 @@ async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<P
     // local agent at all. In these cases, skip the comparison.
     let knows_datacenter =
         !config.has_unread_files() || config.agent().text("datacenter").is_some();
-    if knows_datacenter
-        && let Ok(Some(peer_datacenter)) = connection.datacenter().await
-        && peer_datacenter != consul.datacenter()
-    {
-        return Ok(PeerStatus::Foreign(format!(
-            "is in datacenter {peer_datacenter}, not {}",
-            consul.datacenter()
-        )));
+    if knows_datacenter {
+        match connection.datacenter().await {
+            Ok(Some(peer_datacenter)) if peer_datacenter != consul.datacenter() => {
+                return Ok(PeerStatus::Foreign(format!(
+                    "is in datacenter {peer_datacenter}, not {}",
+                    consul.datacenter()
+                )));
+            }
+            Ok(_) => {}
+            // A server that refuses a read also closes the connection. If it does not accept a new
+            // one, the responses so far still show that it is in a cluster.
+            Err(_) => {
+                connection = Connection::connect(consul, address)
+                    .await
+                    .unwrap_or(connection)
+            }
+        }
     }
     let stats = connection.stats().await.unwrap_or_default();
     let mut servers = match leader {

@@ -12,7 +12,8 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{AccessFlags, Pid, access};
 use std::ffi::{OsStr, OsString};
-use std::io::{self, ErrorKind, Write};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -284,6 +285,19 @@ pub fn become_agent(argv: &[OsString]) -> Failure {
 /// Fails if the command cannot be executed. Called before convene writes any files, so that a
 /// mistyped command leaves no files behind.
 pub fn check_executable(argv: &[OsString]) -> Result<(), Failure> {
+    find_executable(argv).map(drop)
+}
+
+/// Whether the command is a script, such as the entrypoint of Consul's image.
+pub fn is_script(argv: &[OsString]) -> bool {
+    let mut start = [0; 2];
+    find_executable(argv).is_ok_and(|path| {
+        let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
+        read.is_ok() && start == *b"#!"
+    })
+}
+
+fn find_executable(argv: &[OsString]) -> Result<PathBuf, Failure> {
     let (program, _) = split_program(argv)?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let candidates: Vec<PathBuf> = if program.as_encoded_bytes().contains(&b'/') {
@@ -294,11 +308,11 @@ pub fn check_executable(argv: &[OsString]) -> Result<(), Failure> {
             .collect()
     };
     let files: Vec<&PathBuf> = candidates.iter().filter(|file| file.is_file()).collect();
-    if files
+    if let Some(file) = files
         .iter()
-        .any(|file| access(file.as_path(), AccessFlags::X_OK).is_ok())
+        .find(|file| access(file.as_path(), AccessFlags::X_OK).is_ok())
     {
-        return Ok(());
+        return Ok((*file).clone());
     }
     let error = if files.is_empty() {
         Errno::ENOENT

@@ -7,6 +7,7 @@ use super::{
 use convene_consul::Error;
 use convene_consul::raft_files::{LogStore, RaftFiles, Snapshot};
 use convene_doctor::cluster::AgentState;
+use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::json;
 use std::fs;
@@ -252,4 +253,39 @@ fn restore_saves_its_snapshot_before_it_empties_the_wal() {
 fn names_in(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap().flatten();
     Vec::from_iter(entries.map(|entry| entry.file_name().into_string().unwrap()))
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn read_rate_of_zero_refuses_only_reads_until_a_reload() {
+    let mut server = LocalServer::new("server");
+    let directory = server.file("limit");
+    fs::create_dir(&directory).unwrap();
+    let limit = json!({"mode": "enforcing", "read_rate": 0, "write_rate": -1});
+    let config = json!({"limits": {"request_limits": limit}});
+    fs::write(directory.join("limit.json"), config.to_string()).unwrap();
+    let flag = format!("-config-dir={}", directory.display());
+    start(&mut server, &["-server", "-bootstrap", &flag]);
+    server.until("a write", || server.agent().put("key", "x").then_some(()));
+
+    assert_eq!(server.agent().status("/v1/kv/key?stale"), Some(429));
+    assert!(error(async || rpc(&server).await?.datacenter().await).is_over_request_limit());
+    let after_refusal = error(async || {
+        let mut connection = rpc(&server).await?;
+        connection.datacenter().await.unwrap_err();
+        connection.leader().await
+    });
+    assert!(after_refusal.is_unresponsive(), "{after_refusal}");
+    ok(async || {
+        let mut connection = rpc(&server).await?;
+        connection.leader().await?;
+        connection.raft_peers().await?;
+        connection.stats().await?;
+        connection.raft_configuration().await
+    });
+
+    fs::remove_file(directory.join("limit.json")).unwrap();
+    server.signal(Signal::SIGHUP);
+    ok(async || rpc(&server).await?.datacenter().await);
+    server.until_key("key");
 }

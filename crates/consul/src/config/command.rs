@@ -24,6 +24,9 @@ use std::{env, fs, io};
 /// is relative to the data directory.
 pub const RENDERED_CONFIG: &str = "convene/agent.json";
 
+/// The config directory that holds convene's read limit, relative to the data directory.
+pub const READ_LIMIT_DIR: &str = "convene/read-limit";
+
 /// The agent's command line, and the config that Consul will derive from it.
 #[derive(Clone, Default)]
 pub struct AgentCommand {
@@ -201,6 +204,13 @@ impl AgentCommand {
             .filter(|flag| matches!(flag.name.as_str(), "config-file" | "config-dir"))
         {
             let path = absolute_path(Path::new(&flag.value), self.directory.as_deref());
+            // The read limit is temporary, so it is neither a setting nor a config change.
+            if path
+                .as_ref()
+                .is_some_and(|path| path.ends_with(READ_LIMIT_DIR))
+            {
+                continue;
+            }
             let is_rendered = path
                 .as_ref()
                 .is_some_and(|path| path.ends_with(RENDERED_CONFIG));

@@ -16,6 +16,8 @@ pub enum Repair {
     ReplaceSlowLeader,
     /// Force an election, because the leader has stopped replicating to a follower.
     ReplaceStuckLeader,
+    /// Force an election, because the leader still has the read limit.
+    ReplaceLimitedLeader,
     MarkUnreachablePod,
 }
 
@@ -87,6 +89,9 @@ impl fmt::Display for Repair {
             Self::ReplaceStuckLeader => {
                 "transfer leadership or restart the agent, because replication to a follower is \
                  stuck"
+            }
+            Self::ReplaceLimitedLeader => {
+                "transfer leadership or restart the agent, because it is the leader and refuses reads"
             }
             Self::MarkUnreachablePod => "mark an unreachable server's Pod as not ready",
         })

@@ -2,6 +2,7 @@
 //! frequently; the others speed up when something looks wrong. This module does no I/O.
 
 use super::failover::CONNECT_INTERVAL;
+use super::read_limit::RELOAD_INTERVAL;
 use super::schedule::{Query, Task};
 use super::state::{DiskSpace, MonitorState};
 use crate::view::LeaderStatus;
@@ -93,6 +94,7 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
                 .is_readiness_recorded()
                 .then_some(TOKEN_POLL_INTERVAL),
         ),
+        (Task::QueryReadLimit, read_limit_interval(state)),
         (Task::ReadService, Some(KUBERNETES_POLL_INTERVAL)),
         (
             Task::ReadAutoRepairAnnotation,
@@ -104,6 +106,19 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
             has_failover.then_some(CONNECT_INTERVAL),
         ),
     ]
+}
+
+/// Consul logs each refusal, so reads are frequent only while something waits for their result.
+fn read_limit_interval(state: &MonitorState) -> Option<Duration> {
+    let limit = &state.read_limit;
+    let expects_reload = limit.is_lifting() && limit.refusing_after_reload_for() < RELOAD_INTERVAL;
+    if !limit.is_active() {
+        None
+    } else if expects_reload || state.is_leader() {
+        Some(URGENT_POLL_INTERVAL)
+    } else {
+        Some(FAST_POLL_INTERVAL)
+    }
 }
 
 fn query(state: &MonitorState, query: Query) -> (Task, Option<Duration>) {
@@ -129,6 +144,8 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
         Leader if !has_leader || state.failover.pod_to_mark().is_some() => {
             Some(URGENT_POLL_INTERVAL)
         }
+        // A server that wins an election must stop refusing reads immediately.
+        Leader if state.read_limit.is_active() => Some(URGENT_POLL_INTERVAL),
         Leader => Some(FAST_POLL_INTERVAL),
         Members if !has_leader && agent.leader_status() != LeaderStatus::RateLimited => None,
         Members if agent.members_failure().is_some() => Some(CLIENT_POLL_INTERVAL),
@@ -161,6 +178,7 @@ fn needs_fresh_view(state: &MonitorState) -> bool {
     let is_leader_lost_or_changed =
         !agent.has_leader() || agent.leader_status() != replication.view().leader_status;
     state.is_serving() && is_leader_lost_or_changed
+        || state.read_limit.is_active() && state.is_leader()
         || replication.peers().is_empty()
         || replication.is_stalled()
         || !disk.is_fast()

@@ -29,6 +29,8 @@ pub enum Task {
     QueryCatalog,
     /// Check whether Consul accepts convene's ACL token. The query goes to the leader.
     QueryToken,
+    /// Check whether this server refuses reads.
+    QueryReadLimit,
     /// Fetch `/disk` from the other servers.
     QueryPeerDisks,
     /// Read the volume's free space, its snapshots and the state file, `convene/state.json`.
@@ -43,6 +45,8 @@ pub enum Task {
 
     /// Set the label by which the per-Pod Service selects this Pod.
     AddToService,
+    /// Delete the read limit's file, and make the agent reload its config.
+    LiftReadLimit,
     /// Release the restart lock once the server is ready. From then on, periodically persist the
     /// cluster state and remove the Raft peers of scaled-down servers.
     RecordReady,
@@ -55,6 +59,7 @@ pub enum Task {
     MarkUnreachablePod,
     ReplaceSlowLeader,
     ReplaceStuckLeader,
+    ReplaceLimitedLeader,
     /// Log a repair that is due while auto-repair is disabled.
     ReportSkipped(Repair),
 }
@@ -67,6 +72,7 @@ impl Task {
             Self::MarkUnreachablePod => Some(Repair::MarkUnreachablePod),
             Self::ReplaceSlowLeader => Some(Repair::ReplaceSlowLeader),
             Self::ReplaceStuckLeader => Some(Repair::ReplaceStuckLeader),
+            Self::ReplaceLimitedLeader => Some(Repair::ReplaceLimitedLeader),
             _ => None,
         }
     }

@@ -8,6 +8,7 @@ mod address;
 mod agent;
 mod disk;
 mod probes;
+mod read_limit;
 mod replication;
 mod restart;
 mod serving;
@@ -18,6 +19,7 @@ pub use address::AdvertisedAddress;
 pub use agent::AgentHealth;
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
 pub use probes::log_stalled_failure;
+pub use read_limit::{ReadLimit, ReadResponse};
 pub use replication::{Replication, UNREADY_AFTER};
 pub use restart::RestartGate;
 pub use voter::VoterHealth;
@@ -42,6 +44,7 @@ pub struct MonitorState {
     pub disk: DiskHealth,
     pub address: AdvertisedAddress,
     pub failover: Failover,
+    pub read_limit: ReadLimit,
     pub restart: RestartGate,
     pub auto_repair: AutoRepair,
     serving: Serving,
@@ -95,6 +98,9 @@ impl MonitorState {
             self.expedite(Task::Query(Query::Voter));
             self.voter.record_leader_change();
         }
+        if http_failure.is_none() {
+            self.read_limit.record_response(self.now);
+        }
         self.agent
             .record_leader(self.now, leader_status, http_failure);
         if self.agent.has_leader() {
@@ -105,6 +111,13 @@ impl MonitorState {
 
     pub fn record_voter_check(&mut self, result: Result<String, VoterCheckError>) {
         self.voter.record_check(self.now, result);
+        self.update_serving();
+    }
+
+    /// Records how this server responded to a read, while it may have the read limit.
+    pub fn record_read(&mut self, response: ReadResponse) {
+        self.read_limit
+            .record_read(self.now, response, self.is_leader());
         self.update_serving();
     }
 
@@ -158,6 +171,14 @@ impl MonitorState {
     /// restart is allowed.
     pub fn request_restart(&mut self, cause: RestartCause) {
         self.restart.request(self.now, cause);
+    }
+
+    /// Whether the last leader query returned one of this server's addresses.
+    pub fn is_leader(&self) -> bool {
+        self.agent
+            .leader_status()
+            .leader()
+            .is_some_and(|leader| self.replication.view().own_addresses.contains(&leader))
     }
 
     /// Whether the restart backoff has elapsed.

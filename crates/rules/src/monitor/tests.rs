@@ -3,6 +3,7 @@
 mod auto_repair;
 mod probes;
 mod properties;
+mod reads;
 mod slow_disks;
 
 use super::ReplicationStatus::{Behind, CaughtUp, Leader, NoLeader, Unknown};

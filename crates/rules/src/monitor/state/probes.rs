@@ -25,6 +25,15 @@ impl MonitorState {
     /// is reused until a later check shows otherwise. An inconclusive check leaves the
     /// result unchanged.
     pub fn ready(&self) -> Result<String, Failure> {
+        let summary = self.ready_apart_from_read_limit()?;
+        if self.read_limit.is_active() {
+            let message = "this server refuses reads until Consul has reloaded its config";
+            return Err(Failure::new(Reason::ReadsRefused, message));
+        }
+        Ok(summary)
+    }
+
+    pub(in crate::monitor) fn ready_apart_from_read_limit(&self) -> Result<String, Failure> {
         if self.agent.is_client() {
             return self.joined();
         }

@@ -3,11 +3,12 @@
 use super::*;
 use crate::monitor::auto_repair::AutoRepair;
 use crate::monitor::failover::tests::failover_with_pods;
+use crate::monitor::state::{ReadLimit, ReadResponse};
 
 type StateSetup = fn(&mut MonitorState);
 
 /// A scenario for each repair, in which that repair becomes due.
-const SCENARIOS: [(Repair, Timeline, StateSetup); 7] = [
+const SCENARIOS: [(Repair, Timeline, StateSetup); 8] = [
     (
         Repair::KillHungLeader,
         |s| IDLE.status(Leader).fsync_wait(s),
@@ -39,11 +40,24 @@ const SCENARIOS: [(Repair, Timeline, StateSetup); 7] = [
         |state| _ = report_starvation(state, peer_disk(1, Some(0)), Some(1)),
     ),
     (
+        Repair::ReplaceLimitedLeader,
+        |_| IDLE.status(Leader),
+        refuse_reads_as_leader,
+    ),
+    (
         Repair::MarkUnreachablePod,
         |_| IDLE.status(Leader),
         make_third_pod_unreachable,
     ),
 ];
+
+fn refuse_reads_as_leader(state: &mut MonitorState) {
+    if !state.read_limit.is_active() {
+        state.read_limit = ReadLimit::set();
+    }
+    state.record_leader(LeaderStatus::Leader(at(0)), None);
+    state.record_read(ReadResponse::Refused);
+}
 
 fn make_third_pod_unreachable(state: &mut MonitorState) {
     if !state.failover.is_enabled() {

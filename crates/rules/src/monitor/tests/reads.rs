@@ -1,0 +1,133 @@
+//! Tests for lifting the read limit.
+
+use super::*;
+use crate::monitor::read_limit::{
+    LiftTrigger, lift_trigger, may_restart_leader, must_reload_for_shutdown,
+};
+use crate::monitor::state::ReadLimit;
+use crate::monitor::state::ReadResponse::{Accepted, Refused};
+
+/// Server 0 with the read limit, before its agent has responded.
+fn limited() -> MonitorState {
+    let mut state = MonitorState::default();
+    state.read_limit = ReadLimit::set();
+    state.record_cluster(IDLE.view());
+    state
+}
+
+fn record_leader(state: &mut MonitorState, leader: u8) {
+    state.record_leader(LeaderStatus::Leader(at(leader)), None);
+}
+
+fn is_due(state: &MonitorState, task: Task) -> bool {
+    decide(state).tasks.contains(&task)
+}
+
+fn unready_reason(state: &MonitorState) -> Option<Reason> {
+    state.ready().err().map(|failure| failure.reason)
+}
+
+#[test]
+fn limit_is_lifted_when_the_server_leads_would_be_ready_or_has_waited() {
+    let mut state = limited();
+    state.advance_to(seconds(100));
+    state.record_leader(LeaderStatus::Refused, Some(failure()));
+    assert!(!is_due(&state, Task::LiftReadLimit) && !must_reload_for_shutdown(&state));
+
+    record_leader(&mut state, 1);
+    state.advance_to(seconds(129));
+    assert!(!is_due(&state, Task::LiftReadLimit) && must_reload_for_shutdown(&state));
+    state.advance_to(seconds(130));
+    assert_eq!(lift_trigger(&state), Some(LiftTrigger::Timeout));
+
+    let mut state = limited();
+    record_leader(&mut state, 0);
+    assert_eq!(lift_trigger(&state), Some(LiftTrigger::Leader));
+    record_leader(&mut state, 1);
+    assert_eq!(lift_trigger(&state), None);
+    state.record_voter_check(Ok(String::new()));
+    assert_eq!(lift_trigger(&state), Some(LiftTrigger::Ready));
+    assert!(is_due(&state, Task::LiftReadLimit));
+}
+
+#[test]
+fn server_is_unready_until_it_accepts_a_read_after_a_reload() {
+    let mut state = limited();
+    record_leader(&mut state, 1);
+    state.record_voter_check(Ok(String::new()));
+    state.record_read(Accepted);
+    assert_eq!(unready_reason(&state), Some(Reason::ReadsRefused));
+
+    state.read_limit.record_reload_request();
+    state.record_read(Refused);
+    assert_eq!(unready_reason(&state), Some(Reason::ReadsRefused));
+    assert!(!state.is_serving() && !is_due(&state, Task::RecordReady));
+    assert!(!must_reload_for_shutdown(&state));
+
+    state.record_read(Accepted);
+    assert!(state.is_serving() && is_due(&state, Task::RecordReady));
+    assert!(!is_due(&state, Task::LiftReadLimit) && !is_due(&state, Task::QueryReadLimit));
+}
+
+#[test]
+fn server_without_the_limit_is_never_reloaded() {
+    let mut state = MonitorState::default();
+    state.record_cluster(IDLE.view());
+    record_leader(&mut state, 0);
+    state.advance_to(seconds(100));
+    assert!(!is_due(&state, Task::LiftReadLimit) && !is_due(&state, Task::QueryReadLimit));
+    assert!(!must_reload_for_shutdown(&state));
+}
+
+#[test]
+fn follower_whose_reloads_fail_is_reported_but_never_restarted() {
+    let mut state = limited();
+    record_leader(&mut state, 1);
+    state.read_limit.record_reload_request();
+    let (mut reloads, mut first_warning) = (Vec::new(), None);
+    for second in 0..45 {
+        state.advance_to(seconds(second));
+        state.record_read(Refused);
+        let due = decide(&state);
+        assert!(due.restart.is_none() && !due.tasks.contains(&Task::ReplaceLimitedLeader));
+        if due.tasks.contains(&Task::LiftReadLimit) {
+            state.start_task(Task::LiftReadLimit);
+            state.finish_task(Task::LiftReadLimit);
+            reloads.push(second);
+        }
+        if due
+            .warnings
+            .iter()
+            .any(|it| it.reason == Reason::ReadsRefused)
+        {
+            first_warning.get_or_insert(second);
+        }
+    }
+    assert_eq!(
+        (reloads, first_warning),
+        (vec![0, 10, 20, 30, 40], Some(20))
+    );
+}
+
+#[test]
+fn leader_is_replaced_after_two_seconds_and_restarted_only_with_a_quorum() {
+    let mut state = limited();
+    record_leader(&mut state, 0);
+    state.record_read(Refused);
+    // Time without a response is no evidence.
+    state.advance_to(seconds(2));
+    assert!(!is_due(&state, Task::ReplaceLimitedLeader));
+    state.record_read(Refused);
+    assert!(is_due(&state, Task::ReplaceLimitedLeader));
+
+    let mut view = IDLE.status(Leader).view();
+    state.record_cluster(view.clone());
+    state.finish_task(Task::Query(Query::Cluster));
+    assert!(may_restart_leader(&state));
+    view.others.remove(&at(2));
+    state.record_cluster(view);
+    assert!(!may_restart_leader(&state));
+
+    record_leader(&mut state, 1);
+    assert!(!is_due(&state, Task::ReplaceLimitedLeader));
+}
