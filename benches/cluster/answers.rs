@@ -3,27 +3,46 @@
 
 use reqwest::{Client, StatusCode};
 use std::net::SocketAddr;
+use std::thread::sleep;
 use std::time::Duration;
+use support::agent::AgentApi;
 use support::namespace::TestNamespace;
-use support::wait::{repeat_during, runtime};
+use support::wait::{repeat_during, runtime, until};
 use tokio::task::JoinSet;
 
 const KEY: &str = "old";
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a server that is gone does not delay the reads of the others.
 const TIMEOUT: Duration = Duration::from_millis(300);
+/// How long to keep reading after the disturbance. Without convene, the last server is Ready before
+/// its wrong answers begin.
+const AFTERMATH: Duration = Duration::from_secs(12);
+/// How often the client agent is moved to its next server.
+const MOVE_INTERVAL: Duration = Duration::from_millis(500);
+/// Longer than the 7 s for which a client agent retries a read.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Default)]
 pub struct WrongAnswers {
     pub through_service: usize,
     pub at_servers: usize,
+    /// `None` if the setup has no client agents.
+    pub through_client: Option<ClientReads>,
 }
 
-/// Reads through `service` and at each server until `disturb` returns. One right answer proves
-/// nothing, because a server forwards reads until the leader's first heartbeat.
+#[derive(Clone, Copy, Default)]
+pub struct ClientReads {
+    pub wrong: usize,
+    pub failed: usize,
+}
+
+/// Reads through `service`, through `client_agent` and at each server, until shortly after
+/// `disturb` returns. One right answer proves nothing, because a server forwards reads until the
+/// leader's first heartbeat.
 pub fn count_during<T>(
     servers: &TestNamespace,
     service: SocketAddr,
+    client_agent: Option<&AgentApi>,
     disturb: impl FnOnce() -> T,
 ) -> (T, WrongAnswers) {
     servers.wait_for("the old entry", || {
@@ -54,8 +73,40 @@ pub fn count_during<T>(
             }
         }
     };
-    let result = repeat_during(INTERVAL, read_all, disturb);
+    let work = || {
+        let result = disturb();
+        sleep(AFTERMATH);
+        result
+    };
+    let (result, through_client) = repeat_during(INTERVAL, read_all, || match client_agent {
+        Some(agent) => {
+            let (result, reads) = read_through_client(agent, work);
+            (result, Some(reads))
+        }
+        None => (work(), None),
+    });
+    wrong.through_client = through_client;
     (result, wrong)
+}
+
+/// Reads through a client agent that keeps changing its server, as it does after any failed request.
+fn read_through_client<T>(agent: &AgentApi, work: impl FnOnce() -> T) -> (T, ClientReads) {
+    let agent = AgentApi {
+        timeout: CLIENT_TIMEOUT,
+        ..agent.clone()
+    };
+    until("the client agent", || agent.has(KEY).then_some(()));
+    let mut reads = ClientReads::default();
+    let read = || match agent.status(&format!("/v1/kv/{KEY}?stale")) {
+        Some(200) => {}
+        Some(404) => reads.wrong += 1,
+        _ => reads.failed += 1,
+    };
+    let move_on = || _ = agent.status("/v1/catalog/nodes?dc=nowhere");
+    let result = repeat_during(MOVE_INTERVAL, move_on, || {
+        repeat_during(INTERVAL, read, work)
+    });
+    (result, reads)
 }
 
 /// Returns `address` if it responds that the entry does not exist.

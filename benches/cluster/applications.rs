@@ -45,7 +45,7 @@ impl Applications {
     pub fn start(servers: &TestNamespace, route: Route) -> Self {
         let agent = servers.agent(match route {
             Route::Service => create_service(servers),
-            Route::ClientAgent => start_client_agent(servers),
+            Route::ClientAgent => start_client_agent(servers, "client"),
         });
         servers.wait_for("a first write", || agent.put("application", "x"));
         Self {
@@ -91,13 +91,13 @@ fn create_service(servers: &TestNamespace) -> IpAddr {
 }
 
 /// Starts a plain client agent in a Pod.
-fn start_client_agent(servers: &TestNamespace) -> IpAddr {
+pub fn start_client_agent(servers: &TestNamespace, name: &str) -> IpAddr {
     let join = format!(
         "-retry-join={}",
         SocketAddr::new(servers.addresses()[0], 8301)
     );
     let pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"},
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {"terminationGracePeriodSeconds": 1, "containers": [{
             "name": "consul", "image": "CONSUL_IMAGE",
             "args": ["agent", "-client=0.0.0.0", "-hcl=disable_update_check=true", join],
@@ -106,6 +106,6 @@ fn start_client_agent(servers: &TestNamespace) -> IpAddr {
     });
     servers.apply_manifest(&pod.to_string());
     servers.until("the client's address", || {
-        address(&servers.get("pod client")[0])
+        address(&servers.get(&format!("pod {name}"))[0])
     })
 }

@@ -19,7 +19,7 @@ mod report;
 mod scenario;
 mod vault;
 
-use applications::{Applications, Route};
+use applications::{Applications, Route, start_client_agent};
 use report::{ClusterRun, Impact, LOCKS, SETUPS, missed_targets, print_tables};
 use scenario::{ClusterScenario, ROWS, SERVERS, disturb};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,6 +27,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+use support::agent::AgentApi;
 use support::bench::setups::{self, BenchSetup};
 use support::bench::{env_or, env_subset, finish_report, locks};
 use support::namespace::TestNamespace;
@@ -82,7 +83,7 @@ fn measure_cluster(setup: &BenchSetup, rows: &[ClusterScenario]) -> Vec<ClusterR
     } else {
         &Route::ALL
     };
-    let mut applications = Vec::new();
+    let (mut applications, mut moving_client) = (Vec::new(), None);
     for row in rows.iter().copied() {
         // Other setups need an operator to remove a dead voter, or leave that to autopilot.
         if row.removes_a_server() && !setup.reads_stateful_set() {
@@ -94,8 +95,18 @@ fn measure_cluster(setup: &BenchSetup, rows: &[ClusterScenario]) -> Vec<ClusterR
                     .iter()
                     .map(|route| Applications::start(&servers, *route))
                     .collect();
+                // The reader has a client of its own, so that it does not move the applications'.
+                if routes.contains(&Route::ClientAgent) {
+                    moving_client = Some(servers.agent(start_client_agent(&servers, "reader")));
+                }
             }
-            measure(&servers, &manifest, row, &applications)
+            measure(
+                &servers,
+                &manifest,
+                row,
+                &applications,
+                moving_client.as_ref(),
+            )
         }));
         let (seconds, impact) = measured.unwrap_or((f64::INFINITY, None));
         let pause = impact.as_ref().map(|impact| impact.writes.longest_pause());
@@ -126,6 +137,7 @@ fn measure(
     manifest: &str,
     row: ClusterScenario,
     applications: &[Applications],
+    moving_client: Option<&AgentApi>,
 ) -> (f64, Option<Impact>) {
     match row {
         ClusterScenario::FormationAgain => {
@@ -145,13 +157,14 @@ fn measure(
     }
     let mut result = None;
     let service = applications.iter().find(|it| it.route == Route::Service);
-    let (routes, wrong_answers) = answers::count_during(servers, service.unwrap().consul, || {
-        applications::observe(applications, &mut || {
-            result = Some(locks::hold_during(servers, || {
-                servers.disturb(SERVERS, || disturb(servers, manifest, row))
-            }));
-        })
-    });
+    let (routes, wrong_answers) =
+        answers::count_during(servers, service.unwrap().consul, moving_client, || {
+            applications::observe(applications, &mut || {
+                result = Some(locks::hold_during(servers, || {
+                    servers.disturb(SERVERS, || disturb(servers, manifest, row))
+                }));
+            })
+        });
     let ((writes, _), locks) = result.unwrap();
     (
         writes.seconds(),

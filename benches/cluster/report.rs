@@ -12,10 +12,11 @@ use support::writer::Writes;
 /// The target for the longest write pause during graceful shutdowns.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The setups to compare. Those based on `deploy/server` have targets.
-pub const SETUPS: [(&str, Option<Pace>); 10] = [
+pub const SETUPS: [(&str, Option<Pace>); 11] = [
     ("convene", Some(Pace::NearPlain)),
     ("init-container", Some(Pace::Fixed)),
     (LOCKS, Some(Pace::NearPlain)),
+    (REFUSE_READS, Some(Pace::NearPlain)),
     ("entrypoint-dns", None),
     ("init-container-selector", None),
     ("entrypoint-injected", None),
@@ -28,6 +29,7 @@ pub const SETUPS: [(&str, Option<Pace>); 10] = [
 /// The setups whose servers get new addresses after a kill. They must beat [`CHART_SHAPED`].
 const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
 pub const LOCKS: &str = "locks";
+const REFUSE_READS: &str = "refuse-reads";
 const CHART_SHAPED: &str = "chart-shaped";
 /// The fastest setup without convene, and the baseline for a rollout of `deploy/server`.
 const PLAIN_SERVICES: &str = "plain-services";
@@ -40,6 +42,10 @@ const MAX_ROLLOUT_PAUSE_S: f64 = 0.3;
 /// server has its data, and Raft's leader retries an absent follower only every 10 s.
 const FORMATION_MARGIN_S: f64 = 1.5;
 const SLOW_RESTART_MARGIN_PER_SERVER_S: f64 = 12.0;
+/// A rollout may take this many seconds, or on a slower machine [`ROLLOUT_MARGIN_S`] more than
+/// [`PLAIN_SERVICES`].
+const ROLLOUT_S: f64 = 20.0;
+const ROLLOUT_MARGIN_S: f64 = 2.0;
 
 /// The kind of target for the duration of a formation and of a slow restart.
 #[derive(Clone, Copy)]
@@ -53,7 +59,7 @@ pub enum Pace {
 type Figure = fn(&Summary) -> Option<String>;
 
 /// The tables to print, by title.
-const TABLES: [(&str, Figure); 9] = [
+const TABLES: [(&str, Figure); 11] = [
     ("seconds until all are Ready voters", |summary| {
         Some(summary.seconds.to_string())
     }),
@@ -70,10 +76,16 @@ const TABLES: [(&str, Figure); 9] = [
         summary.pause.map(|_| summary.lost_writes.to_string())
     }),
     ("wrong answers through the Service", |summary| {
-        summary.wrong_answers(|it| it.through_service)
+        summary.wrong_answers(|it| Some(it.through_service))
+    }),
+    ("wrong answers through a client agent", |summary| {
+        summary.wrong_answers(|it| Some(it.through_client?.wrong))
+    }),
+    ("failed reads through that client agent", |summary| {
+        summary.wrong_answers(|it| Some(it.through_client?.failed))
     }),
     ("wrong answers at the servers", |summary| {
-        summary.wrong_answers(|it| it.at_servers)
+        summary.wrong_answers(|it| Some(it.at_servers))
     }),
     ("lost locks", |summary| {
         summary.pause.map(|_| summary.locks[0].to_string())
@@ -195,6 +207,17 @@ pub fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
             if (row, setup) == (ClusterScenario::RollingRestart, "convene") {
                 targets.extend(summary.missed_in_rollout(baseline.as_ref()));
             }
+            let is_rollout = matches!(
+                row,
+                ClusterScenario::RollingRestart | ClusterScenario::SlowRestart
+            );
+            let mut client_reads = summary
+                .wrong_answers
+                .iter()
+                .filter_map(|it| it.through_client);
+            if setup == REFUSE_READS && is_rollout && client_reads.any(|reads| reads.wrong > 0) {
+                targets.push("no wrong answer through a client agent".to_owned());
+            }
             if row == ClusterScenario::SlowRestart && pace.is_some() {
                 let route = if setup == LOCKS {
                     Route::Service
@@ -239,8 +262,9 @@ impl Summary {
         })
     }
 
-    fn wrong_answers(&self, count: fn(&WrongAnswers) -> usize) -> Option<String> {
-        let spread = Spread::of(self.wrong_answers.iter().map(|it| count(it) as f64))?;
+    fn wrong_answers(&self, count: fn(&WrongAnswers) -> Option<usize>) -> Option<String> {
+        let counts = self.wrong_answers.iter().filter_map(count);
+        let spread = Spread::of(counts.map(|count| count as f64))?;
         Some(format!("{spread:.0}"))
     }
 
@@ -299,9 +323,12 @@ impl Summary {
             ),
             Pace::Fixed => (10.0, 24.0 + 3.0 * f64::from(pod_delay_s())),
         };
+        let rollout = baseline.map_or(ROLLOUT_S, |it| {
+            ROLLOUT_S.max(it.seconds.median + ROLLOUT_MARGIN_S)
+        });
         let (seconds, graceful) = match row {
             ClusterScenario::Formation | ClusterScenario::FormationAgain => (formation, false),
-            ClusterScenario::RollingRestart => (20.0, true),
+            ClusterScenario::RollingRestart => (rollout, true),
             ClusterScenario::Drain => (30.0, true),
             ClusterScenario::TwoDeleted => (16.0, true),
             ClusterScenario::AllDeleted => (25.0, true),
