@@ -19,6 +19,8 @@ single value may be wrapped in a list.
 {{- $texts := list -}}
 {{- range $text := .Values.extraArgs -}}
   {{- range $.Values.extraEnvVars }}{{ if .value }}{{ $text = replace (printf "$(%s)" .name) (toString .value) $text }}{{ end }}{{ end -}}
+  {{- /* Removes the comments. Strings and heredocs stay, even if they contain a comment marker. */ -}}
+  {{- $text = regexReplaceAll `("(?:[^"\\\n]|\\.)*"|<<-?\w+\n(?:.*\n)*?[ \t]*\w+(?:\n|$))|(?:#|//).*|/\*(?s:.*?)\*/` $text "${1} " -}}
   {{- $texts = append $texts $text -}}
 {{- end -}}
 {{- /* Consul applies flags first, so the fragments override them. */ -}}

@@ -63,7 +63,7 @@
   {{- if not (has .name $volumes) }}{{ fail (printf "extraVolumeMounts: There is no volume %s. Add it to extraVolumes." .name) }}{{ end -}}
   {{- $path := clean (toString .mountPath) -}}
   {{- if or (has $path (list "/consul/data" "/convene" "/tmp")) (hasPrefix "/consul/config/" (printf "%s/" $path)) -}}
-    {{- fail (printf "extraVolumeMounts: %s conflicts with a volume that the chart mounts. Choose another mountPath. To configure Consul, use extraConfig." $path) -}}
+    {{- fail (printf "extraVolumeMounts: %s conflicts with a volume that the chart mounts. Choose another mountPath. To configure Consul, use extraConfig. For secret settings, mount the Secret elsewhere, and load it with -config-dir in extraArgs: see docs/security.md#other-secret-settings." $path) -}}
   {{- end -}}
 {{- end -}}
 {{- $variables = list "KEEP" "PREVIEW" "RCLONE_CONFIG" -}}
@@ -86,12 +86,12 @@ secret_access_key=…".
 */ -}}
 {{- $secret := "[a-z_]*(token|secret|secret_id|password|(access|api|private|secret)_key)" -}}
 {{- with regexFind (printf `(?i)"(encrypt|tokens|%s)":[\[{]?"[^"]|%s=[^ "]` $secret $secret) (include "convene.extraConfig" . | fromJson | toJson) -}}
-  {{- fail (printf "extraConfig: The value of %s would be visible in the Pod spec. Store it in a Secret such as consul-gossip or consul-server-acl: see docs/security.md#secrets." (regexFind "[A-Za-z_]+" .)) -}}
+  {{- fail (printf "extraConfig: The value of %s would be visible in the Pod spec. Store it in a Secret, mount that outside /consul/config with extraVolumeMounts, and load it with -config-dir in extraArgs: see docs/security.md#other-secret-settings." (regexFind "[A-Za-z_]+" .)) -}}
 {{- end -}}
 
 {{- range .Values.extraArgs -}}
   {{- if regexMatch (printf `(?i)^-+encrypt$|\b(encrypt|%s)"?\s*[=:]|\btokens"?\s*[=:{]` $secret) . -}}
-    {{- fail "extraArgs: A flag contains a secret, which would be visible in the Pod spec. Store it in a Secret such as consul-gossip or consul-server-acl: see docs/security.md#secrets." -}}
+    {{- fail "extraArgs: A flag contains a secret, which would be visible in the Pod spec. Store it in a Secret, mount that outside /consul/config with extraVolumeMounts, and load it with -config-dir in extraArgs: see docs/security.md#other-secret-settings." -}}
   {{- end -}}
   {{- /* The certificate and the upgrade checks read these settings from extraConfig. */ -}}
   {{- if regexMatch `^-+(datacenter|domain)(=|$)|^(-+hcl=)?(.*[\s{,])?"?(datacenter|domain)"?\s*[=:]` . -}}

@@ -292,6 +292,12 @@ fn invalid_values_are_rejected_by_name() {
         ("extraArgs={-datacenter=a}", "extraConfig.datacenter"),
         ("extraArgs={-hcl=domain = \"a\"}", "extraConfig.domain"),
         ("extraArgs={-data-dir=/tmp}", "-data-dir"),
+        ("extraArgs={-hcl=# encrypt = \"a\"}", "-config-dir"),
+        ("extraConfig.acl.tokens.replication=a", "-config-dir"),
+        (
+            "extraVolumes[0].name=a,extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/consul/config/a",
+            "-config-dir",
+        ),
         ("extraConfig.encrypt=a", "encrypt"),
         ("extraConfig.acl.tokens.agent=a", "tokens"),
         ("extraConfig.acl_master_token=a", "acl_master_token"),

@@ -61,6 +61,14 @@ fn notes_warn_about_an_exposed_api() {
             json!({"ingress": on, "components": ["secure/step-1"]}),
             OPEN_API,
         ),
+        (
+            json!({"service": {"type": "NodePort"}, "secure": false, "extraArgs": ["-hcl=# acl { enabled = true, default_policy = \"deny\" }"]}),
+            OPEN_API,
+        ),
+        (
+            json!({"service": balancer, "extraArgs": ["-hcl=// acl { enabled = false }"]}),
+            &[],
+        ),
         (json!({"service": balancer, "ingress": on}), &[]),
         (json!({"extraConfig": allow}), &[]),
         (

@@ -313,6 +313,18 @@ cases:
     object: Service consul
     field: /spec/ports/2
     expected: {name: dns-udp, port: 8600, targetPort: 8653, protocol: UDP}
+  - values: {extraArgs: ["-hcl=# ports { https = 1 }\n// -https-port=2\n/* a\nports { https = 3 } */"]}
+    object: Service consul
+    field: /spec/ports/0
+    expected: {name: https, port: 8501}
+  - values: {extraArgs: [-hcl, 'node_meta { a = "\" # // /*" } ports { /* } */ https = 9501 } # "']}
+    object: Service consul
+    field: /spec/ports/0
+    expected: {name: https, port: 8501, targetPort: 9501}
+  - values: {extraArgs: ["-hcl=alt_domain = <<END\n/* a\nEND\nports { https = 9501 } /* b */"]}
+    object: Service consul
+    field: /spec/ports/0
+    expected: {name: https, port: 8501, targetPort: 9501}
   - values: {extraArgs: [-https-port, "1", -https-port=9501, -dns-port=-1]}
     object: Service consul
     field: /spec/ports/0
