@@ -50,6 +50,9 @@ MANIFESTS ?=
 bench-inject: ## migrate the Consul servers in MANIFESTS="FILE..." with `convene inject` under write load
 	$(ON_CLUSTER) CONVENE_BENCH_MANIFESTS="$(MANIFESTS)" $(BENCH) inject
 
+bench-inject-size: ## measure how the time of `convene inject` grows with its input; needs no cluster
+	$(BENCH) inject_size
+
 bench-sync: ## measure service discovery errors while applications and client agents are replaced
 	$(ON_CLUSTER) $(BENCH) sync
 

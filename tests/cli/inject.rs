@@ -12,6 +12,8 @@ mod output;
 mod ports;
 mod scripts;
 mod secrets;
+mod size;
+mod summary;
 mod wired;
 
 use convene_inject::{Injected, Options, inject_with_options};
@@ -28,11 +30,14 @@ use support::server::{LocalServer, new_ip};
 
 const IMAGE: &str = "registry.example/convene:0.1.0";
 
-/// Runs `inject`, and asserts that its messages would reveal no secret in this manifest.
+/// Runs `inject`, and asserts that its messages would reveal no secret in this manifest, and name
+/// everything that it changes.
 #[track_caller]
 fn try_inject(manifest: &str, image: &str, options: &Options) -> Result<Injected, Failure> {
     secrets::assert_no_leak(manifest, image, options);
-    inject_with_options(manifest, image, options)
+    let output = inject_with_options(manifest, image, options)?;
+    summary::assert_complete(manifest, &output);
+    Ok(output)
 }
 
 #[track_caller]

@@ -33,8 +33,14 @@ pub struct Applied {
     /// The StatefulSet, as it is now.
     pub set: Value,
     pub created: Vec<Value>,
-    /// The other objects that changed, each with the reason.
-    pub updated: Vec<(Value, &'static str)>,
+    pub updated: Vec<Update>,
+}
+
+/// A change to an object other than the StatefulSet.
+pub struct Update {
+    pub before: Value,
+    pub after: Value,
+    pub why: &'static str,
 }
 
 /// Changes the StatefulSet at `position`, and the objects around it.
@@ -46,10 +52,13 @@ pub fn apply(plan: &Plan, manifest: &mut Manifest, position: Position) -> Applie
         applied.set = set.clone();
     }
     for position in manifest.positions() {
-        if let Some(object) = manifest.get_mut(position)
-            && let Some(why) = others::update(plan, &applied.set, object)
-        {
-            applied.updated.push((object.clone(), why));
+        let Some(object) = manifest.get_mut(position) else {
+            continue;
+        };
+        let before = object.clone();
+        if let Some(why) = others::update(plan, &applied.set, object) {
+            let after = object.clone();
+            applied.updated.push(Update { before, after, why });
         }
     }
     for companion in &plan.companions {
@@ -57,9 +66,13 @@ pub fn apply(plan: &Plan, manifest: &mut Manifest, position: Position) -> Applie
             applied.created.push(companion.clone());
             continue;
         };
+        let before = existing.clone();
         if update_generated(existing, companion) {
-            let why = "to match these servers and this version of convene";
-            applied.updated.push((existing.clone(), why));
+            applied.updated.push(Update {
+                before,
+                after: existing.clone(),
+                why: "to match these servers and this version of convene",
+            });
         }
     }
     manifest.insert(position, applied.created.clone());

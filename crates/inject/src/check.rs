@@ -10,7 +10,7 @@ use crate::options::Options;
 use crate::plan::init_container::init_rejection;
 use crate::read::Servers;
 use crate::read::placement::Placement;
-use crate::typed::TypedObjects;
+use crate::typed::{ConfigMaps, TypedObjects};
 use crate::values::name;
 use convene_pod::Form;
 use convene_report::{Failure, Reason};
@@ -25,7 +25,8 @@ pub struct Checked {
 
 /// Checks the StatefulSet `set` in the output `manifest`. Fails unless it runs convene.
 pub fn check(set: &Value, manifest: &[Value], options: &Options) -> Result<Checked, Failure> {
-    let objects = TypedObjects::read(set, manifest);
+    let mut objects = TypedObjects::read(set, &ConfigMaps::of(manifest));
+    objects.add_services(set, manifest);
     let Some(servers) = &Servers::find(set, manifest, &objects)? else {
         let message = format!(
             "statefulset/{}: cannot tell that the agent is a server: add the flag -server to its \

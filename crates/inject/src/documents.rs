@@ -1,10 +1,11 @@
 //! Reads a manifest, and prints it again. Unmodified documents are preserved byte for byte.
 
 use super::edit::edit;
-use super::values::is_same_object;
+use super::values::{is_same_object, remove};
 use super::yaml::{self, Layout, has_content, is_separator, parse, split_documents};
 use convene_report::Failure;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
@@ -44,9 +45,14 @@ impl Manifest {
             });
         }
         let mut documents = Vec::new();
-        let mut preceding_lines = 0;
+        let (mut preceding_lines, mut total_size) = (0, 0);
         for text in split_documents(text) {
-            documents.push(Document::new(text, parse(text, preceding_lines)?));
+            let value = parse(text, preceding_lines)?;
+            total_size += yaml::expanded_size(&value);
+            if total_size > yaml::MAX_EXPANDED_SIZE {
+                return Err(yaml::too_large());
+            }
+            documents.push(Document::new(text, value));
             preceding_lines += text.lines().count();
         }
         Ok(Self {
@@ -117,40 +123,17 @@ impl Manifest {
     }
 
     /// Removes the fields that the API server generates from the objects of each modified document.
-    /// With these fields, the objects could not be created again. Returns whether any fields were
-    /// removed.
-    pub fn remove_api_server_fields(&mut self) -> bool {
-        let mut removed_any = false;
-        for position in self.positions() {
-            if !self
-                .documents
-                .get(position.0)
-                .is_some_and(|document| document.value != document.original)
-            {
-                continue;
-            }
-            let Some(object) = self.get_mut(position).and_then(Value::as_object_mut) else {
-                continue;
-            };
-            let Some(Value::Object(metadata)) = object.get_mut("metadata") else {
-                continue;
-            };
-            // A `uid` shows that the object was exported from a cluster.
-            if metadata.shift_remove("uid").is_some() {
-                for field in [
-                    "creationTimestamp",
-                    "generation",
-                    "managedFields",
-                    "resourceVersion",
-                    "selfLink",
-                ] {
-                    metadata.shift_remove(field);
+    /// With these fields, the objects could not be created again. Returns the removed fields.
+    pub fn remove_api_server_fields(&mut self) -> BTreeSet<&'static str> {
+        let mut removed = BTreeSet::new();
+        for document in &mut self.documents {
+            if document.value != document.original {
+                for object in document.objects_mut() {
+                    remove_api_server_fields(object, &mut removed);
                 }
-                object.shift_remove("status");
-                removed_any = true;
             }
         }
-        removed_any
+        removed
     }
 
     /// Returns the manifest's text, and the input line numbers of the comments that were dropped.
@@ -200,6 +183,14 @@ impl Document {
         }
     }
 
+    fn objects_mut(&mut self) -> &mut [Value] {
+        if !is_list(&self.value) {
+            return std::slice::from_mut(&mut self.value);
+        }
+        let items = self.value["items"].as_array_mut();
+        items.map(Vec::as_mut_slice).unwrap_or_default()
+    }
+
     /// Returns the separator and comments that precede the document's content.
     fn header(&self) -> &str {
         let lines = self.text.split_inclusive('\n');
@@ -217,6 +208,30 @@ impl Document {
             None => Ok(self.header().to_owned() + &Layout::of(&text).render(&self.value)?),
         }
     }
+}
+
+fn remove_api_server_fields(object: &mut Value, removed: &mut BTreeSet<&'static str>) {
+    // A `uid` shows that the object was exported from a cluster.
+    if object["metadata"].get("uid").is_none() {
+        return;
+    }
+    let mut remove_from = |parent: &mut Value, field: &'static str| {
+        if parent.get(field).is_some() {
+            remove(parent, field);
+            removed.insert(field);
+        }
+    };
+    for field in [
+        "uid",
+        "creationTimestamp",
+        "generation",
+        "managedFields",
+        "resourceVersion",
+        "selfLink",
+    ] {
+        remove_from(&mut object["metadata"], field);
+    }
+    remove_from(object, "status");
 }
 
 /// Whether a value is a `List` or a typed list such as `StatefulSetList`.

@@ -13,6 +13,7 @@ mod apply;
 mod check;
 mod documents;
 mod edit;
+mod fields;
 mod objects;
 mod options;
 mod plan;
@@ -32,7 +33,7 @@ use documents::Manifest;
 use plan::Plan;
 use read::Servers;
 use serde_json::Value;
-use typed::TypedObjects;
+use typed::{ConfigMaps, TypedObjects};
 use values::name;
 
 /// The output of [`inject`].
@@ -55,8 +56,23 @@ pub fn inject_with_options(
     image: &str,
     options: &Options,
 ) -> Result<Injected, Failure> {
+    let as_entrypoint = Options {
+        init_container: false,
+        ..options.clone()
+    };
+    transform(text, image, options).map_err(|mut failure| {
+        if options.init_container && transform(text, image, &as_entrypoint).is_ok() {
+            failure.message += ". Without --init-container, `inject` accepts this manifest, and \
+                                uses convene as the entrypoint";
+        }
+        failure
+    })
+}
+
+fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Failure> {
     let mut manifest = Manifest::read(text)?;
     let input: Vec<Value> = manifest.objects().cloned().collect();
+    let config_maps = ConfigMaps::of(&input);
     let (mut report, mut summaries) = (Vec::new(), Vec::new());
     // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
     for (position, set) in manifest.positions().into_iter().zip(&input).rev() {
@@ -64,7 +80,7 @@ pub fn inject_with_options(
             continue;
         }
         let title = format!("statefulset/{}", name(set));
-        let objects = TypedObjects::read(set, &input);
+        let objects = TypedObjects::read(set, &config_maps);
         let Some(servers) = Servers::find(set, &input, &objects)? else {
             if !objects.may_run_consul() {
                 continue;
@@ -80,9 +96,12 @@ pub fn inject_with_options(
         let applied = apply::apply(&plan, &mut manifest, position);
         let output: Vec<Value> = manifest.objects().cloned().collect();
         let checked = check::check(&applied.set, &output, options)?;
+        let fields = fields::touched(set, &applied);
         let mut lines = vec![format!("{title}:")];
         for (label, texts) in [
             ("-", summary::summarize(set, &plan, &applied)),
+            ("changed:", Vec::from_iter(fields.changed.line())),
+            ("removed:", Vec::from_iter(fields.removed.line())),
             ("note:", checked.notes),
             ("warning:", [plan.warnings, checked.warnings].concat()),
             ("next:", plan.next_steps),
@@ -95,13 +114,17 @@ pub fn inject_with_options(
     report.extend(
         input
             .iter()
-            .filter_map(|object| deployment_note(object, &input)),
+            .filter_map(|object| deployment_note(object, &input, &config_maps)),
     );
     if report.is_empty() && summaries.is_empty() {
         report.push("unchanged, since the manifest has no StatefulSet that runs Consul".to_owned());
     }
-    if manifest.remove_api_server_fields() {
-        report.push("removed server-generated fields, such as `uid` and `status`".to_owned());
+    let generated_fields = Vec::from_iter(manifest.remove_api_server_fields());
+    if !generated_fields.is_empty() {
+        let fields = generated_fields.join(", ");
+        report.push(format!(
+            "removed the fields that the API server generates: {fields}"
+        ));
     }
     let (manifest, dropped_comment_lines) = manifest.print()?;
     if !dropped_comment_lines.is_empty() {
@@ -120,10 +143,10 @@ pub fn inject_with_options(
 }
 
 /// Returns advice if `object` is a Deployment of Consul servers, which `inject` does not modify.
-fn deployment_note(object: &Value, input: &[Value]) -> Option<String> {
+fn deployment_note(object: &Value, input: &[Value], config_maps: &ConfigMaps) -> Option<String> {
     if object["kind"] != "Deployment"
         || matches!(
-            Servers::find(object, input, &TypedObjects::read(object, input)),
+            Servers::find(object, input, &TypedObjects::read(object, config_maps)),
             Ok(None)
         )
     {

@@ -16,8 +16,8 @@ use crate::read::rbac::custom_account;
 use crate::values::name;
 use crate::version;
 use binary::Binary;
-use convene_pod::Form;
 use convene_pod::checks::may_wait_for_dns;
+use convene_pod::{Form, Image};
 use convene_report::{Failure, Reason};
 use init_container::InitContainer;
 use serde_json::Value;
@@ -133,7 +133,9 @@ fn validate(servers: &Servers) -> Result<(), Failure> {
             ),
         ));
     }
-    if let Some(next_version) = version::next_upgrade(image) {
+    if Image::parse(image).is_tagged_like_consul()
+        && let Some(next_version) = version::next_upgrade(image)
+    {
         return Err(servers.rejection(
             Reason::ConsulTooOld,
             &format!(

@@ -2,9 +2,10 @@
 //! environment variable may hold a secret.
 
 use crate::apply::Applied;
+use crate::fields::title;
 use crate::plan::Plan;
 use crate::read::placement::Placement;
-use crate::values::{items, name};
+use crate::values::items;
 use convene_pod::Form;
 use serde_json::Value;
 
@@ -16,10 +17,9 @@ pub fn summarize(before: &Value, plan: &Plan, applied: &Applied) -> Vec<String> 
     }
     let by_kind = applied.created.chunk_by(|a, b| a["kind"] == b["kind"]);
     lines.extend(by_kind.map(created));
-    lines.extend(applied.updated.iter().map(|(object, why)| {
-        let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
-        format!("updated {kind}/{} {why}", name(object))
-    }));
+    for update in &applied.updated {
+        lines.push(format!("updated {} {}", title(&update.after), update.why));
+    }
     if lines.is_empty() {
         lines.push("unchanged, since it already has convene".to_owned());
     }
@@ -87,6 +87,10 @@ fn stateful_set_changes(before: &Value, after: &Value, plan: &Plan) -> Vec<Strin
         ),
         (differs(agent, "lifecycle/preStop"), hook),
         (differs(pod, "terminationGracePeriodSeconds"), &grace_period),
+        (
+            before.pointer(&format!("{pod}/automountServiceAccountToken")) == Some(&false.into()),
+            "mounted the ServiceAccount's token, which convene needs for the Kubernetes API",
+        ),
         (
             differs("/spec", "podManagementPolicy"),
             "set podManagementPolicy: Parallel, so that the servers can start together",

@@ -1,41 +1,77 @@
 //! Converts the objects around one StatefulSet into Kubernetes' types, for [`convene_pod`] to read.
 
-use crate::values::{items, may_share_namespace, name, refers_to_config_map};
+use crate::values::{items, may_share_namespace, name, references};
 use convene_kubernetes::parse;
 use convene_pod::{Agent, CommandLine, runs_consul, runs_other_agent};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
-/// A StatefulSet's spec, the ConfigMaps that it refers to, and the Services of its namespace.
+/// A manifest's ConfigMaps by name, each with its position. Searching the manifest for every
+/// workload would take quadratic time.
+pub struct ConfigMaps<'a>(BTreeMap<&'a str, Vec<(usize, &'a Value)>>);
+
+/// A StatefulSet's spec, and the ConfigMaps that it refers to.
 pub struct TypedObjects {
     pub spec: StatefulSetSpec,
     pub config_maps: Vec<ConfigMap>,
+    /// Empty until [`Self::add_services`], which only servers need.
     pub services: Vec<Service>,
+}
+
+impl<'a> ConfigMaps<'a> {
+    pub fn of(manifest: &'a [Value]) -> Self {
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for (position, object) in manifest.iter().enumerate() {
+            if object["kind"] == "ConfigMap" {
+                by_name
+                    .entry(name(object))
+                    .or_default()
+                    .push((position, object));
+            }
+        }
+        Self(by_name)
+    }
+
+    /// Returns the ConfigMaps that a workload refers to, in the manifest's order.
+    fn used_by(&self, set: &Value) -> impl Iterator<Item = &'a Value> {
+        let by_position: BTreeMap<usize, &Value> =
+            references(&set["spec"]["template"]["spec"], "configMap")
+                .into_iter()
+                .filter_map(|name| self.0.get(name))
+                .flatten()
+                .filter(|(_, object)| may_share_namespace(object, set))
+                .copied()
+                .collect();
+        by_position.into_values()
+    }
 }
 
 impl TypedObjects {
     /// Reads only the spec of a workload that has no sign of Consul, because a manifest may have
     /// hundreds of those.
-    pub fn read(set: &Value, manifest: &[Value]) -> Self {
+    pub fn read(set: &Value, config_maps: &ConfigMaps) -> Self {
         let mut objects = Self {
             spec: convert(&set["spec"], parse::stateful_set_spec),
             config_maps: Vec::new(),
             services: Vec::new(),
         };
-        let pod = &set["spec"]["template"]["spec"];
-        if !items(&pod["containers"]).any(has_sign_of_consul) {
-            return objects;
-        }
-        for object in manifest.iter().filter(|it| may_share_namespace(it, set)) {
-            if object["kind"] == "ConfigMap" && refers_to_config_map(pod, name(object)) {
-                objects.config_maps.push(convert(object, parse::config_map));
-            } else if object["kind"] == "Service" && set["kind"] == "StatefulSet" {
-                objects.services.push(convert(object, parse::service));
-            }
+        if items(&set["spec"]["template"]["spec"]["containers"]).any(has_sign_of_consul) {
+            let used = config_maps.used_by(set);
+            objects.config_maps = used.map(|it| convert(it, parse::config_map)).collect();
         }
         objects
+    }
+
+    /// Adds the Services of the StatefulSet's namespace.
+    pub fn add_services(&mut self, set: &Value, manifest: &[Value]) {
+        for object in manifest {
+            if object["kind"] == "Service" && may_share_namespace(object, set) {
+                self.services.push(convert(object, parse::service));
+            }
+        }
     }
 
     pub fn agent(&self, container_index: usize) -> Option<Agent<'_>> {
@@ -120,7 +156,7 @@ mod tests {
         ]
         .map(|(kind, name)| json!({"kind": kind, "metadata": {"name": name}}));
         for (kind, image, expected) in [
-            ("StatefulSet", "consul", (1, 1)),
+            ("StatefulSet", "consul", (1, 0)),
             ("StatefulSet", "redis", (0, 0)),
             ("Deployment", "consul", (1, 0)),
         ] {
@@ -129,7 +165,7 @@ mod tests {
                 "volumes": [{"configMap": {"name": "mounted"}}],
             });
             let set = json!({"kind": kind, "spec": {"template": {"spec": pod}}});
-            let objects = TypedObjects::read(&set, &manifest);
+            let objects = TypedObjects::read(&set, &ConfigMaps::of(&manifest));
             assert_eq!(
                 (objects.config_maps.len(), objects.services.len()),
                 expected,

@@ -3,7 +3,11 @@
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 use serde_saphyr::granit_parser::{self, Event, Parser};
-use serde_saphyr::{DuplicateKeyPolicy, UserMessageFormatter, options, ser_options};
+use serde_saphyr::{DuplicateKeyPolicy, Error, UserMessageFormatter, budget, options, ser_options};
+
+/// How many bytes a manifest may have once its aliases are expanded. A small file can otherwise
+/// exhaust the memory.
+pub const MAX_EXPANDED_SIZE: usize = 256_000_000;
 
 pub fn is_separator(line: &str) -> bool {
     line.strip_prefix("---")
@@ -44,7 +48,20 @@ pub fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
         return Ok(Value::Null);
     }
     let options = options! {
-        budget: None,
+        // The other default limits would reject large manifests that kubectl accepts.
+        budget: budget! {
+            max_total_scalar_bytes: MAX_EXPANDED_SIZE,
+            enforce_alias_anchor_ratio: false,
+            max_aliases: usize::MAX,
+            max_anchors: usize::MAX,
+            max_depth: usize::MAX,
+            max_events: usize::MAX,
+            max_merge_keys: usize::MAX,
+            max_nodes: usize::MAX,
+            max_recorded_anchor_bytes: MAX_EXPANDED_SIZE,
+            max_recorded_anchor_events: usize::MAX,
+            max_total_comment_bytes: usize::MAX,
+        },
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         emit_comments: false,
         legacy_octal_numbers: true,
@@ -52,16 +69,16 @@ pub fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
     let mut text = text.to_owned();
     let result = loop {
         let result = serde_saphyr::from_str_with_options(&text, options.clone());
-        let location = result
-            .as_ref()
-            .err()
-            .and_then(serde_saphyr::Error::location);
+        let location = result.as_ref().err().and_then(Error::location);
         match location.and_then(|at| quote_string_at(&text, at.line(), at.column())) {
             Some(quoted) => text = quoted,
             None => break result,
         }
     };
     result.map_err(|error| {
+        if is_over_budget(&error) {
+            return too_large();
+        }
         let line = error
             .location()
             .map_or(0, |location| location.line() as usize);
@@ -81,6 +98,38 @@ pub fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
         );
         Failure::new(Reason::InvalidConfiguration, message)
     })
+}
+
+fn is_over_budget(error: &Error) -> bool {
+    match error.without_snippet() {
+        Error::Budget { .. } => true,
+        Error::AliasError { error, .. } => is_over_budget(error),
+        _ => false,
+    }
+}
+
+pub fn too_large() -> Failure {
+    let message = format!(
+        "the manifest is larger than {} MB with its YAML aliases expanded: pass only the servers' \
+         StatefulSet and its related objects",
+        MAX_EXPANDED_SIZE / 1_000_000
+    );
+    Failure::new(Reason::InvalidConfiguration, message)
+}
+
+/// Returns about as many bytes as the value would have in JSON.
+pub fn expanded_size(value: &Value) -> usize {
+    const PUNCTUATION: usize = 4;
+    PUNCTUATION
+        + match value {
+            Value::String(text) => text.len(),
+            Value::Array(items) => items.iter().map(expanded_size).sum(),
+            Value::Object(fields) => fields
+                .iter()
+                .map(|(key, value)| key.len() + expanded_size(value))
+                .sum(),
+            Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+        }
 }
 
 /// Quotes the scalar at this position if kubectl reads it as a string although the parser rejects

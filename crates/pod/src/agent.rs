@@ -220,12 +220,14 @@ impl<'a> Agent<'a> {
         self.command.words().next().is_none() && self.has_consul_defaults()
     }
 
-    /// Whether the image is Bitnami's, possibly from a mirror.
+    /// Whether the image is Bitnami's. For a mirror, only a path in the container shows that.
     pub fn is_bitnami(&self) -> bool {
         let image = Image::of(self.container);
         let paths = mounts(self.container).iter().map(|it| &*it.mount_path);
         let mut texts = paths.chain(self.command.words()).chain([image.repository]);
-        image.is_named_consul() && texts.any(|text| text.contains("bitnami"))
+        image.is_named_consul()
+            && !image.is_official()
+            && texts.any(|text| text.contains("bitnami"))
     }
 
     /// Whether the image is HashiCorp's, or is named like a mirror of it.

@@ -43,6 +43,12 @@ impl<'a> Image<'a> {
         ["consul", "consul-enterprise", "consul-convene"].contains(&self.name)
     }
 
+    /// Whether the tag can be taken for Consul's version. An image with any other name may number
+    /// its own builds.
+    pub fn is_tagged_like_consul(self) -> bool {
+        self.name.contains("consul")
+    }
+
     /// Whether the image is one of [`OTHER_AGENTS`], or an edition such as `nomad-enterprise`.
     pub(crate) fn is_other_agent(self) -> bool {
         let product = self

@@ -106,3 +106,52 @@ fn update_strategy_must_replace_one_server_at_a_time() {
         assert_eq!(found.starts_with("UpdateStrategy"), is_reported, "{set}");
     }
 }
+
+#[test]
+fn tag_is_consuls_version_only_if_the_image_is_named_after_consul() {
+    for image in ["example/my-consul:v1.0.3", "example.org:5000/consul:1.14"] {
+        assert_eq!(refused(&with_image(image)), Reason::ConsulTooOld, "{image}");
+    }
+    for (image, warning_count) in [
+        ("example/discovery:v1.0.3", 1),
+        ("consul/discovery:0.7", 1),
+        ("example/discovery:latest", 1),
+        ("example/discovery:v3", 0),
+    ] {
+        let container = json!({"image": image, "command": ["consul", "agent", "-server"]});
+        let found = warnings(&stateful_set(&container).to_string());
+        assert_eq!(found.len(), warning_count, "{found:?}");
+        assert!(!found.concat().contains("1.22.6"), "{found:?}");
+    }
+}
+
+#[test]
+fn volume_path_makes_only_a_mirror_bitnamis_image() {
+    let mounts = json!([{"name": "data", "mountPath": "/bitnami/consul"}]);
+    let set = |image| stateful_set(&json!({"image": image, "volumeMounts": mounts}));
+    for image in [
+        "hashicorp/consul:1.22.6",
+        "mirror.gcr.io/hashicorp/consul:1.22.6",
+    ] {
+        assert_eq!(refused(&set(image).to_string()), Reason::ConsulWithoutData);
+    }
+    let mirrored = container(&set("example.org/consul:1.21.4"));
+    assert!(mirrored["args"].to_string().contains("/opt/bitnami/"));
+}
+
+#[test]
+fn refusal_of_the_init_container_names_the_entrypoint_only_if_that_works() {
+    let options = Options {
+        init_container: true,
+        ..Options::default()
+    };
+    for (script, works) in [
+        ("consul agent -server", true),
+        ("consul agent -server &", false),
+    ] {
+        let manifest = stateful_set(&json!({"command": ["sh", "-c", script]})).to_string();
+        assert_eq!(inject_with(&manifest, IMAGE).is_ok(), works);
+        let refusal = try_inject(&manifest, IMAGE, &options).unwrap_err();
+        assert_eq!(refusal.message.contains("Without --init-container"), works);
+    }
+}

@@ -8,6 +8,7 @@ use crate::read::Servers;
 use crate::read::config::{WanJoin, unseen_config_maps, wan_join};
 use crate::read::role::{AgentRole, agent_role};
 use crate::values::{name, refers_to_config_map};
+use crate::version;
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, lock_collision};
 use convene_kubernetes::stateful_set::{lock_name, marker_name};
 use convene_pod::signals::sends_sigint;
@@ -25,15 +26,28 @@ pub(super) fn image_warning(servers: &Servers) -> Option<String> {
                 .to_owned(),
         );
     }
+    // `inject` has refused an old tag that is certainly Consul's version.
+    if version::next_upgrade(reference).is_some() {
+        return Some(format!(
+            "the image {reference} may have a Consul that is too old: make sure that `consul \
+             version` in a running server shows 1.15.5, or 1.16.1 or newer"
+        ));
+    }
     // A digest pins the version, and a placeholder may.
     let is_floating =
         image.tag.is_none_or(|tag| tag == "latest") && !reference.contains(['@', '$']);
+    let fix = if image.is_tagged_like_consul() {
+        format!(
+            "use the tag that `consul version` shows in a running server, as in {}:1.22.6",
+            image.repository
+        )
+    } else {
+        "use the tag or the digest of the image that the servers run now".to_owned()
+    };
     is_floating.then(|| {
         format!(
             "the image {reference} has no fixed version, so this rollout can upgrade Consul without \
-             its upgrade steps: use the tag that `consul version` shows in a running server, as in \
-             {}:1.22.6",
-            image.repository
+             its upgrade steps: {fix}"
         )
     })
 }

@@ -26,8 +26,8 @@ fn list_permission_note(servers: &Servers) -> Option<String> {
 
 fn namesake_note(servers: &Servers) -> Option<String> {
     Some(format!(
-        "the Role may `get` all StatefulSets in the namespace, because kustomize would rewrite \
-         the StatefulSet's name in that rule if it generates the {} {}",
+        "the Role may `get` all StatefulSets in the namespace. To restrict it to this one, add the \
+         {} {} to the input: docs/statefulset.md#kustomize",
         generated_namesake(servers)?,
         name(servers.set)
     ))
