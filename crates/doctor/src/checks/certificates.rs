@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
-use super::log_search::repeated_log_line;
+use super::log_search::{recent_log_line_where, repeated_log_line};
 use crate::cluster::{Server, View, names};
 use convene_consul::log::{LogPattern, sender_ip};
 use convene_network::certificate::CA_EXPIRY_WARNING;
@@ -75,13 +75,9 @@ fn ongoing_error(view: &View, matches: impl Fn(&str) -> bool) -> Option<&str> {
     if view.accepts_writes() {
         return repeated_log_line(view, matches);
     }
-    view.servers.iter().find_map(|server| {
-        let line = server
-            .unresolved_log()
-            .iter()
-            .rfind(|it| matches(&it.text))?;
-        view.is_recent(line.time).then_some(line.text.as_str())
-    })
+    let mut servers = view.servers.iter();
+    let line = servers.find_map(|server| recent_log_line_where(view, server, &matches))?;
+    Some(&line.text)
 }
 
 fn is_from_a_server(view: &View, line: &str) -> bool {

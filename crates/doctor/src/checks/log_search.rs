@@ -61,10 +61,19 @@ pub(super) fn recent_log_line<'a>(
     server: &'a Server,
     pattern: LogPattern,
 ) -> Option<&'a LogLine> {
+    recent_log_line_where(view, server, |text| pattern.matches(text))
+}
+
+/// Like [`recent_log_line`], for a line whose text `matches`.
+pub(super) fn recent_log_line_where<'a>(
+    view: &View,
+    server: &'a Server,
+    matches: impl Fn(&str) -> bool,
+) -> Option<&'a LogLine> {
     let line = server
         .unresolved_log()
         .iter()
-        .rfind(|line| pattern.matches(&line.text))?;
+        .rfind(|line| matches(&line.text))?;
     view.is_recent(line.time).then_some(line)
 }
 
