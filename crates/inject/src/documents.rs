@@ -81,12 +81,10 @@ impl Manifest {
     }
 
     pub fn get_mut(&mut self, (document, item): Position) -> Option<&mut Value> {
-        let value = &mut self.documents.get_mut(document)?.value;
-        if is_list(value) {
-            value.get_mut("items")?.get_mut(item)
-        } else {
-            Some(value)
-        }
+        self.documents
+            .get_mut(document)?
+            .objects_mut()
+            .get_mut(item)
     }
 
     /// Returns the object with the same kind, name and namespace as `object`.

@@ -165,12 +165,14 @@ mod tests {
                 "volumes": [{"configMap": {"name": "mounted"}}],
             });
             let set = json!({"kind": kind, "spec": {"template": {"spec": pod}}});
-            let objects = TypedObjects::read(&set, &ConfigMaps::of(&manifest));
+            let mut objects = TypedObjects::read(&set, &ConfigMaps::of(&manifest));
             assert_eq!(
                 (objects.config_maps.len(), objects.services.len()),
                 expected,
                 "{set}"
             );
+            objects.add_services(&set, &manifest);
+            assert_eq!(objects.services.len(), 1, "{set}");
         }
     }
 }
