@@ -88,7 +88,7 @@ fn start(agent: &mut LocalServer, flags: &[&str]) {
 }
 
 /// Makes the next start of a stopped server recover with itself and `others` as its Raft peers.
-fn write_peers_json(server: &LocalServer, others: &[Value]) {
+pub fn write_peers_json(server: &LocalServer, others: &[Value]) {
     let own = json!({"id": node_id(server), "address": rpc_address(server)});
     let peers = json!([&[own], others].concat());
     fs::write(server.data.join("raft/peers.json"), peers.to_string()).unwrap();

@@ -1,6 +1,7 @@
 //! Tests real servers that stop during a restore, with both of Consul's log stores.
 
 use super::pods::{make_leader, node_id};
+use crate::consul::contract::write_peers_json;
 use serde_json::json;
 use std::fs;
 use support::backup::Backup;
@@ -232,8 +233,7 @@ fn snapshot_of_a_recovery_is_kept() {
         let (mut cluster, _) = Cluster::single(store);
         let server = &mut cluster.servers[0];
         server.kill();
-        let peers = json!([{"id": node_id(server), "address": format!("{}:8300", server.ip)}]);
-        fs::write(server.data.join("raft/peers.json"), peers.to_string()).unwrap();
+        write_peers_json(server, &[]);
         for _ in 0..2 {
             cluster.restart_all();
             assert_eq!((cluster.data(), cluster.moved()), ("live", vec![0]));
@@ -279,11 +279,9 @@ fn init_container_moves_the_snapshot_only_if_that_is_safe() {
         }
     }
 
-    let peers_json = server.data.join("raft/peers.json");
-    let peers = json!([{"id": node_id(server), "address": format!("{}:8300", server.ip)}]);
-    fs::write(&peers_json, peers.to_string()).unwrap();
+    write_peers_json(server, &[]);
     assert_eq!(moved_by_init(server), 0, "peers.json");
-    fs::remove_file(peers_json).unwrap();
+    fs::remove_file(server.data.join("raft/peers.json")).unwrap();
 
     assert_eq!(moved_by_init(server), 1);
 }
