@@ -1,23 +1,18 @@
 //! Shuts down a server: determines the cause, runs the steps that precede stopping the agent, and
 //! reports them in one Event.
 //!
-//! A server that **leaves** is removed from the Raft configuration, which shrinks the quorum. A
-//! server that **stays** keeps its vote while it is down. Two decisions determine which happens:
+//! The agent is stopped whether the server leaves or keeps its vote. [The
+//! rules](convene_rules::stop) decide which it does, and when, and have a diagram of the phases.
+//! Before a restart or a leave, the server takes the **restart lock**, a Lease that lets one server
+//! go down at a time. Without RBAC permissions there is no lock.
 //!
-//! 1. [`choose_mode`] selects a mode from the cause of the shutdown.
-//! 2. The [rules](convene_rules::stop) decide when the server may stop, and cancel a leave that
-//!    would harm the cluster.
-//!
-//! The agent is stopped either way. Before a restart or a leave, the server takes the **restart
-//! lock**, a Lease that lets one server go down at a time. Without RBAC permissions there is no
-//! lock.
-//!
-//! `observe` and `commits` collect what the rules read, and `steps`, `leave` and [`leadership`]
-//! carry out their steps. `revert` hands the server back to plain Consul. Clients bypass all of
-//! this: see `self_leave`.
+//! [`cause`], `observe` and `commits` collect what the rules read. `steps` and [`leadership`] carry
+//! out their steps, and `leave` or `keep_vote` their verdict. `revert` hands the server back to
+//! plain Consul. Clients bypass all of this: see `self_leave`.
 
 pub mod cause;
 mod commits;
+mod keep_vote;
 pub mod leadership;
 mod leave;
 mod observe;
@@ -31,18 +26,17 @@ use crate::lifecycle::cluster::remove::external_voters;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::LocalAgent;
 use crate::settings::args::ShutdownArgs;
-use cause::{FoundCause, find_cause, leave_override};
+use cause::{find_cause, leave_override};
 use commits::until_stalled;
 use convene_consul::RaftServer;
 use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
-use convene_rules::stop::cause::{
-    Cause, Leave, ShutdownMode, choose_mode, force_leave_hint, stay_explanation,
-};
-use convene_rules::stop::progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
+use convene_rules::stop::Verdict;
+use convene_rules::stop::cause::{Cause, Leave, ShutdownMode, force_leave_hint, stay_explanation};
+use convene_rules::stop::plan::{FoundCause, ShutdownFacts, plan};
+use convene_rules::stop::progress::ShutdownProgress;
 use convene_rules::stop::stall::StallDetector;
 use convene_rules::stop::timing::{self, KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIMEOUT};
-use convene_rules::stop::{StayReason, Verdict};
 use convene_rules::view::ServerAddrs;
 use convene_rules::volume::PersistedState;
 use leave::LeaveStatus;
@@ -106,10 +100,14 @@ impl Default for ShutdownOutcome {
     }
 }
 
-/// One server shutdown in progress. Its methods are spread over `observe`, `steps` and `leave`.
+/// One server shutdown in progress. Its methods are spread over the submodules.
 struct Shutdown<'a> {
     context: &'a Context,
+    trigger: Trigger,
     cause: Cause,
+    /// The value of the Pod's annotation, or else of `--leave`.
+    leave: Leave,
+    leave_annotation: Option<Leave>,
     local: LocalAgent,
     state: PersistedState,
     /// When the shutdown started. The times in `progress` are relative to this instant.
@@ -146,98 +144,17 @@ pub async fn shut_down(
             ..ShutdownOutcome::default()
         };
     }
-    let mut stall = StallDetector::default();
-    let FoundCause {
-        mut cause,
-        pod,
-        is_unauthorized,
-    } = match trigger {
-        Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
-        Trigger::Signal(_) | Trigger::PreStop => {
-            find_cause_unless_stalled(context, args, started, &mut stall).await
-        }
-    };
-    let state = context.state();
-    let local = LocalAgent::new(
-        &context.config,
-        &context.agent_client().await,
-        state.advertise,
-    );
-    // Lost API access can mean an uninstall, because `kubectl delete -k` deletes the ServiceAccount
-    // and the Role first. A 403 counts as lost access only if the volume records a cluster marker's
-    // ID, which proves that this server once had permissions.
-    let lost_access = is_unauthorized || cause == Cause::NoAccess && state.marker_id.is_some();
-    let external_voters = if cause == Cause::TornDown || lost_access {
-        healthy_external_voters(context, &local).await
-    } else {
-        ServerAddrs::new()
-    };
-    if !external_voters.is_empty() {
-        cause = Cause::Replaced;
-    }
-    let grace_period = pod
-        .as_ref()
-        .and_then(|pod| pod.metadata.deletion_grace_period_seconds?.try_into().ok())
-        .map_or(args.grace_period, Duration::from_secs);
-    // Reading the annotation needs a timeout only because an invalid value publishes an Event.
-    let leave_annotation = timeout_at(
-        started + timing::deadline(grace_period),
-        leave_override(context, pod.as_ref()),
-    )
-    .await
-    .unwrap_or(None);
-    let leave = leave_annotation.unwrap_or(args.leave);
-    let mode = choose_mode(cause, leave, state.has_stable_address);
-    info!(?cause, plan = ?mode, "shutting down: {cause}");
-    if trigger == Trigger::PreStop && cause == Cause::NoAccess && leave == Leave::Auto {
-        info!(
-            reason = %Reason::KubernetesForbidden,
-            "no permission to read this Pod, so convene cannot tell a manual run from the preStop \
-             hook, and assumes that the Pod is being deleted"
-        );
-    }
-    let params = ShutdownParams {
-        mode,
-        grace_period,
-        is_in_pod: context.config.namespace().is_some(),
-        is_expected_back: !cause.is_permanent_removal() && leave == Leave::Auto,
-        is_permanent: cause.is_permanent_removal() || leave == Leave::Always,
-        address_changed: cause == Cause::AddressChanged,
-        external_voters,
-    };
-    let mut shutdown = Shutdown {
-        context,
-        cause,
-        local,
-        state,
-        started,
-        progress: ShutdownProgress::new(params, stall, started.elapsed()),
-        first_ordinal: OnceCell::new(),
-        may_break_quorum: false,
-        leave_status: LeaveStatus::StillVoter,
-        steps: Vec::new(),
-        durations: BTreeMap::new(),
-    };
-    let result = shutdown.execute(mode).await;
-    if mode == ShutdownMode::Leave {
+    let mut shutdown = Shutdown::begin(context, args, started, trigger).await;
+    shutdown.log_plan();
+    let result = shutdown.execute().await;
+    if shutdown.mode() == ShutdownMode::Leave {
         shutdown.record_leave().await;
     }
-    let reason = shutdown.report(trigger, &result).await;
-    // An operator who runs `convene leave` by hand expects a leave, so explain why there was none.
-    if trigger == Trigger::PreStop && (mode != ShutdownMode::Leave || reason == Reason::Restarting)
-    {
-        let fix = force_leave_hint(leave_annotation);
-        info!(
-            fix,
-            "this server stays in the cluster, because {}",
-            stay_explanation(cause, leave, mode)
-        );
-    }
-    let is_interrupted = shutdown.leave_status == LeaveStatus::Interrupted;
+    let reason = shutdown.report(&result).await;
+    shutdown.explain_missing_leave(reason);
     ShutdownOutcome {
         result: result.map(drop),
-        resume_leave_before: is_interrupted
-            .then(|| started + grace_period.saturating_sub(LEAVE_RESERVE)),
+        resume_leave_before: shutdown.resume_leave_before(),
         ..ShutdownOutcome::default()
     }
 }
@@ -291,10 +208,80 @@ fn leave_failure(why: &str) -> Failure {
     )
 }
 
-impl Shutdown<'_> {
-    /// Runs the steps of `mode`, and returns the reason for the final Event.
-    async fn execute(&mut self, mode: ShutdownMode) -> Result<Reason, Failure> {
-        match mode {
+impl<'a> Shutdown<'a> {
+    /// Collects the facts that the [`plan`] depends on.
+    async fn begin(
+        context: &'a Context,
+        args: &ShutdownArgs,
+        started: Instant,
+        trigger: Trigger,
+    ) -> Self {
+        let mut stall = StallDetector::default();
+        let found = match trigger {
+            Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
+            Trigger::Signal(_) | Trigger::PreStop => {
+                find_cause_unless_stalled(context, args, started, &mut stall).await
+            }
+        };
+        let state = context.state();
+        let agent = context.agent_client().await;
+        let local = LocalAgent::new(&context.config, &agent, state.advertise);
+        let external_voters = if found.may_be_teardown(&state) {
+            healthy_external_voters(context, &local).await
+        } else {
+            ServerAddrs::new()
+        };
+        let grace_period = found.grace_period().unwrap_or(args.grace_period);
+        // Reading the annotation needs a timeout only because an invalid value publishes an Event.
+        let leave_annotation = timeout_at(
+            started + timing::deadline(grace_period),
+            leave_override(context, found.pod.as_ref()),
+        )
+        .await
+        .unwrap_or(None);
+        let leave = leave_annotation.unwrap_or(args.leave);
+        let (cause, params) = plan(ShutdownFacts {
+            cause: found.cause,
+            leave,
+            grace_period,
+            is_in_pod: context.config.namespace().is_some(),
+            has_stable_address: state.has_stable_address,
+            external_voters,
+        });
+        Self {
+            context,
+            trigger,
+            cause,
+            leave,
+            leave_annotation,
+            local,
+            state,
+            started,
+            progress: ShutdownProgress::new(params, stall, started.elapsed()),
+            first_ordinal: OnceCell::new(),
+            may_break_quorum: false,
+            leave_status: LeaveStatus::StillVoter,
+            steps: Vec::new(),
+            durations: BTreeMap::new(),
+        }
+    }
+
+    fn log_plan(&self) {
+        let cause = self.cause;
+        info!(?cause, plan = ?self.mode(), "shutting down: {cause}");
+        if self.trigger == Trigger::PreStop && cause == Cause::NoAccess && self.leave == Leave::Auto
+        {
+            info!(
+                reason = %Reason::KubernetesForbidden,
+                "no permission to read this Pod, so convene cannot tell a manual run from the \
+                 preStop hook, and assumes that the Pod is being deleted"
+            );
+        }
+    }
+
+    /// Runs the steps of the planned mode, and returns the reason for the final Event.
+    async fn execute(&mut self) -> Result<Reason, Failure> {
+        match self.mode() {
             ShutdownMode::Stop => {
                 // The other servers may keep running, for example if only this node is shutting
                 // down.
@@ -309,8 +296,9 @@ impl Shutdown<'_> {
             }
             ShutdownMode::Leave => self.require_own_agent().await?,
         }
-        let verdict = timeout_at(self.deadline(), self.run_rules()).await;
-        let is_out_of_time = verdict.is_err();
+        let verdict = timeout_at(self.deadline(), self.run_rules())
+            .await
+            .unwrap_or_else(|_| self.progress.verdict_at_deadline());
         if self.progress.is_waiting_futile() {
             self.steps
                 .push("stopped waiting because the cluster cannot commit writes".to_owned());
@@ -318,79 +306,25 @@ impl Shutdown<'_> {
         if self.cause == Cause::ConveneRemoved {
             self.restore_autopilot_if_last().await;
         }
-        match verdict.unwrap_or(self.progress.verdict_at_deadline()) {
+        match verdict {
             Verdict::Leave => self.leave().await,
-            Verdict::Restart => self.restart().await,
-            Verdict::RestartWithoutQuorum => {
-                self.may_break_quorum = true;
-                self.steps
-                    .push("could not confirm a quorum without this server".to_owned());
-                self.restart().await
-            }
-            Verdict::NoCluster => Ok(Reason::Restarting),
-            Verdict::Stay(why) => Ok(self.stay(why).await),
-            Verdict::GiveUp
-                if self.progress.observed().cluster.keeps_quorum_after_leave()
-                    && is_out_of_time =>
-            {
-                Err(leave_failure("the grace period ran out"))
-            }
-            Verdict::GiveUp => Err(leave_failure(&format!(
-                "the remaining voters would have no quorum: {}",
-                self.voter_summary()
-            ))),
+            Verdict::KeepVote(why) => self.keep_vote(why).await,
         }
     }
 
-    /// Finishes a shutdown in which the server keeps its vote and is expected to return.
-    async fn restart(&mut self) -> Result<Reason, Failure> {
-        let lock_finished_at =
-            self.started + self.progress.lock().finished_at().unwrap_or_default();
-        // Report the wait for the other voters only if it took noticeable time.
-        if lock_finished_at.elapsed() >= POLL_INTERVAL * 2 {
-            self.record_step("voters", &self.voter_summary(), lock_finished_at);
-        }
-        let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
-        match self.progress.keep_vote_reason() {
-            Some(KeepVoteReason::LockHeld) => {
-                return Err(leave_failure("another server holds the lock"));
-            }
-            Some(KeepVoteReason::FirstOrdinal) => {
-                let why = "this server has the first ordinal, which no scale-down removes, so it \
-                           keeps its vote";
-                self.steps.push(why.to_owned());
-            }
-            None => {}
-        }
-        Ok(Reason::Restarting)
-    }
-
-    /// Finishes a shutdown in which the server keeps its vote and stops without waiting.
-    async fn stay(&mut self, why: StayReason) -> Reason {
-        // Only this server and the first ordinal are known to be stopping. In a cluster of five,
-        // the other three may keep running and need a leader, so transfer leadership.
-        if why == StayReason::FirstOrdinalDown {
-            self.transfer_leadership_quickly().await;
-        }
-        self.steps.push(why.to_string());
-        Reason::Stopping
+    fn mode(&self) -> ShutdownMode {
+        self.progress.params().mode
     }
 
     fn deadline(&self) -> Instant {
         self.started + timing::deadline(self.progress.params().grace_period)
     }
 
-    /// Summarizes the voters in the latest observation, for messages.
-    fn voter_summary(&self) -> String {
-        let cluster = &self.progress.observed().cluster;
-        if cluster.peers.is_none() {
-            return "neither the agent's API nor its RPC port responded".to_owned();
-        }
-        format!(
-            "{} other servers were caught up with a leader, and the cluster has {} voters",
-            cluster.healthy_voters().len(),
-            cluster.voters().len()
-        )
+    /// See [`ShutdownOutcome::resume_leave_before`].
+    fn resume_leave_before(&self) -> Option<Instant> {
+        let grace_period = self.progress.params().grace_period;
+        (self.leave_status == LeaveStatus::Interrupted)
+            .then(|| self.started + grace_period.saturating_sub(LEAVE_RESERVE))
     }
 
     /// Records a step's summary for the final Event, and its duration for the metrics.
@@ -401,7 +335,7 @@ impl Shutdown<'_> {
     }
 
     /// Reports all steps in one Event and one log line, and returns the reason used.
-    async fn report(&mut self, trigger: Trigger, result: &Result<Reason, Failure>) -> Reason {
+    async fn report(&mut self, result: &Result<Reason, Failure>) -> Reason {
         let reason = result.clone().unwrap_or_else(|failure| {
             self.steps.push(failure.message);
             failure.reason
@@ -409,7 +343,7 @@ impl Shutdown<'_> {
         // If the Pod is not being deleted, an operator may have run `convene leave` by hand, and
         // the agent keeps running. In that case, publish no Event unless a step ran.
         let may_keep_running =
-            trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
+            self.trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
         if may_keep_running && self.steps.is_empty() {
             info!(%reason, "{}: there is nothing to do", self.cause);
             return reason;
@@ -435,6 +369,19 @@ impl Shutdown<'_> {
         )
         .await;
         reason
+    }
+
+    /// Explains why the server did not leave, because an operator who runs `convene leave` by hand
+    /// expects a leave. `reason` is that of the final Event.
+    fn explain_missing_leave(&self, reason: Reason) {
+        let has_tried_to_leave = self.mode() == ShutdownMode::Leave && reason != Reason::Restarting;
+        if self.trigger == Trigger::PreStop && !has_tried_to_leave {
+            info!(
+                fix = force_leave_hint(self.leave_annotation),
+                "this server stays in the cluster, because {}",
+                stay_explanation(self.cause, self.leave, self.mode())
+            );
+        }
     }
 
     fn update_state(&self, change: impl FnOnce(&mut PersistedState)) {

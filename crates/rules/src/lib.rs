@@ -8,7 +8,7 @@
 //! |---|---|
 //! | Does a server start, join, bootstrap or wait? | [`start`] |
 //! | When does convene restart an agent, or mark it not ready? | [`monitor`] |
-//! | When does a server leave? | [`stop::cause`] plans the leave, and [`stop`] can still veto it |
+//! | When does a server leave? | [`stop::plan`] plans the leave, and [`stop`] can still veto it |
 //! | May `convene recover` make this server the only voter? | [`recover`] |
 //! | What makes a server's data stale? | [`cluster::marker::Marker::is_stale`] |
 //! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
@@ -27,5 +27,6 @@ pub mod recover;
 mod rollout;
 pub mod start;
 pub mod stop;
+mod tracking;
 pub mod view;
 pub mod volume;

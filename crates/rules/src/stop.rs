@@ -1,9 +1,31 @@
-//! Decides when a server may stop, and whether it leaves the cluster first. The [`cause`] selects
-//! a mode, and [`progress::ShutdownProgress::advance`] applies the first matching rule of that mode.
-//! The mode `Stop` never waits, so it has no rules.
+//! Decides when a server may stop, and whether it leaves the cluster first.
 //!
-//! In the other two modes, a leader that is [restoring a snapshot](restore) neither
-//! transfers leadership nor stops while there is time to wait.
+//! ```text
+//!                       SIGTERM, preStop hook, or a new Service address
+//!                                              │
+//!                              find the cause, and select a mode
+//!              ┌───────────────────────────────┼───────────────────────────────┐
+//!            Leave                          Restart                           Stop
+//!              │                               │                               │
+//!     transfer leadership          let scaled-down servers leave               │
+//!              │                               │                               │
+//!    take the restart lock           take the restart lock                     │
+//!              │                               │                               │
+//!              ├──────── CancelLeave ─────────►│                               │
+//!              │                               │                               │
+//!   wait until the remaining         wait until the others                     │
+//!   voters would have a quorum       have a quorum                             │
+//!              │                               │                               │
+//!              ├─── unsafe, or all stop ──────►│◄──────────────────────────────┘
+//!              ▼                               ▼
+//!     the server leaves            the server keeps its vote
+//! ```
+//!
+//! The [`plan`] derives the mode from the [`cause`]. [`progress::ShutdownProgress::advance`] then
+//! applies the first matching rule of that mode to each observation, until it reaches a
+//! [`Verdict`]. The mode `Stop` never waits, so it has no rules. In the other two modes, a leader
+//! that is [restoring a snapshot](restore) neither transfers leadership nor stops while there is
+//! time to wait.
 //!
 //! # Restart: the server keeps its vote
 //!
@@ -26,23 +48,23 @@
 //! | | situation | step |
 //! |---|---|---|
 //! | | The Raft peers are unknown. | Wait while there is time. |
-//! | | All other servers have left. | Wait up to 9 s for them to exit, and stay. |
-//! | * | The cluster cannot commit even with this server. | Give up. |
+//! | | All other servers have left. | Wait up to 9 s for them to exit, and keep the vote. |
+//! | * | The cluster cannot commit even with this server. | Keep the vote, and report a failure. |
 //! | * | convene lacks permission to read the StatefulSet. | See "The first ordinal" below. |
 //! | | This server is the leader. | Transfer leadership to a lower ordinal. |
 //! | | Services may still route requests to this Pod. | Wait. |
-//! | * | The Pods of all other servers are terminating too. | Stay. |
+//! | * | The Pods of all other servers are terminating too. | Keep the vote. |
 //! | | This server does not hold the restart lock. | Request it as above, until 15 s remain. |
-//! | * | Another server still holds the restart lock after that. | Restart. |
-//! | | The whole StatefulSet is shutting down, and so are the external voters. | Stay. |
-//! | | The remaining voters would have no quorum. | Wait, and eventually give up. |
+//! | * | Another server still holds the restart lock after that. | Cancel the leave. |
+//! | | The whole StatefulSet is shutting down, and so are the external voters. | Keep the vote. |
+//! | | The remaining voters would have no quorum. | Wait. Eventually keep the vote, and report a failure. |
 //! | | Another server has joined but is not a voter yet, or a voter has just lagged. | Wait while there is time. |
 //! | | This server is still the leader, and does not hold the lock. | Let the others leave first. |
 //! | | Otherwise. | Leave. |
 //!
-//! The rules marked * apply only to a server that is expected to return. Only the last step removes
-//! the server. The other three outcomes keep its vote: "stay" stops immediately, "restart" first
-//! waits for a quorum without this server, and "give up" reports a failure.
+//! The rules marked * apply only to a server that is expected to return. A server that cancels its
+//! leave waits for a quorum without itself, as in a restart. Any other server that keeps its vote
+//! stops immediately.
 //!
 //! # The first ordinal
 //!
@@ -53,8 +75,8 @@
 //!
 //! | this server | step |
 //! |---|---|
-//! | has the first ordinal | Keep the vote: wait for leaves in progress, transfer leadership, and restart. Stay if a terminating leader has just handed over to it. |
-//! | finds the first ordinal down | Stay. If this server kept running, the cluster would keep a leader, whose autopilot would remove the first ordinal. |
+//! | has the first ordinal | Wait for leaves in progress, transfer leadership, and cancel the leave. Stop immediately if a terminating leader has just handed over to it. |
+//! | finds the first ordinal down | Keep the vote, and stop. If this server kept running, the cluster would keep a leader, whose autopilot would remove the first ordinal. |
 //! | finds the first ordinal running for 5 s, or until 7 s remain | Continue with the rules above, and so leave. If the cluster had no voter to spare, watch for another 3 s after it recovers. |
 //!
 //! # Concurrent leaves
@@ -78,16 +100,15 @@
 pub mod cause;
 pub mod next_leader;
 pub mod observation;
+pub mod plan;
 pub mod progress;
 pub mod restore;
 pub mod revert;
 pub mod siblings;
 pub mod stall;
 pub mod timing;
-mod unchanged;
 
 pub use next_leader::NextLeader;
-use progress::KeepVoteReason;
 
 /// What a shutdown does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,49 +118,59 @@ pub enum ShutdownStep {
     TakeLock,
     /// Wait, and stay the leader for now, so that other servers can be removed.
     WaitForOthersToLeave,
-    /// Observe again. The leave is abandoned, and the shutdown continues as a restart.
-    KeepVote(KeepVoteReason),
+    /// Observe again. The shutdown continues as a restart.
+    CancelLeave(CancelReason),
     Finish(Verdict),
 }
 
-/// How the server stops once the waiting is over.
+/// Why a server that was going to leave restarts instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    Leave,
-    /// Keep the vote. The others have a quorum without this server, or waiting cannot give them
-    /// one.
-    Restart,
-    /// Keep the vote. The wait for the others timed out, so the Event is a warning.
-    RestartWithoutQuorum,
-    /// Stop immediately, because the agent is not in a cluster.
-    NoCluster,
-    /// Keep the vote, and stop immediately.
-    Stay(StayReason),
-    /// Stop without leaving, because the remaining voters would have no quorum.
-    GiveUp,
+pub enum CancelReason {
+    /// This server has the first ordinal, and lacks permission to read its StatefulSet.
+    FirstOrdinal,
+    /// Another server did not release the restart lock in time.
+    LockHeld,
 }
 
-/// Why a server keeps its vote and stops without waiting. The text appears in the final Event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum StayReason {
-    #[error("this is the last server in the cluster, so it keeps its data")]
+/// The outcome of the rules. The agent stops in either case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The server is removed from the Raft configuration, which shrinks the quorum.
+    Leave,
+    /// The server remains a voter while it is down.
+    KeepVote(KeepVoteReason),
+}
+
+/// Why a server stops without leaving.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeepVoteReason {
+    // The server restarts.
+    /// The others have a quorum without this server.
+    RestartIsSafe,
+    /// Several per-Pod Services have new addresses, so waiting cannot give the others a quorum.
+    AddressesChanged,
+    /// The wait for a quorum without this server timed out.
+    QuorumUnconfirmed,
+    /// The agent is not running, or has never joined a cluster.
+    NotInCluster,
+
+    // The whole cluster is shutting down, or may be.
+    /// All other servers have left.
     LastServer,
-    #[error(
-        "the previous leader is shutting down too, so all servers may be, and this one keeps its \
-         vote"
-    )]
-    LeaderTerminating,
-    #[error(
-        "the server with the first ordinal is down, so all servers may be shutting down, and this \
-         one keeps its vote"
-    )]
-    FirstOrdinalDown,
-    #[error("all other servers are shutting down too, so this one keeps its vote")]
+    /// The Pods of all other servers are terminating too.
     AllTerminating,
-    #[error(
-        "the voters outside this StatefulSet are shutting down too, so this server keeps its vote"
-    )]
+    /// The voters outside this StatefulSet are shutting down too.
     ExternalVotersTerminating,
+    /// This server has the first ordinal, and a terminating leader has handed over to it.
+    LeaderTerminating,
+    /// The server with the first ordinal is down.
+    FirstOrdinalDown,
+
+    // The server should have left, so the shutdown reports a failure.
+    /// The remaining voters would have no quorum.
+    LeaveIsUnsafe,
+    /// The grace period ran out, although the remaining voters would have a quorum.
+    OutOfTime,
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::Reason;
 use convene_rules::stop::cause::{Cause, Leave};
-use convene_rules::stop::timing::{KUBERNETES_TIMEOUT, last_throttle_extension};
+use convene_rules::stop::plan::{CauseRetry, Denial, FoundCause, QueryFailure, ServiceStatus};
 use convene_rules::volume::PersistedState;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
@@ -16,30 +16,12 @@ use tokio::time::{Instant, sleep};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The result of [`find_cause`].
-pub struct FoundCause {
-    pub cause: Cause,
-    pub pod: Option<Pod>,
-    /// Whether the API server rejected this server's token.
-    pub is_unauthorized: bool,
-}
-
-impl FoundCause {
-    pub fn without_pod(cause: Cause) -> Self {
-        Self {
-            cause,
-            pod: None,
-            is_unauthorized: false,
-        }
-    }
-}
-
-/// Queries Kubernetes for the cause of the shutdown that started at `started`. Failures are retried
-/// for [`KUBERNETES_TIMEOUT`], and 429 responses for most of the grace period.
+/// Queries Kubernetes for the cause of the shutdown that started at `started`, and retries failures
+/// for as long as [`CauseRetry`] allows.
 pub async fn find_cause(context: &Context, started: Instant, grace_period: Duration) -> FoundCause {
-    let mut failing_since = started;
+    let mut retry = CauseRetry::new(grace_period);
     loop {
-        let (pod, cause) = match context.pod.read().await {
+        let (pod, result) = match context.pod.read().await {
             Ok(PodStatus::Present(pod)) if pod::is_terminating(&pod) => {
                 let cause = cause_of_deletion(context, &pod).await;
                 (Some(*pod), cause)
@@ -48,49 +30,47 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
             // A force-deleted Pod disappears from the API before its containers stop.
             Ok(PodStatus::Gone) => (None, Ok(Cause::PodDeleted)),
             Ok(PodStatus::Replaced) => (None, Ok(Cause::PodReplaced)),
-            Err(error) if error.is_forbidden() => (None, Ok(Cause::NoAccess)),
+            Err(error) if error.is_forbidden() => {
+                return FoundCause {
+                    denial: Some(Denial::Forbidden),
+                    ..FoundCause::without_pod(Cause::NoAccess)
+                };
+            }
             Err(error) => (None, Err(error)),
         };
-        if cause.as_ref().is_err_and(kubernetes::Error::is_throttled) {
-            failing_since = Instant::now().min(started + last_throttle_extension(grace_period));
+        let (cause, denial) = match result {
+            Ok(cause) => (Some(cause), None),
+            Err(error) => {
+                let failure = classify_failure(context, &error).await;
+                let denial = error.is_unauthorized().then_some(Denial::Unauthorized);
+                (retry.record_failure(failure, started.elapsed()), denial)
+            }
+        };
+        if let Some(cause) = cause {
+            return FoundCause { cause, pod, denial };
         }
-        let is_unauthorized = cause
-            .as_ref()
-            .is_err_and(kubernetes::Error::is_unauthorized);
-        let cause = match cause {
-            Ok(cause) => cause,
-            // A 401 alone does not prove an uninstall, because a replaced ServiceAccount or a
-            // rotated signing key also causes one. So require that the per-Pod Service is gone too.
-            Err(_)
-                if is_unauthorized && is_service_gone(&context.config, &context.state()).await =>
-            {
-                Cause::TornDown
-            }
-            // Without a per-Pod Service, don't retry a 401. An uninstall deletes the ServiceAccount
-            // and the Role together, so other servers may get a 403 instead. They then watch the
-            // first ordinal for only 5 s, and leave the cluster if it is still running.
-            Err(_) if is_unauthorized && !context.state().has_stable_address => Cause::Unknown,
-            Err(_) if failing_since.elapsed() >= KUBERNETES_TIMEOUT => Cause::Unknown,
-            Err(_) => {
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            }
-        };
-        return FoundCause {
-            cause,
-            pod,
-            is_unauthorized,
-        };
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Whether this server advertises a per-Pod Service that no longer accepts connections.
-pub async fn is_service_gone(config: &Config, state: &PersistedState) -> bool {
+async fn classify_failure(context: &Context, error: &kubernetes::Error) -> QueryFailure {
+    if error.is_unauthorized() {
+        QueryFailure::Unauthorized(service_status(&context.config, &context.state()).await)
+    } else if error.is_throttled() {
+        QueryFailure::Throttled
+    } else {
+        QueryFailure::Other
+    }
+}
+
+/// Tests whether the per-Pod Service that this server advertises still accepts connections.
+pub async fn service_status(config: &Config, state: &PersistedState) -> ServiceStatus {
+    if !state.has_stable_address {
+        return ServiceStatus::Unused;
+    }
     match state.advertise {
-        Some(ip) if state.has_stable_address => {
-            !port::accepts((ip, config.server_port()).into()).await
-        }
-        _ => false,
+        Some(ip) if !port::accepts((ip, config.server_port()).into()).await => ServiceStatus::Gone,
+        _ => ServiceStatus::Present,
     }
 }
 

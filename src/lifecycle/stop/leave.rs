@@ -14,7 +14,7 @@ use convene_report::{Failure, Reason, error_chain};
 use convene_rules::monitor::check_error::unavailable_failure;
 use convene_rules::stop::cause::Cause;
 use convene_rules::stop::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
-use convene_rules::stop::{NextLeader, StayReason};
+use convene_rules::stop::{KeepVoteReason, NextLeader};
 use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
@@ -99,7 +99,7 @@ impl Shutdown<'_> {
                 self.record_step("leave", "left the cluster", started);
                 Ok(Reason::Left)
             }
-            LeaveStatus::StillVoter => Ok(self.stay(StayReason::LastServer).await),
+            LeaveStatus::StillVoter => self.keep_vote(KeepVoteReason::LastServer).await,
             LeaveStatus::Unknown => Err(leave_failure("its removal was not confirmed in time")),
             LeaveStatus::Interrupted => {
                 Err(leave_failure("its agent exited in the middle of the leave"))
@@ -173,8 +173,9 @@ impl Shutdown<'_> {
             // Gossip can lose the leave message. With two voters, the other one would then lose
             // quorum when this agent exits. So request the removal explicitly, and retry because
             // the request fails during an election.
-            if let Some(node_id) =
-                node_id.filter(|_| is_still_peer && Instant::now() >= next_removal_request)
+            if is_still_peer
+                && Instant::now() >= next_removal_request
+                && let Some(node_id) = node_id
             {
                 self.request_removal(&others, node_id).await;
                 next_removal_request += REMOVAL_RETRY_INTERVAL;
@@ -257,7 +258,8 @@ impl Shutdown<'_> {
         {
             return info!(error = error_chain(&error), "could not record the leave");
         }
-        if let Some(lock) = restart_lock(self.context).filter(|_| !will_return)
+        if !will_return
+            && let Some(lock) = restart_lock(self.context)
             && let Err(error) = lock.release().await
         {
             info!(%error, "could not release the restart lock; the next server will take it over");

@@ -1,6 +1,6 @@
 //! Collects an [`Observation`] from the agent, its peers, gossip and Kubernetes. Only reads.
 
-use super::cause::is_service_gone;
+use super::cause::service_status;
 use super::commits::observe_commits;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::lifecycle::cluster::remove::scaled_down_peers;
@@ -13,6 +13,7 @@ use convene_kubernetes::Error;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_rules::stop::cause::{Cause, ShutdownMode};
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
+use convene_rules::stop::plan::{Denial, ServiceStatus};
 use convene_rules::stop::siblings::{
     are_others_terminating, first_ordinal, is_absent_from_raft, pending_leave,
     pending_leave_from_gossip,
@@ -53,17 +54,16 @@ impl Shutdown<'_> {
     }
 
     /// Whether the servers are being uninstalled: this server has lost both its API access and its
-    /// per-Pod Service. Besides a 401, a 403 counts as lost access, because the API server keeps
-    /// accepting the token of a deleted ServiceAccount for 10 s. That requires a cluster marker ID
-    /// on the volume, which proves that this server once had permissions.
+    /// per-Pod Service.
     async fn is_uninstalled(&self) -> bool {
         let pod = self.context.kube.get::<Pod>(self.context.config.pod_name());
-        let lost_access = match timeout(POLL_INTERVAL, pod).await {
-            Ok(Err(Error::Unauthorized(_))) => true,
-            Ok(Err(Error::Forbidden(_))) => self.state.marker_id.is_some(),
-            _ => false,
+        let denial = match timeout(POLL_INTERVAL, pod).await {
+            Ok(Err(Error::Unauthorized(_))) => Denial::Unauthorized,
+            Ok(Err(Error::Forbidden(_))) => Denial::Forbidden,
+            _ => return false,
         };
-        lost_access && is_service_gone(&self.context.config, &self.state).await
+        denial.is_lost_access(&self.state)
+            && service_status(&self.context.config, &self.state).await == ServiceStatus::Gone
     }
 
     /// Returns the holder of the restart lock if that server will never release the lock, because

@@ -5,22 +5,17 @@ use super::leadership::transfer;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::lifecycle::cluster::remove::remove_scaled_down_peers;
 use crate::lifecycle::cluster::restart_lock;
-use crate::lifecycle::observe::port;
 use convene_kubernetes::Error;
 use convene_kubernetes::ownership::lock_collision;
 use convene_kubernetes::restart_lock::Attempt;
 use convene_report::Reason;
-use convene_rules::stop::cause::{Cause, ShutdownMode};
+use convene_rules::stop::cause::Cause;
 use convene_rules::stop::observation::LockResult;
 use convene_rules::stop::timing::QUICK_TIMEOUT;
 use convene_rules::stop::{NextLeader, ShutdownStep, Verdict};
 use convene_rules::view::ServerAddrs;
-use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
-
-/// How long to wait for the per-Pod Service to start refusing connections.
-const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Shutdown<'_> {
     /// Runs steps until the rules reach a verdict.
@@ -31,7 +26,7 @@ impl Shutdown<'_> {
                 ShutdownStep::Wait | ShutdownStep::WaitForOthersToLeave => {
                     sleep(POLL_INTERVAL).await
                 }
-                ShutdownStep::KeepVote(_) => {}
+                ShutdownStep::CancelLeave(_) => {}
                 ShutdownStep::TransferLeadership(choice) => {
                     let succeeded = self.transfer_leadership(choice).await;
                     self.progress
@@ -80,7 +75,10 @@ impl Shutdown<'_> {
     /// Requests the restart lock, and takes it over from a holder that is overdue or has departed.
     async fn request_lock(&self) -> LockResult {
         // `Cause::Unknown` means that the Kubernetes API is unavailable, so skip the lock then.
-        let Some(lock) = restart_lock(self.context).filter(|_| self.cause != Cause::Unknown) else {
+        if self.cause == Cause::Unknown {
+            return LockResult::Skipped;
+        }
+        let Some(lock) = restart_lock(self.context) else {
             return LockResult::Skipped;
         };
         let stale_holder = match self.progress.overdue_holder() {
@@ -110,22 +108,6 @@ impl Shutdown<'_> {
         LockResult::Unknown
     }
 
-    /// Runs the final steps of a restart, once it is this server's turn.
-    pub(super) async fn prepare_restart(&mut self) {
-        // Skip these steps on a leader that cannot commit. It cannot transfer leadership either,
-        // and writes are down until it exits.
-        if !(self.progress.is_waiting_futile() && self.progress.observed().cluster.is_leader()) {
-            self.transfer_leadership(NextLeader::FurthestFromRestart)
-                .await;
-            if self.progress.params().mode == ShutdownMode::Restart && self.cause != Cause::Unknown
-            {
-                self.remove_from_service().await;
-            }
-        }
-        let step_durations = std::mem::take(&mut self.durations);
-        self.update_state(|state| state.last_restart = step_durations);
-    }
-
     /// Transfers leadership with a short timeout, because the other servers may be stopping too.
     pub(super) async fn transfer_leadership_quickly(&mut self) {
         let deadline = self.deadline().min(Instant::now() + QUICK_TIMEOUT);
@@ -142,12 +124,11 @@ impl Shutdown<'_> {
         // With a Kubernetes client, `transfer` prefers servers that have not just restarted,
         // because connections to a restarted server's Service can hang. That matters only with
         // per-Pod Services.
-        let kube = self
-            .context
-            .kube
-            .client()
-            .ok()
-            .filter(|_| self.state.has_stable_address);
+        let kube = if self.state.has_stable_address {
+            self.context.kube.client().ok()
+        } else {
+            None
+        };
         let transfer_result = transfer(kube, &self.local, choice, &ServerAddrs::new()).await;
         if transfer_result
             .as_ref()
@@ -166,23 +147,5 @@ impl Shutdown<'_> {
         };
         self.record_step("leadership", &outcome, started);
         transfer_result.is_ok()
-    }
-
-    /// Removes this Pod from its per-Pod Service, so that connections from peers are refused
-    /// immediately instead of hanging.
-    async fn remove_from_service(&mut self) {
-        let has_service = self.state.has_stable_address && self.progress.params().is_in_pod;
-        let Some(address) = self.local.advertised.filter(|_| has_service) else {
-            return;
-        };
-        let started = Instant::now();
-        if let Err(error) = self.context.pod.remove_from_service().await {
-            info!(%error, "could not remove this Pod from its Service");
-            return;
-        }
-        while started.elapsed() < SERVICE_REMOVAL_TIMEOUT && port::accepts(address).await {
-            sleep(POLL_INTERVAL / 5).await;
-        }
-        self.record_step("service", "this Pod was removed from its Service", started);
     }
 }

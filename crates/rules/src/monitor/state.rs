@@ -12,7 +12,6 @@ mod read_limit;
 mod replication;
 mod restart;
 mod serving;
-mod streak;
 mod voter;
 
 pub use address::AdvertisedAddress;

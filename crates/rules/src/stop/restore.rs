@@ -11,7 +11,7 @@
 //! - The restore has made no progress for 30 s, for example because the disk hangs.
 
 use super::observation::Observation;
-use super::unchanged::Unchanged;
+use crate::tracking::Unchanged;
 use crate::view::DiskView;
 use crate::volume::SnapshotFile;
 use convene_consul::LogPosition;
@@ -63,10 +63,15 @@ fn restore_progress(observed: &Observation) -> Option<RestoreProgress> {
     let snapshot = *observed.snapshots.iter().max()?;
     let majority_log = observed.cluster.majority_log_upper_bound(&observed.down)?;
     let is_restoring = observed.cluster.is_leader() && snapshot.position() > majority_log;
-    is_restoring.then(|| RestoreProgress {
+    let sectors_written = if snapshot.is_partial {
+        observed.sectors_written
+    } else {
+        None
+    };
+    is_restoring.then_some(RestoreProgress {
         snapshot,
         majority_log,
-        sectors_written: observed.sectors_written.filter(|_| snapshot.is_partial),
+        sectors_written,
     })
 }
 

@@ -11,7 +11,7 @@
 //!   follower would fix neither.
 
 use super::observation::Observation;
-use super::unchanged::Unchanged;
+use crate::tracking::Unchanged;
 use crate::view::Commits;
 use convene_consul::LogPosition;
 use std::time::Duration;
@@ -66,9 +66,11 @@ impl StallDetector {
 /// stall: when this server is a blocked leader, whose disk the file may saturate.
 fn is_snapshot_in_progress(observed: &Observation, position: LogPosition) -> bool {
     let cluster = &observed.cluster;
-    observed.has_temp_snapshot && cluster.is_leader() && cluster.is_leader_blocked
-        || observed
-            .snapshots
-            .iter()
-            .any(|snapshot| snapshot.is_partial || snapshot.position() > position)
+    let is_blocked_by_scratch_file =
+        observed.has_temp_snapshot && cluster.is_leader() && cluster.is_leader_blocked;
+    let has_unfinished_snapshot = observed
+        .snapshots
+        .iter()
+        .any(|snapshot| snapshot.is_partial || snapshot.position() > position);
+    is_blocked_by_scratch_file || has_unfinished_snapshot
 }

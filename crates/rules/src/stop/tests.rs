@@ -1,13 +1,14 @@
 //! Simulates shutdowns second by second, and checks the verdict and when it is reached.
 
 use super::ShutdownStep::{
-    Finish, KeepVote, TakeLock, TransferLeadership, Wait, WaitForOthersToLeave,
+    CancelLeave, Finish, TakeLock, TransferLeadership, Wait, WaitForOthersToLeave,
 };
-use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
+use super::Verdict::{KeepVote, Leave};
 use super::cause::ShutdownMode;
 use super::observation::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
 use super::observation::{LockResult, Observation, PendingLeave, Siblings};
-use super::progress::{ShutdownParams, ShutdownProgress};
+use super::plan::ShutdownParams;
+use super::progress::ShutdownProgress;
 use super::stall::StallDetector;
 use super::timing::{KILL_AFTER, deadline};
 use super::*;
@@ -16,6 +17,10 @@ use crate::quorum::tests::{at, servers};
 use crate::view::{ClusterView, LeaderStatus, ServerStatus};
 use crate::volume::SnapshotFile;
 use std::time::Duration;
+
+const SAFE_RESTART: Verdict = KeepVote(KeepVoteReason::RestartIsSafe);
+const UNSAFE_RESTART: Verdict = KeepVote(KeepVoteReason::QuorumUnconfirmed);
+const LEAVE_FAILS: Verdict = KeepVote(KeepVoteReason::LeaveIsUnsafe);
 
 /// Modifies the observation from a given second on.
 type ObservationChange = fn(&mut Observation);
@@ -69,7 +74,7 @@ fn simulate(
         loop {
             match progress.advance(observed.clone(), now) {
                 Wait | WaitForOthersToLeave => break,
-                KeepVote(_) => {}
+                CancelLeave(_) => {}
                 TransferLeadership(_) => progress.record_transfer(false, now),
                 TakeLock => {
                     let can_take_over = progress.overdue_holder() == Some(STUCK_LOCK_HOLDER);
@@ -145,14 +150,14 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
         ("healthy", &[], Leave, 2),
         ("the leader holds the lock", &[(0, IS_LEADER)], Leave, 2),
         ("one returns", &[(0, ONE_IS_DOWN), (7, recovers)], Leave, 7),
-        ("one stays down", &[(0, ONE_IS_DOWN)], GiveUp, 15),
+        ("one stays down", &[(0, ONE_IS_DOWN)], LEAVE_FAILS, 15),
         ("one has lagged", &[(0, ONE_LAGS), (5, RECOVERS)], Leave, 7),
-        ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
-        ("frozen", &[(0, FROZEN)], GiveUp, 10),
+        ("no leader", &[(0, NO_LEADER)], LEAVE_FAILS, 10),
+        ("frozen", &[(0, FROZEN)], LEAVE_FAILS, 10),
         (
             "uninstall",
             &[(0, ONE_IS_DOWN), (4, uninstalled)],
-            GiveUp,
+            LEAVE_FAILS,
             4,
         ),
         (
@@ -171,19 +176,19 @@ fn leave_waits_until_the_remaining_voters_have_a_quorum() {
         (
             "replacements are never promoted",
             &[(0, only_voter)],
-            GiveUp,
+            LEAVE_FAILS,
             25,
         ),
         (
             "all stop",
             &[(1, all_stop)],
-            Stay(StayReason::AllTerminating),
+            KeepVote(KeepVoteReason::AllTerminating),
             2,
         ),
     ];
     assert_verdicts(&leave_in_pod(), LockResult::Taken, cases);
     let outcome = simulate(leave_in_pod(), held_by_other(), &[]);
-    assert_eq!(outcome, (Restart, 15));
+    assert_eq!(outcome, (SAFE_RESTART, 15));
 }
 
 /// In a revert, the previous server runs plain Consul, which is Ready before it votes and never
@@ -202,7 +207,7 @@ fn leave_waits_half_the_grace_period_for_a_lock_that_is_never_released() {
 
 #[test]
 fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
-    let (restarts, stays) = (Restart, Stay(StayReason::FirstOrdinalDown));
+    let (restarts, stays) = (SAFE_RESTART, KeepVote(KeepVoteReason::FirstOrdinalDown));
     let (is_first, first_running) = ((0, IS_FIRST_ORDINAL), (0, FIRST_RUNNING));
     let cases: &[(_, &[_], _, _)] = &[
         ("the first ordinal", &[is_first], restarts, 2),
@@ -215,7 +220,7 @@ fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
         (
             "the first ordinal becomes the leader",
             &[is_first, (1, IS_LEADER)],
-            Stay(StayReason::LeaderTerminating),
+            KeepVote(KeepVoteReason::LeaderTerminating),
             2,
         ),
         (
@@ -246,7 +251,7 @@ fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
         (
             "one stays down",
             &[first_running, (0, ONE_IS_DOWN)],
-            GiveUp,
+            LEAVE_FAILS,
             15,
         ),
         ("all stop", &[first_running, (4, FIRST_DOWN)], stays, 4),
@@ -287,11 +292,16 @@ fn short_grace_period_still_fits_a_leave() {
     };
     let cases: &[(_, &[_], _, _)] = &[
         ("a scale-down", &[(0, FIRST_RUNNING)], Leave, 3),
-        ("the first ordinal", &[(0, IS_FIRST_ORDINAL)], Restart, 0),
+        (
+            "the first ordinal",
+            &[(0, IS_FIRST_ORDINAL)],
+            SAFE_RESTART,
+            0,
+        ),
         (
             "all stop",
             &[(0, FIRST_RUNNING), (3, FIRST_DOWN)],
-            Stay(StayReason::FirstOrdinalDown),
+            KeepVote(KeepVoteReason::FirstOrdinalDown),
             3,
         ),
         (
@@ -319,7 +329,7 @@ fn forced_leave_ignores_terminating_siblings() {
 
 #[test]
 fn leader_without_the_lock_leaves_last() {
-    let (leads, stays) = ((0, IS_LEADER), Stay(StayReason::LastServer));
+    let (leads, stays) = ((0, IS_LEADER), KeepVote(KeepVoteReason::LastServer));
     let only_peer: ObservationChange = |it| it.cluster.peers = Some(servers(&[2]));
     let others_exit: ObservationChange = |it| it.cluster.others.clear();
     let follows: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Leader(at(0));
@@ -378,7 +388,7 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
         external_voters: servers(&[0, 1]),
         ..leave_in_pod()
     };
-    let stays = Stay(StayReason::ExternalVotersTerminating);
+    let stays = KeepVote(KeepVoteReason::ExternalVotersTerminating);
     let cases: &[(_, &[_], _, _)] = &[
         ("the external voters stay healthy", &[], Leave, 4),
         ("one has left", &[(3, TWO_VOTERS)], stays, 3),
@@ -406,37 +416,42 @@ fn restart_waits_for_the_lock_and_a_majority() {
     let exited: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Refused;
     let addresses_changed: ObservationChange = |it| it.siblings = Siblings::AddressesChanged;
     let cases: &[(_, &[_], _, _)] = &[
-        ("healthy", &[no_leave], Restart, 0),
-        ("the agent has exited", &[(0, exited)], NoCluster, 0),
+        ("healthy", &[no_leave], SAFE_RESTART, 0),
+        (
+            "the agent has exited",
+            &[(0, exited)],
+            KeepVote(KeepVoteReason::NotInCluster),
+            0,
+        ),
         (
             "a scale-down",
             &[(0, PENDING_LEAVE), (8, NO_PENDING_LEAVE)],
-            Restart,
+            SAFE_RESTART,
             8,
         ),
         (
             "a scale-down that hangs",
             &[(0, PENDING_LEAVE)],
-            Restart,
+            SAFE_RESTART,
             15,
         ),
-        ("scale-down status unknown", &[], Restart, 5),
+        ("scale-down status unknown", &[], SAFE_RESTART, 5),
         (
             "one returns",
             &[no_leave, (0, ONE_IS_DOWN), (7, RECOVERS)],
-            Restart,
+            SAFE_RESTART,
             7,
         ),
         (
             "one stays down",
             &[no_leave, (0, ONE_IS_DOWN)],
-            RestartWithoutQuorum,
+            UNSAFE_RESTART,
             25,
         ),
         (
             "the leader's disk hangs",
             &[no_leave, (0, LEADER_BLOCKED), (20, RECOVERS)],
-            Restart,
+            SAFE_RESTART,
             22,
         ),
         (
@@ -448,7 +463,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
                 (6, ONE_LAGS),
                 (10, RECOVERS),
             ],
-            Restart,
+            SAFE_RESTART,
             12,
         ),
         (
@@ -460,28 +475,23 @@ fn restart_waits_for_the_lock_and_a_majority() {
                 (6, NO_LEADER),
                 (12, RECOVERS),
             ],
-            Restart,
+            SAFE_RESTART,
             14,
         ),
         (
             "one of five lags",
             &[no_leave, (0, FIVE_VOTERS), (0, ONE_LAGS)],
-            Restart,
+            SAFE_RESTART,
             0,
         ),
-        (
-            "no leader",
-            &[no_leave, (0, NO_LEADER)],
-            RestartWithoutQuorum,
-            10,
-        ),
+        ("no leader", &[no_leave, (0, NO_LEADER)], UNSAFE_RESTART, 10),
         (
             "agent cannot be queried",
             &[no_leave, (0, UNOBSERVABLE)],
-            RestartWithoutQuorum,
+            UNSAFE_RESTART,
             10,
         ),
-        ("frozen", &[no_leave, (0, FROZEN)], RestartWithoutQuorum, 10),
+        ("frozen", &[no_leave, (0, FROZEN)], UNSAFE_RESTART, 10),
         (
             "frozen for a moment, while one is down",
             &[
@@ -491,37 +501,32 @@ fn restart_waits_for_the_lock_and_a_majority() {
                 (9, ONE_IS_DOWN),
                 (20, RECOVERS),
             ],
-            Restart,
+            SAFE_RESTART,
             20,
         ),
         (
             "other addresses changed too",
             &[(0, ONE_IS_DOWN), (0, addresses_changed)],
-            Restart,
+            KeepVote(KeepVoteReason::AddressesChanged),
             2,
         ),
     ];
     assert_verdicts(&restart, LockResult::Taken, cases);
     let cases: &[(_, &[_], _, _)] = &[
-        ("the lock is taken over", &[no_leave], Restart, 15),
-        (
-            "no leader",
-            &[no_leave, (0, NO_LEADER)],
-            RestartWithoutQuorum,
-            10,
-        ),
-        ("frozen", &[no_leave, (0, FROZEN)], RestartWithoutQuorum, 15),
+        ("the lock is taken over", &[no_leave], SAFE_RESTART, 15),
+        ("no leader", &[no_leave, (0, NO_LEADER)], UNSAFE_RESTART, 10),
+        ("frozen", &[no_leave, (0, FROZEN)], UNSAFE_RESTART, 15),
         (
             "agent cannot be queried",
             &[no_leave, (0, UNOBSERVABLE)],
-            RestartWithoutQuorum,
+            UNSAFE_RESTART,
             15,
         ),
     ];
     assert_verdicts(&restart, held_by_other(), cases);
     assert_eq!(
         simulate(restart, LockResult::Unknown, &[no_leave]),
-        (Restart, 5)
+        (SAFE_RESTART, 5)
     );
 }
 
@@ -586,31 +591,30 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
         .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
         .chain([no_leave])
         .collect();
-    let no_quorum = RestartWithoutQuorum;
     let cases: &[VerdictCase] = &[
-        ("leader", &[no_leave, stalled], no_quorum, 10),
+        ("leader", &[no_leave, stalled], UNSAFE_RESTART, 10),
         (
             "only the leader's log grows",
             &[no_leave, stalled, (5, leader_appends)],
-            no_quorum,
+            UNSAFE_RESTART,
             10,
         ),
         (
             "last commit at 5 s",
             &[no_leave, stalled, (5, follower_replicates)],
-            no_quorum,
+            UNSAFE_RESTART,
             15,
         ),
         (
             "old snapshot",
             &[no_leave, stalled, (0, old_snapshot)],
-            no_quorum,
+            UNSAFE_RESTART,
             10,
         ),
         (
             "scale-down pending",
             &[(0, PENDING_LEAVE), stalled],
-            no_quorum,
+            UNSAFE_RESTART,
             10,
         ),
         (
@@ -621,31 +625,31 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
                 (0, ONE_IS_DOWN),
                 (0, one_refuses_connections),
             ],
-            no_quorum,
+            UNSAFE_RESTART,
             10,
         ),
         (
             "some queries are lost",
             &[no_leave, stalled, (4, ONE_IS_DOWN), (12, STALLED_LEADER)],
-            no_quorum,
+            UNSAFE_RESTART,
             12,
         ),
         (
             "follower",
             &[no_leave, (0, STALLED_OTHER_LEADER)],
-            no_quorum,
+            UNSAFE_RESTART,
             30,
         ),
         (
             "a new leader is blocked because it cannot commit",
             &[no_leave, (0, STALLED_OTHER_LEADER), (0, LEADER_BLOCKED)],
-            no_quorum,
+            UNSAFE_RESTART,
             30,
         ),
         (
             "a backup left its scratch file on the leader",
             &[no_leave, stalled, (0, HAS_SCRATCH_FILE)],
-            no_quorum,
+            UNSAFE_RESTART,
             10,
         ),
         (
@@ -656,13 +660,13 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
                 (0, LEADER_BLOCKED),
                 (0, HAS_SCRATCH_FILE),
             ],
-            no_quorum,
+            UNSAFE_RESTART,
             30,
         ),
         (
             "leaders keep resigning",
             &repeated_resignations,
-            no_quorum,
+            UNSAFE_RESTART,
             30,
         ),
     ];
@@ -671,7 +675,7 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
     let blocked_leader = [no_leave, (0, IS_LEADER), (0, LEADER_BLOCKED)];
     assert_eq!(
         simulate(rollout(), held_by_other(), &blocked_leader),
-        (Restart, 10)
+        (SAFE_RESTART, 10)
     );
     let rollout_with_leave = ShutdownParams {
         mode: ShutdownMode::Leave,
@@ -679,7 +683,7 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
     };
     assert_eq!(
         simulate(rollout_with_leave, held_by_other(), &[stalled]),
-        (GiveUp, 10)
+        (LEAVE_FAILS, 10)
     );
 }
 
@@ -759,7 +763,7 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
     ];
     for (case, changes) in cases {
         let outcome = simulate(rollout(), LockResult::Taken, changes);
-        assert_eq!(outcome, (RestartWithoutQuorum, 115), "{case}");
+        assert_eq!(outcome, (UNSAFE_RESTART, 115), "{case}");
     }
 }
 
@@ -780,7 +784,7 @@ fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
         (80, installed),
     ];
     for lock in [LockResult::Taken, held_by_other()] {
-        assert_eq!(simulate(rollout(), lock, &restore), (Restart, 82));
+        assert_eq!(simulate(rollout(), lock, &restore), (SAFE_RESTART, 82));
     }
     assert_eq!(
         simulate(scale_down(), LockResult::Taken, &restore),
@@ -846,7 +850,7 @@ fn leader_waits_for_its_restore_only_while_that_makes_progress() {
     ];
     for (case, changes, second) in cases {
         let outcome = simulate(rollout(), LockResult::Taken, changes);
-        assert_eq!(outcome, (Restart, *second), "{case}");
+        assert_eq!(outcome, (SAFE_RESTART, *second), "{case}");
     }
 }
 
@@ -884,7 +888,7 @@ fn throttled_lock_requests_are_retried_until_20_s_remain() {
             ..rollout()
         };
         let outcome = simulate(params, lock.clone(), &[(0, NO_PENDING_LEAVE)]);
-        assert_eq!(outcome, (Restart, second), "{grace} {lock:?}");
+        assert_eq!(outcome, (SAFE_RESTART, second), "{grace} {lock:?}");
     }
 }
 
@@ -963,5 +967,21 @@ fn api_failures_do_not_delay_the_lock_takeover() {
     }
     assert_eq!(progress.overdue_holder(), Some(STUCK_LOCK_HOLDER));
     let step = progress.advance(healthy(), Duration::from_secs(15));
-    assert_eq!(step, KeepVote(KeepVoteReason::LockHeld));
+    assert_eq!(step, CancelLeave(CancelReason::LockHeld));
+}
+
+#[test]
+fn deadline_fails_a_leave_unless_it_was_cancelled() {
+    let out_of_time = KeepVote(KeepVoteReason::OutOfTime);
+    for (params, change, expected) in [
+        (leave_in_pod(), RECOVERS, out_of_time),
+        (leave_in_pod(), ONE_IS_DOWN, LEAVE_FAILS),
+        (leave_in_pod(), IS_FIRST_ORDINAL, UNSAFE_RESTART),
+        (rollout(), RECOVERS, UNSAFE_RESTART),
+    ] {
+        let (mut progress, mut observed) = (begin(params), healthy());
+        change(&mut observed);
+        progress.advance(observed, Duration::from_secs(3));
+        assert_eq!(progress.verdict_at_deadline(), expected);
+    }
 }

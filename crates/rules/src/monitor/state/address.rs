@@ -1,6 +1,6 @@
 //! Tracks whether the per-Pod Service still has the address that the agent advertises.
 
-use super::streak::Streak;
+use crate::tracking::Streak;
 use std::net::IpAddr;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Whether the local agent responds and is connected to a cluster. Applies to servers and clients.
 
-use super::streak::Streak;
+use crate::tracking::Streak;
 use crate::view::LeaderStatus;
 use convene_report::Failure;
 use std::time::Duration;

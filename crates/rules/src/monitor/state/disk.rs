@@ -1,6 +1,6 @@
 //! The state of this server's disk (fsync latency, free space, snapshots) and of its peers' disks.
 
-use super::streak::{Streak, update_known};
+use crate::tracking::{Streak, update_known};
 use crate::view::{DiskView, PeerDiskStatus};
 use crate::volume::SnapshotFile;
 use convene_consul::LogPosition;

@@ -1,6 +1,6 @@
 //! Whether this server still has the [read limit](crate::start::read_limit) that it started with.
 
-use super::streak::Streak;
+use crate::tracking::Streak;
 use std::time::Duration;
 
 /// The limit is *set* at the start, and *lifting* from the first reload that convene requests. It

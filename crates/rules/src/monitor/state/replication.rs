@@ -1,7 +1,7 @@
 //! Whether this server's Raft log keeps pace with the leader's.
 
 use super::disk::SnapshotChange;
-use super::streak::{Streak, update_known};
+use crate::tracking::{Streak, update_known};
 use crate::view::{ClusterView, LeaderStatus, ReplicationStatus, ServerAddrs};
 use convene_consul::LogPosition;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Whether a server should stay in its Services: readiness, with tolerance for an election.
 
 use super::replication::UNREADY_AFTER;
-use super::streak::Streak;
+use crate::tracking::Streak;
 use std::time::Duration;
 
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! Whether this server is a voter that has applied the log and can forward requests to the leader.
 
-use super::streak::Streak;
 use crate::monitor::check_error::VoterCheckError;
+use crate::tracking::Streak;
 use convene_report::{Failure, Reason};
 use std::time::Duration;
 

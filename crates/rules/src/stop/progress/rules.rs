@@ -1,13 +1,13 @@
 //! The rules of a shutdown, as listed in [`crate::stop`].
 
-use super::{KeepVoteReason, LockPhase, ShutdownProgress};
+use super::ShutdownProgress;
 use crate::stop::cause::ShutdownMode;
 use crate::stop::observation::{PendingLeave, Siblings};
 use crate::stop::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REMOVAL_TIME,
     STOP_RESERVE,
 };
-use crate::stop::{NextLeader, ShutdownStep, StayReason, Verdict};
+use crate::stop::{CancelReason, KeepVoteReason, NextLeader, ShutdownStep, Verdict};
 use crate::view::{LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
@@ -29,6 +29,11 @@ const EXTERNAL_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_VOTERS_FOR_RESTART: usize = 3;
 
 impl ShutdownProgress {
+    /// Whether the rest of the grace period is needed for stopping the agent.
+    fn must_stop_now(&self) -> bool {
+        self.remains_at_most(STOP_RESERVE)
+    }
+
     /// Whether the rest of the grace period is needed for the leave itself.
     fn must_leave_now(&self) -> bool {
         self.remains_at_most(LEAVE_RESERVE + STOP_RESERVE)
@@ -41,11 +46,16 @@ impl ShutdownProgress {
             && !self.remains_at_most(MIN_LEAVE_TIME)
     }
 
+    /// Whether the observations have only just started, or leadership has only just moved.
+    fn is_within_quick_timeout(&self) -> bool {
+        self.since(self.leadership.undisturbed_since) < QUICK_TIMEOUT
+    }
+
     /// Whether the other voters can regain a majority, and convene would notice. False if convene
     /// has long been unable to query the agent, as with a frozen process or a bad certificate: the
     /// restart may then be the fix.
     fn can_others_recover(&self) -> bool {
-        !self.is_quorum_gone() && self.since(self.peers_known_at) < LEADERLESS_TIMEOUT
+        !self.is_quorum_gone() && self.since(self.history.peers_known_at) < LEADERLESS_TIMEOUT
     }
 
     /// Whether waiting for the other servers can succeed, and there is still time for a leave
@@ -55,7 +65,8 @@ impl ShutdownProgress {
     }
 
     fn has_lagged_recently(&self) -> bool {
-        self.last_lag_at
+        self.history
+            .last_lag_at
             .is_some_and(|time| self.since(time) < STABLE_AFTER_LAG)
     }
 
@@ -67,8 +78,8 @@ impl ShutdownProgress {
     /// Whether this server is the leader, and has time for a transfer that it has not tried yet.
     fn should_transfer(&self) -> bool {
         self.observed.cluster.is_leader()
-            && !self.has_tried_transfer
-            && !self.remains_at_most(STOP_RESERVE)
+            && !self.leadership.has_tried_transfer
+            && !self.must_stop_now()
     }
 
     /// Whether to wait because a Service may still route requests to this Pod.
@@ -80,44 +91,49 @@ impl ShutdownProgress {
 /// Applies the first matching rule from the tables in [`crate::stop`].
 pub(super) fn next_step(progress: &ShutdownProgress) -> ShutdownStep {
     let step = match progress.params.mode {
-        _ if progress.keep_vote_reason.is_some() => wait_for_majority(progress),
+        _ if progress.cancel_reason().is_some() => wait_for_majority(progress),
         ShutdownMode::Leave => leave(progress),
         ShutdownMode::Restart | ShutdownMode::Stop => restart(progress),
     };
-    match step {
-        ShutdownStep::TransferLeadership(_) | ShutdownStep::Finish(_)
-            if progress.restore.is_in_progress() && progress.now < progress.lock_deadline() =>
-        {
-            ShutdownStep::Wait
-        }
-        step => step,
+    let would_abort_restore = progress.restore.is_in_progress()
+        && matches!(
+            step,
+            ShutdownStep::TransferLeadership(_) | ShutdownStep::Finish(_)
+        );
+    if would_abort_restore && progress.now < progress.lock_deadline() {
+        return ShutdownStep::Wait;
     }
+    step
+}
+
+fn keep_vote(why: KeepVoteReason) -> ShutdownStep {
+    ShutdownStep::Finish(Verdict::KeepVote(why))
 }
 
 /// The rules under "Restart" in [`crate::stop`].
 fn restart(progress: &ShutdownProgress) -> ShutdownStep {
     let cluster = &progress.observed.cluster;
     if progress.observed.is_uninstalled {
-        return ShutdownStep::Finish(Verdict::Stay(StayReason::AllTerminating));
+        return keep_vote(KeepVoteReason::AllTerminating);
     }
     if cluster.leader_status == LeaderStatus::Refused
         || cluster.peers.as_ref().is_some_and(ServerAddrs::is_empty)
     {
-        return ShutdownStep::Finish(Verdict::NoCluster);
+        return keep_vote(KeepVoteReason::NotInCluster);
     }
+    if !progress.lock.is_requested() {
+        return before_restart_lock(progress);
+    }
+    let Some(lock_finished_at) = progress.lock.finished_at() else {
+        return ShutdownStep::TakeLock;
+    };
     // After this long, another server may have taken the lock over and would now stop too, so the
     // lock must be requested again.
     let takeover_time = (progress.params.grace_period / 2).max(KUBERNETES_TIMEOUT);
-    match progress.lock {
-        LockPhase::NotRequested => before_restart_lock(progress),
-        LockPhase::Waiting(_) => ShutdownStep::TakeLock,
-        LockPhase::Finished { at, .. }
-            if progress.is_restart_safe() && progress.since(at) >= takeover_time =>
-        {
-            ShutdownStep::TakeLock
-        }
-        LockPhase::Finished { .. } => wait_for_majority(progress),
+    if progress.is_restart_safe() && progress.since(lock_finished_at) >= takeover_time {
+        return ShutdownStep::TakeLock;
     }
+    wait_for_majority(progress)
 }
 
 /// The steps of a restart before its first lock request.
@@ -125,7 +141,7 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
     let ShutdownProgress {
         params, observed, ..
     } = progress;
-    if progress.remains_at_most(STOP_RESERVE) || progress.is_waiting_futile() {
+    if progress.must_stop_now() || progress.is_waiting_futile() {
         return ShutdownStep::TakeLock;
     }
     // Transfer first, because the other servers cannot forward requests to a leader at its previous
@@ -135,17 +151,16 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
     }
     if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allows_restart() {
         // Wait briefly, because a leadership transfer can also look like a lost majority.
-        if progress.since(progress.waiting_since) < QUICK_TIMEOUT {
+        if progress.is_within_quick_timeout() {
             return ShutdownStep::Wait;
         }
-        return ShutdownStep::Finish(Verdict::Restart);
+        return keep_vote(KeepVoteReason::AddressesChanged);
     }
     // Let a scaled-down server leave first: one `kubectl apply` can both scale down and start a
     // rollout.
-    if observed.pending_leave != PendingLeave::Absent
-        && progress.since(progress.pending_leave_known_at) < KUBERNETES_TIMEOUT
-        && progress.now < params.grace_period / 2
-    {
+    let may_have_pending_leave = observed.pending_leave != PendingLeave::Absent
+        && progress.since(progress.history.pending_leave_known_at) < KUBERNETES_TIMEOUT;
+    if may_have_pending_leave && progress.now < params.grace_period / 2 {
         return ShutdownStep::Wait;
     }
     ShutdownStep::TakeLock
@@ -155,18 +170,17 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
 fn wait_for_majority(progress: &ShutdownProgress) -> ShutdownStep {
     let cluster = &progress.observed.cluster;
     if progress.is_restart_safe() {
-        return ShutdownStep::Finish(Verdict::Restart);
+        return keep_vote(KeepVoteReason::RestartIsSafe);
     }
     // Outside Kubernetes, all servers may be shutting down together. Only a new server that is
     // about to become a voter justifies a longer wait there.
-    let others_may_return = progress.params.is_in_pod
-        || cluster.has_non_voters() && !cluster.voters_with_leader().is_empty()
-        || progress.since(progress.waiting_since) < QUICK_TIMEOUT;
-    if others_may_return && progress.can_others_recover() && !progress.remains_at_most(STOP_RESERVE)
-    {
+    let expects_promotion = cluster.has_non_voters() && !cluster.voters_with_leader().is_empty();
+    let others_may_return =
+        progress.params.is_in_pod || expects_promotion || progress.is_within_quick_timeout();
+    if others_may_return && progress.can_others_recover() && !progress.must_stop_now() {
         return ShutdownStep::Wait;
     }
-    ShutdownStep::Finish(Verdict::RestartWithoutQuorum)
+    keep_vote(KeepVoteReason::QuorumUnconfirmed)
 }
 
 /// The rules under "Leave" in [`crate::stop`].
@@ -184,12 +198,12 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
             if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
                 return ShutdownStep::WaitForOthersToLeave;
             }
-            return ShutdownStep::Finish(Verdict::Stay(StayReason::LastServer));
+            return keep_vote(KeepVoteReason::LastServer);
         }
         _ => {}
     }
     if progress.is_waiting_futile() {
-        return ShutdownStep::Finish(Verdict::GiveUp);
+        return keep_vote(KeepVoteReason::LeaveIsUnsafe);
     }
     if let Some(step) = check_first_ordinal(progress) {
         return step;
@@ -201,15 +215,14 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
         return ShutdownStep::Wait;
     }
     let all_will_return = params.is_expected_back && observed.siblings == Siblings::AllTerminating;
-    let lock_finished_at = match lock {
-        LockPhase::NotRequested if all_will_return => {
-            return ShutdownStep::Finish(Verdict::Stay(StayReason::AllTerminating));
-        }
-        LockPhase::NotRequested | LockPhase::Waiting(_) => return ShutdownStep::TakeLock,
-        LockPhase::Finished { at, .. } => *at,
+    if all_will_return && !lock.is_requested() {
+        return keep_vote(KeepVoteReason::AllTerminating);
+    }
+    let Some(lock_finished_at) = lock.finished_at() else {
+        return ShutdownStep::TakeLock;
     };
     if params.is_expected_back && lock.holder().is_some() {
-        return ShutdownStep::KeepVote(KeepVoteReason::LockHeld);
+        return ShutdownStep::CancelLeave(CancelReason::LockHeld);
     }
     if let Some(step) = check_external_voters(progress, lock_finished_at) {
         return step;
@@ -218,16 +231,18 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
         && !lock.is_taken()
         && may_wait_for_other_leaves(progress)
         && !is_leaving_alone(progress);
-    match check_remaining_quorum(progress) {
-        // A leaving server stops responding before it is removed. Quorum then briefly appears to be
-        // lost, which must not end the leader's wait.
-        _ if leaves_last && progress.waiting_for_leaves_since.is_some() => {
-            ShutdownStep::WaitForOthersToLeave
-        }
-        Some(step) => step,
-        None if leaves_last => ShutdownStep::WaitForOthersToLeave,
-        None => ShutdownStep::Finish(Verdict::Leave),
+    // A leaving server stops responding before it is removed. Quorum then briefly appears to be
+    // lost, which must not end a wait that the leader has started.
+    if leaves_last && progress.waiting_for_leaves_since().is_some() {
+        return ShutdownStep::WaitForOthersToLeave;
     }
+    if let Some(step) = check_remaining_quorum(progress) {
+        return step;
+    }
+    if leaves_last {
+        return ShutdownStep::WaitForOthersToLeave;
+    }
+    ShutdownStep::Finish(Verdict::Leave)
 }
 
 /// Distinguishes a shutdown of all servers from a scale-down without reading the StatefulSet.
@@ -238,28 +253,28 @@ fn check_first_ordinal(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     {
         return None;
     }
-    match observed.siblings {
-        Siblings::ThisIsFirst => Some(step_as_first_ordinal(progress)),
-        _ if progress.first_ordinal_was_down && progress.is_draining() => Some(ShutdownStep::Wait),
-        _ if progress.first_ordinal_was_down => Some(ShutdownStep::Finish(Verdict::Stay(
-            StayReason::FirstOrdinalDown,
-        ))),
-        Siblings::FirstRunning
-            if may_first_ordinal_be_terminating(progress) && !progress.should_transfer() =>
-        {
-            Some(ShutdownStep::Wait)
-        }
-        _ => None,
+    if observed.siblings == Siblings::ThisIsFirst {
+        return Some(step_as_first_ordinal(progress));
     }
+    if progress.history.first_ordinal_was_down {
+        if progress.is_draining() {
+            return Some(ShutdownStep::Wait);
+        }
+        return Some(keep_vote(KeepVoteReason::FirstOrdinalDown));
+    }
+    let must_watch_first_ordinal =
+        observed.siblings == Siblings::FirstRunning && may_first_ordinal_be_terminating(progress);
+    (must_watch_first_ordinal && !progress.should_transfer()).then_some(ShutdownStep::Wait)
 }
 
 /// Whether the first ordinal may be shutting down although it still responds. Its shutdown can
 /// start later than this one, and then waits for its Services to drain and for a healthy cluster.
 fn may_first_ordinal_be_terminating(progress: &ShutdownProgress) -> bool {
     let was_just_degraded = progress
+        .history
         .last_degraded_at
         .is_some_and(|time| progress.since(time) < TERMINATION_SKEW);
-    progress.is_within_termination_skew() || was_just_degraded && progress.may_wait()
+    progress.is_within_termination_skew() || (was_just_degraded && progress.may_wait())
 }
 
 /// The next step of the server with the first ordinal if it lacks permission to read its
@@ -275,16 +290,16 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     // a new leader could acknowledge writes that this server lacks. So this server keeps leadership
     // and stops immediately.
     let keeps_leadership = observed.cluster.is_leader()
-        && progress.has_seen_other_leader
+        && progress.leadership.has_seen_other_leader
         && !observed.cluster.can_spare_two();
-    if progress.should_transfer() && !progress.has_seen_other_leader {
+    if progress.should_transfer() && !progress.leadership.has_seen_other_leader {
         ShutdownStep::TransferLeadership(NextLeader::FurthestFromRestart)
     } else if progress.is_draining() {
         ShutdownStep::Wait
     } else if keeps_leadership {
-        ShutdownStep::Finish(Verdict::Stay(StayReason::LeaderTerminating))
+        keep_vote(KeepVoteReason::LeaderTerminating)
     } else {
-        ShutdownStep::KeepVote(KeepVoteReason::FirstOrdinal)
+        ShutdownStep::CancelLeave(CancelReason::FirstOrdinal)
     }
 }
 
@@ -292,7 +307,8 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
 /// cluster shut down together, every server must keep its vote.
 ///
 /// Two StatefulSets may watch each other. To break the tie, the one with the lowest voter address
-/// watches for a shorter time and leaves first. The other one observes that leave, and stays.
+/// watches for a shorter time and leaves first. The other one observes that leave, and keeps its
+/// votes.
 fn check_external_voters(
     progress: &ShutdownProgress,
     watch_started: Duration,
@@ -318,8 +334,7 @@ fn check_external_voters(
         || is_out_of_time
         || progress.since(watch_started) >= EXTERNAL_TIMEOUT
     {
-        let reason = StayReason::ExternalVotersTerminating;
-        return Some(ShutdownStep::Finish(Verdict::Stay(reason)));
+        return Some(keep_vote(KeepVoteReason::ExternalVotersTerminating));
     }
     Some(ShutdownStep::Wait)
 }
@@ -328,26 +343,26 @@ fn check_external_voters(
 /// are voters too. `None` if this server can leave.
 fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
-    let keeps_quorum = cluster.keeps_quorum_after_leave();
-    let is_unsettled = !keeps_quorum || cluster.has_non_voters() || progress.has_lagged_recently();
+    if cluster.keeps_quorum_after_leave() {
+        let is_unsettled = cluster.has_non_voters() || progress.has_lagged_recently();
+        return (is_unsettled && progress.may_wait()).then_some(ShutdownStep::Wait);
+    }
     // If the quorum depends on a server that is not a voter yet, no leave is possible before its
     // promotion. So that wait may also use the time reserved for the leave.
-    let needs_promotion = cluster.has_non_voters() && !keeps_quorum;
-    if is_unsettled && progress.may_wait()
-        || !keeps_quorum && progress.is_within_termination_skew() && progress.can_others_recover()
-        || needs_promotion
-            && progress.can_others_recover()
-            && !progress.remains_at_most(STOP_RESERVE)
-    {
+    let has_time_for_promotion = cluster.has_non_voters() && !progress.must_stop_now();
+    let has_time = !progress.must_leave_now()
+        || progress.is_within_termination_skew()
+        || has_time_for_promotion;
+    if has_time && progress.can_others_recover() {
         return Some(ShutdownStep::Wait);
     }
-    (!keeps_quorum).then_some(ShutdownStep::Finish(Verdict::GiveUp))
+    Some(keep_vote(KeepVoteReason::LeaveIsUnsafe))
 }
 
 /// Whether a concurrently terminating server may still need this one to remove it, and there is
 /// time to wait for that.
 fn may_wait_for_other_leaves(progress: &ShutdownProgress) -> bool {
-    let waited = progress.since(progress.waiting_for_leaves_since.unwrap_or(progress.now));
+    let waited = progress.since(progress.waiting_for_leaves_since().unwrap_or(progress.now));
     waited < TERMINATION_SKEW + REMOVAL_TIME
         && !progress.remains_at_most(REMOVAL_TIME + STOP_RESERVE)
 }
@@ -356,7 +371,7 @@ fn may_wait_for_other_leaves(progress: &ShutdownProgress) -> bool {
 /// [`TERMINATION_SKEW`].
 fn is_leaving_alone(progress: &ShutdownProgress) -> bool {
     let has_waited = progress
-        .waiting_for_leaves_since
+        .waiting_for_leaves_since()
         .is_some_and(|started| progress.since(started) >= TERMINATION_SKEW);
     has_waited && progress.observed.pending_leave == PendingLeave::Absent
 }

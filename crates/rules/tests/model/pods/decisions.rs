@@ -14,9 +14,10 @@ use convene_rules::start::{
 };
 use convene_rules::stop::cause::ShutdownMode;
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
-use convene_rules::stop::progress::{ShutdownParams, ShutdownProgress};
+use convene_rules::stop::plan::ShutdownParams;
+use convene_rules::stop::progress::ShutdownProgress;
 use convene_rules::stop::stall::StallDetector;
-use convene_rules::stop::{NextLeader, ShutdownStep, StayReason, Verdict};
+use convene_rules::stop::{KeepVoteReason, NextLeader, ShutdownStep, Verdict};
 use convene_rules::view::ServerStatus;
 use raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
 use std::time::Duration;
@@ -225,7 +226,7 @@ impl PodWorld {
                 ShutdownStep::Wait | ShutdownStep::WaitForOthersToLeave => {
                     return Some(ShutdownStage::Deciding(facts));
                 }
-                ShutdownStep::KeepVote(_) => {}
+                ShutdownStep::CancelLeave(_) => {}
                 ShutdownStep::TransferLeadership(choice) => {
                     match choice {
                         NextLeader::LowerOrdinal => self.transfer_with_token(server, 0..server),
@@ -244,20 +245,22 @@ impl PodWorld {
                     self.pods[server].is_lost = true;
                     return self.leave(server, self.now);
                 }
-                ShutdownStep::Finish(Verdict::Restart | Verdict::RestartWithoutQuorum) => {
+                ShutdownStep::Finish(Verdict::KeepVote(
+                    KeepVoteReason::RestartIsSafe
+                    | KeepVoteReason::AddressesChanged
+                    | KeepVoteReason::QuorumUnconfirmed,
+                )) => {
                     let has_turn =
                         facts.lock().is_taken() && facts.observed().cluster.allows_restart();
                     self.has_restart_broken_quorum |= has_turn && !self.has_quorum_without(server);
                     self.transfer_with_token(server, (0..self.pods.len()).rev());
                     return has_turn.then_some(ShutdownStage::Exiting);
                 }
-                ShutdownStep::Finish(Verdict::Stay(StayReason::FirstOrdinalDown)) => {
+                ShutdownStep::Finish(Verdict::KeepVote(KeepVoteReason::FirstOrdinalDown)) => {
                     self.transfer_with_token(server, 0..self.pods.len());
                     return None;
                 }
-                ShutdownStep::Finish(Verdict::Stay(_) | Verdict::GiveUp | Verdict::NoCluster) => {
-                    return None;
-                }
+                ShutdownStep::Finish(Verdict::KeepVote(_)) => return None,
             }
         }
     }

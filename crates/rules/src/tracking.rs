@@ -1,4 +1,4 @@
-//! Helpers for tracking observations over time.
+//! Tracks how long a condition has held, or a value has stayed the same.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -37,4 +37,23 @@ pub fn update_known<T: PartialEq>(known: &mut Option<T>, observed: Option<T>) ->
     let has_changed = known.is_some() && observed.is_some() && *known != observed;
     *known = observed.or(known.take());
     has_changed
+}
+
+/// The latest value, and when it was first observed.
+#[derive(Debug, Clone)]
+pub struct Unchanged<T>(Option<(T, Duration)>);
+
+impl<T> Default for Unchanged<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T: PartialEq> Unchanged<T> {
+    /// Records `value`, and returns for how long it has been unchanged.
+    pub fn track(&mut self, value: T, now: Duration) -> Duration {
+        self.0.take_if(|(previous, _)| *previous != value);
+        let (_, since) = self.0.get_or_insert((value, now));
+        now.saturating_sub(*since)
+    }
 }
