@@ -20,8 +20,8 @@ use crate::settings::Resolved;
 use crate::volume::DataDir;
 use convene_kubernetes::pod;
 use convene_report::{Code, Failure, Reason, error_chain};
-use convene_rules::monitor::state::{UNREADY_AFTER, log_stalled_failure};
-use convene_rules::view::{DiskView, ReplicationStatus, ServerAddrs};
+use convene_rules::monitor::state::{UNREADY_AFTER, log_stalled_failure, stall_fails_readiness};
+use convene_rules::view::{DiskView, ServerAddrs};
 use convene_rules::volume::PersistedState;
 use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
@@ -117,14 +117,10 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
     Ok(line)
 }
 
-/// Whether the Raft log is stalled behind the leader's. The modification time of the Raft files
-/// shows how long the log has not advanced.
+/// Collects the inputs of [`stall_fails_readiness`], cheapest first. The modification time of the
+/// Raft files shows how long the log has not advanced.
 async fn is_log_stalled(local_agent: &LocalAgent, leader: SocketAddr, data: &DataDir) -> bool {
-    let is_old = |time: Option<SystemTime>| {
-        time.and_then(|time| time.elapsed().ok())
-            .is_some_and(|age| age >= UNREADY_AFTER)
-    };
-    if !is_old(data.last_log_write()) {
+    if age(data.last_log_write()).is_none_or(|age| age < UNREADY_AFTER) {
         return false;
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
@@ -134,24 +130,31 @@ async fn is_log_stalled(local_agent: &LocalAgent, leader: SocketAddr, data: &Dat
         .server_status()
         .await
         .and_then(|status| status.last_log);
-    let has_no_recent_write = || {
-        is_old(
-            data.last_log_write()
-                .max(data.last_snapshot_receipt(last_log)),
-        )
+    let stalled_for = || {
+        age(data
+            .last_log_write()
+            .max(data.last_snapshot_receipt(last_log)))
     };
-    if last_log >= leader_status.and_then(|status| status.last_log) || !has_no_recent_write() {
+    if last_log >= leader_status.and_then(|status| status.last_log)
+        || stalled_for().is_none_or(|time| time < UNREADY_AFTER)
+    {
         return false;
     }
     let view = local_agent
         .cluster(&ServerAddrs::new(), REPLICATION_TIMEOUT)
         .await;
-    if view.replication_status() != ReplicationStatus::Behind || !view.is_majority_caught_up() {
+    let is_stalled = || stalled_for().is_some_and(|time| stall_fails_readiness(time, &view));
+    if !is_stalled() {
         return false;
     }
     // An idle cluster may have just received a write, so allow time for replication.
     sleep(REPLICATION_TIMEOUT).await;
-    has_no_recent_write()
+    is_stalled()
+}
+
+/// `None` if the time is unknown, or lies in the future.
+fn age(time: Option<SystemTime>) -> Option<Duration> {
+    time?.elapsed().ok()
 }
 
 /// Joins a server that has no leader to its running peers, and logs what may prevent the join.

@@ -25,6 +25,7 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::auto_repair::AutoRepair;
 use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::monitor::restarts::{NextStart, RestartHistory};
 use convene_rules::start::read_limit::ReadLimitFacts;
 use convene_rules::stop::restore::has_snapshot_timed_out;
 use convene_rules::stop::timing::KILL_AFTER;
@@ -44,17 +45,9 @@ use tracing::{info, warn};
 /// How long the shutdown steps in [`shut_down`] may continue after the agent has exited, for
 /// example to release the restart lock of a scaled-down server.
 const STEPS_AFTER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The bounds of the restart backoff, which is how long an agent must have run before auto-repair
-/// may restart it. The backoff doubles with each restart, so that ineffective restarts become rare.
-const MIN_RESTART_BACKOFF: Duration = Duration::from_secs(60);
-const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(3600);
 /// How long a client may take to exit during a restart. A client first leaves the cluster, which
 /// takes 4 s.
 const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
-/// The bounds of the delay before restarting a leader that was killed for a hung disk. The first
-/// restart is immediate. The maximum is low, because the cluster lacks a voter in the meantime.
-const MIN_DISK_BACKOFF: Duration = Duration::from_secs(5);
-const MAX_DISK_BACKOFF: Duration = Duration::from_secs(30);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a shutdown checks whether a snapshot explains a disk that seems to hang.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -158,66 +151,48 @@ pub async fn run(
     command: &AgentCommand,
     options: &RunOptions,
 ) -> Result<ExitCode, Failure> {
-    let (probe_port, mut auto_repair) = (options.probe_port, AutoRepair::new(options.auto_repair));
     let context = worker.context();
     let mut monitor = Monitor {
         observer: AgentObserver::new(&context.config, &context.consul, disk.clone()),
         context,
         worker,
-        probe_port: probe_port.map(|probe_port| probe_port.port),
+        probe_port: options.probe_port.map(|probe_port| probe_port.port),
     };
     let probes = Probes::start(
-        probe_port,
+        options.probe_port,
         monitor.context.start_blocker.subscribe(),
         monitor.observer.clone(),
     );
-    // A server's first restart has no backoff, because the whole cluster may be waiting for it.
-    let mut restart_backoff = match monitor.context.config.role() {
-        Role::Server => Duration::ZERO,
-        Role::Client => MIN_RESTART_BACKOFF,
-    };
-    let (mut disk_backoff, mut stall_before_restart) = (Duration::ZERO, None);
+    let auto_repair = AutoRepair::new(options.auto_repair);
     if !auto_repair.is_enabled() {
         info!(
             auto_repair = false,
             "auto-repair is disabled by --auto-repair"
         );
     }
+    let mut history = match monitor.context.config.role() {
+        Role::Server => RestartHistory::for_server(auto_repair),
+        Role::Client => RestartHistory::for_client(auto_repair),
+    };
     loop {
-        monitor.state().auto_repair = auto_repair;
-        monitor.state().restart.set_backoff(restart_backoff);
-        monitor
-            .state()
-            .replication
-            .set_stall_before_restart(stall_before_restart);
+        history.begin_run(&mut monitor.state());
         let cause = match run_once(&mut signals, &monitor, command, options).await? {
             AfterRun::Exit(code) => return Ok(code),
             AfterRun::Restart(cause) => cause,
         };
-        auto_repair = monitor.state().auto_repair.clone();
-        if cause == RestartCause::LogSealed {
-            stall_before_restart = monitor.state().replication.stall_point();
-        }
-        match cause {
-            RestartCause::AddressChanged(_) => {}
-            RestartCause::DiskHung(_) => {
+        let next_start = history.end_run(cause, &monitor.state());
+        match next_start {
+            NextStart::Now => {}
+            NextStart::AfterFsync(delay) => {
                 let disk_recovered = async {
                     disk.next_fsync().await;
-                    sleep(disk_backoff).await;
+                    sleep(delay).await;
                 };
                 if let Err(code) = unless_terminated(&mut signals, disk_recovered).await {
                     return Ok(code);
                 }
-                disk_backoff = (disk_backoff * 2).clamp(MIN_DISK_BACKOFF, MAX_DISK_BACKOFF);
             }
-            // Exit instead of looping, so that Kubernetes restarts the container.
-            RestartCause::ExpectChanged { .. } => {
-                return Err(Failure::from_error(cause.reason(), &cause));
-            }
-            _ => {
-                restart_backoff =
-                    (restart_backoff * 2).clamp(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF)
-            }
+            NextStart::InNewContainer => return Err(Failure::from_error(cause.reason(), &cause)),
         }
         monitor.observer = AgentObserver::new(
             &monitor.context.config,

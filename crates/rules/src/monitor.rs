@@ -33,6 +33,7 @@ pub mod polling;
 pub mod read_limit;
 pub mod readiness;
 pub mod restart_cause;
+pub mod restarts;
 pub mod schedule;
 pub mod state;
 

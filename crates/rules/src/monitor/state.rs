@@ -19,7 +19,7 @@ pub use agent::AgentHealth;
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
 pub use probes::log_stalled_failure;
 pub use read_limit::{ReadLimit, ReadResponse};
-pub use replication::{Replication, UNREADY_AFTER};
+pub use replication::{Replication, UNREADY_AFTER, stall_fails_readiness};
 pub use restart::RestartGate;
 pub use voter::VoterHealth;
 

@@ -15,6 +15,17 @@ pub const UNREADY_AFTER: Duration = Duration::from_secs(30);
 /// is not enough, because a new leader does not reach all followers at the same instant.
 const ISOLATED_AFTER: Duration = Duration::from_secs(1);
 
+/// Whether a server is not ready because its log has made no progress for `stalled_for`. This
+/// requires a caught-up majority, because `consul snapshot restore` stalls the logs of all
+/// followers, and they must stay ready.
+pub fn stall_fails_readiness(stalled_for: Duration, view: &ClusterView) -> bool {
+    is_prolonged_stall(stalled_for, view) && view.is_majority_caught_up()
+}
+
+fn is_prolonged_stall(stalled_for: Duration, view: &ClusterView) -> bool {
+    stalled_for >= UNREADY_AFTER && view.replication_status() == ReplicationStatus::Behind
+}
+
 #[derive(Default)]
 pub struct Replication {
     view: ClusterView,
@@ -78,8 +89,7 @@ impl Replication {
 
     /// Whether the log has been stalled for [`UNREADY_AFTER`], and the latest view confirms that.
     pub fn has_prolonged_stall(&self) -> bool {
-        self.stalled_for() >= UNREADY_AFTER
-            && self.view.replication_status() == ReplicationStatus::Behind
+        is_prolonged_stall(self.stalled_for(), &self.view)
     }
 
     /// How long the log has made no progress since space was freed on a full volume. This suggests
@@ -152,10 +162,7 @@ impl Replication {
         self.isolated
             .observe(now, lacks_leader && view.has_other_leader(&self.peers));
         self.view = view;
-        // Require a caught-up majority, because `consul snapshot restore` stalls the logs of all
-        // followers, and they must stay ready.
-        self.is_unready_from_stall |=
-            self.has_prolonged_stall() && self.view.is_majority_caught_up();
+        self.is_unready_from_stall |= stall_fails_readiness(self.stalled_for(), &self.view);
     }
 
     pub(super) fn record_leader_contact(&mut self) {
