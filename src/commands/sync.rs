@@ -56,7 +56,7 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
 fn warn_if_ca_missing(agent: &AgentClient) {
     let is_https = matches!(agent.endpoint, Endpoint::Tcp { tls: true, .. });
     let has_ca = agent.tls.ca_file.is_some() || agent.tls.ca_path.is_some();
-    if agent.route == Route::Remote && is_https && !has_ca && !agent.tls.unverified {
+    if matches!(agent.route, Route::Remote) && is_https && !has_ca && !agent.tls.unverified {
         warn!(
             reason = %Reason::ConfigurationUnclear,
             "the agent's certificate is not verified, so the ACL token is exposed to any host at \

@@ -55,7 +55,8 @@ impl StartedAgent {
             return resolved;
         };
         config.server_port = state.server_port.unwrap_or(config.server_port);
-        if let Some(mut saved) = state.agent_client.clone() {
+        if let Some(access) = &state.access {
+            let mut saved = access.to_client();
             // The state file may hold a previous Pod's IP, which another agent may have reused. Use
             // the address from the config in that case.
             if !is_on_this_host(&saved.endpoint, env) {
@@ -92,7 +93,7 @@ impl StartedAgent {
             || self
                 .state
                 .as_ref()
-                .is_some_and(|state| state.agent_client.is_some());
+                .is_some_and(|state| state.access.is_some());
         let mut resolved = self.resolve_with(args, env);
         let consul = &mut resolved.consul;
         // Without an agent or a state file, connect to the servers with the Consul CLI's TLS

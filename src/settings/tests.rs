@@ -5,7 +5,7 @@ use super::args::StartArgs;
 use super::environment::DataDirFacts;
 use super::*;
 use convene_consul::config::command::AgentCommand;
-use convene_rules::volume::PersistedState;
+use convene_rules::volume::{PersistedState, SavedAccess};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -233,7 +233,7 @@ fn previous_pod_ip_is_never_queried() {
             &host(),
         );
         let state = PersistedState {
-            agent_client: Some(agent_client),
+            access: Some(SavedAccess::of(&agent_client)),
             ..PersistedState::default()
         };
         assert_eq!(started(None, &state).consul.endpoint.to_string(), expected);

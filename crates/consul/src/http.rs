@@ -17,43 +17,33 @@ use builder::{base_builder, build};
 use convene_kubernetes::Kube;
 use convene_network::dns::{Dns, Host};
 use reqwest::{Certificate, Client, Identity};
-use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// A client for an agent's HTTP API, plus the settings for RPC connections to peers.
-/// Persisted in convene's state file on the volume, except for the fields that serde skips. The
-/// serialized names must not change, because other versions read that file.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub struct AgentClient {
     /// The address of the agent's HTTP API.
-    #[serde(rename = "local")]
     pub endpoint: Endpoint,
     /// The agent's data directory, set only if the listen address cannot be derived from the
     /// config. In that case only the port in `endpoint` is valid. Each request then finds the
     /// agent's process by this directory, and looks up the address among that process's sockets.
-    #[serde(default, rename = "listener_of")]
     pub data_dir_for_lookup: Option<PathBuf>,
-    #[serde(skip)]
     pub route: Route,
     /// The TLS files for requests to the local agent.
     pub tls: Tls,
-    #[serde(skip)]
     pub token: Option<TokenSource>,
     /// `CONSUL_HTTP_AUTH`: user and password for a proxy in front of the agent.
-    #[serde(skip)]
     pub basic_auth: Option<Secret>,
     /// The hostname in every server's certificate: `server.DATACENTER.DOMAIN`.
-    #[serde(rename = "servers_name")]
     pub rpc_server_name: String,
     /// The TLS files for RPC connections to peers. `None` if RPC does not use TLS.
-    #[serde(default, rename = "servers_tls")]
     pub rpc_tls: Option<Tls>,
 }
 
-/// How requests reach the agent. Routes of the same kind compare equal.
+/// How requests reach the agent.
 #[derive(Clone, Default)]
 pub enum Route {
     /// The agent runs on this host.
@@ -69,12 +59,6 @@ pub enum Route {
     /// Through the Kubernetes API server's Pod proxy, with the Pod's name as the endpoint's host.
     /// This route is read-only and never carries a token, because the last hop may be unencrypted.
     Proxy(Box<Kube>),
-}
-
-impl PartialEq for Route {
-    fn eq(&self, other: &Self) -> bool {
-        discriminant(self) == discriminant(other)
-    }
 }
 
 impl fmt::Debug for Route {

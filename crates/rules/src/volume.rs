@@ -1,6 +1,8 @@
 //! What a server's volume records: convene's state file, and Raft's snapshots.
 
 use crate::formats;
+use convene_consul::credentials::Tls;
+use convene_consul::http::{Endpoint, Route};
 use convene_consul::{AgentClient, LogPosition, RaftPeer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, from_slice, from_value, to_value};
@@ -72,13 +74,57 @@ pub struct PersistedState {
     /// Consul's server RPC port.
     pub server_port: Option<u16>,
     /// How to reach the agent's API and its peers. `None` if some config files were unreadable.
-    #[serde(rename = "access")]
-    pub agent_client: Option<AgentClient>,
+    pub access: Option<SavedAccess>,
     /// The parts of the user's agent config that `convene check`, `leave` and `recover` need.
     /// `None` if some are unknown.
     pub agent: Option<Map<String, Value>>,
     /// The discovery settings of the last start.
     pub discovery: Option<SavedDiscovery>,
+}
+
+/// The settings of an [`AgentClient`] that are not secret. The field names are those in the state
+/// file, which other versions read.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SavedAccess {
+    /// The address of the agent's HTTP API.
+    pub local: Endpoint,
+    /// See [`AgentClient::data_dir_for_lookup`].
+    pub listener_of: Option<String>,
+    /// The TLS files for the agent's HTTP API.
+    pub tls: Tls,
+    /// The hostname in every server's certificate.
+    pub servers_name: String,
+    /// The TLS files for RPC connections to peers. `None` if RPC does not use TLS.
+    pub servers_tls: Option<Tls>,
+}
+
+impl SavedAccess {
+    pub fn of(client: &AgentClient) -> Self {
+        Self {
+            local: client.endpoint.clone(),
+            listener_of: client
+                .data_dir_for_lookup
+                .as_ref()
+                .map(|path| path.display().to_string()),
+            tls: client.tls.clone(),
+            servers_name: client.rpc_server_name.clone(),
+            servers_tls: client.rpc_tls.clone(),
+        }
+    }
+
+    /// Returns a client for the local agent, without credentials.
+    pub fn to_client(&self) -> AgentClient {
+        AgentClient {
+            endpoint: self.local.clone(),
+            data_dir_for_lookup: self.listener_of.clone().map(Into::into),
+            route: Route::Local,
+            tls: self.tls.clone(),
+            token: None,
+            basic_auth: None,
+            rpc_server_name: self.servers_name.clone(),
+            rpc_tls: self.servers_tls.clone(),
+        }
+    }
 }
 
 /// The settings with which `convene check ready` and `convene discover` find the servers.

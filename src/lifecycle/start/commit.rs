@@ -13,7 +13,7 @@ use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::start::commit::{recheck, requires_marker_write, votes};
 use convene_rules::start::node_id::lost_id;
 use convene_rules::start::{Decision, StartFacts, StartPlan, inherited_node_id, wait};
-use convene_rules::volume::PersistedState;
+use convene_rules::volume::{PersistedState, SavedAccess};
 use tracing::warn;
 
 /// Records a start in the marker and on the volume. Returns `Decision::Start(start)`, unless the
@@ -125,7 +125,7 @@ pub(super) fn state_to_persist(
         restarting: config.is_server(),
         is_prepared_by_init: config.is_init_container(),
         server_port: is_port_known.then_some(config.server_port()),
-        agent_client: is_config_complete.then(|| context.consul.clone()),
+        access: is_config_complete.then(|| SavedAccess::of(&context.consul)),
         agent: is_config_complete.then(|| config.agent().without_secrets()),
         discovery: Some(config.saved_discovery()),
         ..PersistedState::default()

@@ -103,7 +103,7 @@ impl AgentClient {
         let identity = certificates.identity.as_deref();
         let result = request.clone().send(self, &self.client(identity)?).await;
         let can_change_source =
-            self.route == Route::Local && matches!(self.endpoint, Endpoint::Tcp { .. });
+            matches!(self.route, Route::Local) && matches!(self.endpoint, Endpoint::Tcp { .. });
         if !can_change_source || !result.as_ref().is_err_and(may_be_connection_limit) {
             return result;
         }
@@ -179,7 +179,7 @@ impl AgentClient {
                     build(base_builder(None)?).map(|client| PLAIN.get_or_init(|| client).clone())
                 }
             },
-            Endpoint::Tcp { .. } if self.route == Route::Remote => {
+            Endpoint::Tcp { .. } if matches!(self.route, Route::Remote) => {
                 remote_client(&self.tls, identity)
             }
             Endpoint::Tcp { .. } => cached_local_client(identity),
