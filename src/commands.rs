@@ -33,7 +33,7 @@ mod variables;
 mod version;
 
 use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};
-use crate::settings::{Environment, Resolved, StartedAgent};
+use crate::settings::{Resolved, StartedAgent};
 use crate::volume::{self, DataDir};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::{AgentCommand, running_agent};
@@ -98,14 +98,20 @@ fn log_config_warnings(resolved: &Resolved) {
 
 /// Loads an agent that another process started, and resolves its config.
 fn load_started_agent(args: &DataDirArg) -> Result<(StartedAgent, Resolved), Failure> {
+    let agent = read_started_agent(args)?;
+    let resolved = agent.resolve(&agent.environment());
+    Ok((agent, resolved))
+}
+
+/// Finds an agent that another process started, and reads its state file.
+fn read_started_agent(args: &DataDirArg) -> Result<StartedAgent, Failure> {
     let mut agent = find_agent(args);
     let data = DataDir::open(&agent.data_dir).map_err(|error| match args.data_dir {
         Some(_) => error.into(),
         None => data_dir_not_found(agent.command.as_ref(), error),
     })?;
     agent.state = data.state()?;
-    let resolved = agent.resolve(&Environment::read(Some(&agent.data_dir)));
-    Ok((agent, resolved))
+    Ok(agent)
 }
 
 /// Returns the problem if the running agent does not use what `convene init` prepared.

@@ -8,7 +8,6 @@ use crate::lifecycle::context::{Context, DisklessContext};
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{self, Search};
 use crate::lifecycle::wiring;
-use crate::settings::Environment;
 use crate::volume::DataDir;
 use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
@@ -22,12 +21,11 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let mut agent = find_agent(&args.data_dir);
     let state = DataDir::open(&agent.data_dir).and_then(|data| data.state());
     agent.state = state.ok().flatten();
-    let env = Environment::read(Some(&agent.data_dir));
-    let resolved = agent.resolve_for_discovery(&args.discovery, &env);
+    let resolved = agent.resolve_for_discovery(&args.discovery, &agent.environment());
     log_config_warnings(&resolved);
     let kube = KubeApi(Kube::new(resolved.config.namespace(), true).await);
-    let mut context = Context::with_volume(resolved, kube, ()).await;
-    context.dns = Dns::for_cli(context.config.nameservers());
+    let dns = Dns::for_cli(resolved.config.nameservers());
+    let context = Context::with_volume(resolved, kube, dns, ()).await;
     let config = &context.config;
     let service = peers::service_addresses(&context, &context.kube, config.pod_name())
         .await

@@ -46,7 +46,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
             format!("cannot prepare the agent: {why}"),
         ));
     }
-    let env = Environment::read(Some(data_dir_of(&command.config)));
+    let env = Environment::read(data_dir_of(&command.config));
     // This first config only serves to find the Pod, which is an input of the final one.
     let preliminary = Resolved::for_init(&args.start, &command, &env, None);
     let config = &preliminary.config;

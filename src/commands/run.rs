@@ -78,7 +78,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
 
 /// Resolves the config, logs any warnings about it, and opens the data directory.
 async fn open_context(args: &StartArgs, command: &AgentCommand) -> Result<Context, Failure> {
-    let env = Environment::read(Some(data_dir_of(&command.config)));
+    let env = Environment::read(data_dir_of(&command.config));
     let resolved = Resolved::for_run(args, command, &env);
     log_config_warnings(&resolved);
     Context::new(resolved).await
@@ -96,7 +96,7 @@ async fn run_unchanged(
         data_dir: DEFAULT_DATA_DIR.into(),
         ..StartedAgent::default()
     };
-    let Resolved { config, consul, .. } = agent.resolve(&Environment::read(None));
+    let Resolved { config, consul, .. } = agent.resolve(&Environment::without_data_dir());
     let mut event_task = None;
     if !command.read_errors.is_empty() {
         let message = format!(

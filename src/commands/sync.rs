@@ -37,7 +37,7 @@ pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
 
 /// Runs the controller. Only returns if startup fails.
 async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
-    let env = Environment::read(None);
+    let env = Environment::without_data_dir();
     let Resolved { config, consul, .. } = read_config(data_dir, &env)?;
     warn_if_ca_missing(&consul);
     // Disable client-side retries, so that the watch reports errors such as 503 immediately.

@@ -75,7 +75,8 @@ impl Context {
                     format!("{}; {fix}", error_chain(&error)),
                 )
             })?;
-        Ok(Self::with_volume(resolved, kube, data).await)
+        let dns = Dns::new(resolved.config.nameservers());
+        Ok(Self::with_volume(resolved, kube, dns, data).await)
     }
 
     /// Returns the contents of the state file, `convene/state.json`. If the file was corrupted or
@@ -121,7 +122,7 @@ impl Context {
 
 impl<Volume> Context<Volume> {
     /// Commands that need no data directory pass `()` as `data`.
-    pub async fn with_volume(resolved: Resolved, kube: KubeApi, data: Volume) -> Self {
+    pub async fn with_volume(resolved: Resolved, kube: KubeApi, dns: Dns, data: Volume) -> Self {
         let Resolved { config, consul, .. } = resolved;
         // Clients have no RBAC permissions, so they publish no Events.
         let events = match kube.client() {
@@ -130,7 +131,7 @@ impl<Volume> Context<Volume> {
         };
         let mut this = Self {
             pod: OwnPod::new(kube.clone(), config.pod_name()),
-            dns: Dns::new(config.nameservers()),
+            dns,
             config,
             kube,
             consul,

@@ -19,7 +19,6 @@
 mod advertise;
 mod commit;
 mod facts;
-mod identity;
 mod node_id;
 mod old_address;
 mod overrides;
@@ -119,7 +118,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
     own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
     snapshot::move_conflicting_aside(context).await;
-    identity::warn_if_node_id_changed(&facts, start);
+    node_id::warn_if_lost_or_overridden(&facts, start);
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
     if facts.discovery.replicas.is_none()
         && !matches!(facts.marker, MarkerStatus::Unreadable(_))
@@ -132,14 +131,19 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
         // leader without it.
         warn_about_data_loss(context, &facts).await;
     }
+    let last_address = context.data.last_gossip_address(facts.node_name);
     if let Some(advertise) = address.ip
         && start.rule != Rule::Bootstrap
+        && old_address::has_changed(&facts, advertise, last_address)
     {
         let keeps_data = facts.volume.has_data && !start.archive;
-        let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
+        let node_id = if keeps_data {
+            facts.volume.node_id.as_deref()
+        } else {
+            None
+        };
         old_address::announce(context, &facts, node_id, advertise, &own_ips).await;
     }
-    let last_address = context.data.last_gossip_address(facts.node_name);
     promotion::record_start(
         &context.data,
         !address.has_stable_address && joins_as_non_voter(&facts, start, last_address),
@@ -201,7 +205,7 @@ async fn wait_for_start<'a>(
                 blocker
             }
         };
-        let blocker = identity::explain(blocker, &context.config, &facts);
+        let blocker = node_id::explain_wait(blocker, &context.config, &facts);
         progress.set_cause(find_cause(context, &facts, blocker.reason).await);
         let last_resorts = LastResorts {
             repair: destructive_repair(&facts, &blocker),

@@ -6,17 +6,21 @@ use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR};
 use convene_consul::env_var;
 use convene_kubernetes::this_pod::{is_in_pod, is_on_host_network};
 use convene_network::dns::Dns;
+use convene_rules::volume::PersistedState;
 use nix::unistd::gethostname;
 use std::collections::BTreeMap;
 use std::fs::{self, read_to_string};
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// The file with the Pod's namespace, mounted alongside the ServiceAccount token.
 const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 
-/// What convene found around itself when it started. The variables may contain secrets.
+/// The environment variables, the host and the data directory, as convene found them at its start.
+/// The variables may contain secrets. The host's addresses are read on first use, because most
+/// probes never need them.
 #[derive(Default)]
 pub struct Environment {
     /// The environment variables that are not blank.
@@ -26,9 +30,9 @@ pub struct Environment {
     /// The namespace of the Pod in which convene runs. `None` outside of Kubernetes.
     pub(super) namespace: Option<String>,
     /// The name and address of each network interface, once per address.
-    pub(super) interfaces: Vec<(String, IpAddr)>,
+    pub(super) interfaces: LazyLock<Vec<(String, IpAddr)>>,
     /// This host's source addresses for outbound connections, IPv4 first.
-    pub(super) outbound_ips: Vec<IpAddr>,
+    pub(super) outbound_ips: LazyLock<Vec<IpAddr>>,
     pub(super) data_dir: DataDirFacts,
 }
 
@@ -46,8 +50,24 @@ pub(super) struct DataDirFacts {
 }
 
 impl Environment {
-    /// Reads the environment. With a `data_dir`, this blocks for as long as its disk hangs.
-    pub fn read(data_dir: Option<&Path>) -> Self {
+    /// Reads the environment, including the data directory. Blocks for as long as its disk hangs.
+    pub fn read(data_dir: &Path) -> Self {
+        let data = DataDir {
+            path: data_dir.to_owned(),
+        };
+        Self::with_state(data_dir, data.state().ok().flatten().as_ref())
+    }
+
+    /// Like [`Self::read`], for a caller that has already read the state file.
+    pub fn with_state(data_dir: &Path, state: Option<&PersistedState>) -> Self {
+        Self {
+            data_dir: DataDirFacts::read(data_dir, state),
+            ..Self::without_data_dir()
+        }
+    }
+
+    /// Reads everything except the data directory.
+    pub fn without_data_dir() -> Self {
         let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
         Self {
             variables: names
@@ -56,9 +76,9 @@ impl Environment {
             hostname: gethostname().unwrap_or_default().display().to_string(),
             is_on_host_network: is_on_host_network(),
             namespace: namespace(),
-            interfaces: interfaces(),
-            outbound_ips: outbound_ips(),
-            data_dir: data_dir.map(DataDirFacts::read).unwrap_or_default(),
+            interfaces: LazyLock::new(interfaces),
+            outbound_ips: LazyLock::new(outbound_ips),
+            data_dir: DataDirFacts::default(),
         }
     }
 
@@ -68,7 +88,7 @@ impl Environment {
 }
 
 impl DataDirFacts {
-    fn read(path: &Path) -> Self {
+    fn read(path: &Path, state: Option<&PersistedState>) -> Self {
         let data = DataDir {
             path: path.to_owned(),
         };
@@ -79,7 +99,7 @@ impl DataDirFacts {
             has_raft_log: data.has_raft_log().ok(),
             had_bind_addr: rendered_config
                 .map(|text| text.is_some_and(|text| text.contains("\"bind_addr\""))),
-            node_name: data.state().ok().and_then(|state| state?.node_name),
+            node_name: state.and_then(|state| state.node_name.clone()),
         }
     }
 }

@@ -19,7 +19,19 @@ pub struct StartedAgent {
     pub state: Option<PersistedState>,
 }
 
+/// The user's agent config, and whether it is complete.
+enum KnownSettings {
+    Complete(AgentConfig),
+    /// The agent may have more settings.
+    Partial(AgentConfig),
+}
+
 impl StartedAgent {
+    /// Reads the environment, without reading the state file again.
+    pub fn environment(&self) -> Environment {
+        Environment::with_state(&self.data_dir, self.state.as_ref())
+    }
+
     /// Prefers the settings persisted at the last start, because the config files may have changed
     /// since. Uses the running agent's command if none were persisted, or if `convene init`
     /// persisted them and the files are unchanged.
@@ -28,7 +40,10 @@ impl StartedAgent {
     }
 
     fn resolve_with(&self, args: &DiscoveryArgs, env: &Environment) -> Resolved {
-        let (agent, has_unread_files) = self.known_settings();
+        let (agent, has_unread_files) = match self.known_settings() {
+            KnownSettings::Complete(agent) => (agent, false),
+            KnownSettings::Partial(agent) => (agent, true),
+        };
         let mut resolved = Resolved::new(args, agent, env);
         let Resolved { config, consul, .. } = &mut resolved;
         config.has_unread_files = has_unread_files;
@@ -120,13 +135,17 @@ impl StartedAgent {
             .filter(|state| !(state.is_prepared_by_init && is_running_config_reliable))
     }
 
-    /// Returns the user's agent config, and whether the agent may have more settings.
-    fn known_settings(&self) -> (AgentConfig, bool) {
+    fn known_settings(&self) -> KnownSettings {
         if let Some(agent) = self.trusted_state().and_then(|state| state.agent.clone()) {
-            return (agent.into(), false);
+            return KnownSettings::Complete(agent.into());
         }
         if let Some(command) = &self.command {
-            return (command.config.clone(), !command.read_errors.is_empty());
+            let agent = command.config.clone();
+            return if command.read_errors.is_empty() {
+                KnownSettings::Complete(agent)
+            } else {
+                KnownSettings::Partial(agent)
+            };
         }
         // A state file without a node name was written by `convene recover` and not at startup, so
         // it can only belong to a server.
@@ -136,6 +155,6 @@ impl StartedAgent {
             .is_none_or(|state| state.server || state.node_name.is_none());
         let mut role_only = AgentConfig::default();
         role_only.put("server", is_server.into());
-        (role_only, true)
+        KnownSettings::Partial(role_only)
     }
 }

@@ -9,6 +9,7 @@ use convene_rules::volume::{PersistedState, SavedAccess};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::sync::LazyLock;
 
 fn command(flags: &str) -> AgentCommand {
     let words = ["consul", "agent"]
@@ -23,15 +24,17 @@ pub(super) fn agent_with_flags(flags: &str) -> AgentConfig {
 
 /// A host outside Kubernetes with two networks.
 pub(super) fn host() -> Environment {
-    let interfaces = [
-        ("lo", "127.0.0.1"),
-        ("eth0", "10.0.0.1"),
-        ("net1", "192.168.0.1"),
-    ];
+    let interfaces = || {
+        [
+            ("lo", "127.0.0.1"),
+            ("eth0", "10.0.0.1"),
+            ("net1", "192.168.0.1"),
+        ]
+        .map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()))
+        .into()
+    };
     Environment {
-        interfaces: interfaces
-            .map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()))
-            .into(),
+        interfaces: LazyLock::new(interfaces),
         ..Environment::default()
     }
 }

@@ -270,6 +270,11 @@ impl AgentConfig {
         is_uuid(&id).then_some(id)
     }
 
+    /// Whether Consul derives a missing node ID from the host, instead of generating a random one.
+    pub fn uses_host_node_id(&self) -> bool {
+        self.boolean("disable_host_node_id") == Some(false)
+    }
+
     /// The non-secret settings that `convene check`, `leave` and `recover` fall back on if they
     /// cannot read the agent's command.
     pub fn without_secrets(&self) -> Map<String, Value> {

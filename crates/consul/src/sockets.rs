@@ -40,21 +40,21 @@ fn listeners(port: u16) -> BTreeMap<String, IpAddr> {
 
 /// Implements [`listeners`] for these socket tables.
 fn listeners_in(tables: &[&Path], port: u16) -> BTreeMap<String, IpAddr> {
-    let search = |is_searched: fn(&String) -> bool| -> BTreeMap<String, IpAddr> {
-        tables
-            .iter()
-            .flat_map(|table| socket_lines(table).take_while(is_searched))
-            .filter_map(|line| parse_listener(&line, port))
-            .collect()
-    };
     // Every readiness check gets here, and a server can have thousands of connections. Linux lists
     // them after the listening sockets, but a sandbox such as gVisor may use any order.
-    let leading = search(|line| is_listening(line));
-    if leading.is_empty() {
-        search(|_| true)
-    } else {
-        leading
+    let leading: BTreeMap<_, _> = tables
+        .iter()
+        .flat_map(|table| socket_lines(table).take_while(|line| is_listening(line)))
+        .filter_map(|line| parse_socket(&line, port))
+        .collect();
+    if !leading.is_empty() {
+        return leading;
     }
+    tables
+        .iter()
+        .flat_map(|table| socket_lines(table).filter(|line| is_listening(line)))
+        .filter_map(|line| parse_socket(&line, port))
+        .collect()
 }
 
 /// Reads the lines of a socket table on demand, without its header.
@@ -119,12 +119,9 @@ impl Listeners {
     }
 }
 
-/// Parses a line of `/proc/net/tcp` or `/proc/net/tcp6`. If the socket listens on `port`, returns
+/// Parses a line of `/proc/net/tcp` or `/proc/net/tcp6`. If the socket is bound to `port`, returns
 /// its link target in `/proc/PID/fd` and its address.
-fn parse_listener(line: &str, port: u16) -> Option<(String, IpAddr)> {
-    if !is_listening(line) {
-        return None;
-    }
+fn parse_socket(line: &str, port: u16) -> Option<(String, IpAddr)> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let (ip, local_port) = fields.get(1)?.split_once(':')?;
     if u16::from_str_radix(local_port, 16) != Ok(port) {

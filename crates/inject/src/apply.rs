@@ -154,7 +154,6 @@ fn patch_pod(plan: &Plan, pod: &mut Value) {
     pod["terminationGracePeriodSeconds"] = json!(plan.grace_period_s);
     spread_across_zones(pod, &plan.selector);
     install_binary(&plan.binary, pod, plan.container_index);
-    let uses_host_network = pod["hostNetwork"] == true;
     let container = &mut pod["containers"][plan.container_index];
     plan.placement.apply(container);
     lifecycle::configure(plan, container);
@@ -164,9 +163,7 @@ fn patch_pod(plan: &Plan, pod: &mut Value) {
         "env",
         json!({"name": GRACE_PERIOD_VAR, "value": grace_period}),
     );
-    // With `hostNetwork`, the hostname is the node's and no longer identifies the Pod, so pass the
-    // Pod's name explicitly.
-    if uses_host_network {
+    if plan.needs_pod_name {
         let pod_name = json!({
             "name": "POD_NAME",
             "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}},

@@ -43,6 +43,8 @@ pub struct Plan {
     pub probe_port: Option<u16>,
     /// Whether the preStop hook stays, because it calls `convene leave` or runs a script that may.
     pub keeps_hook: bool,
+    /// Whether convene must be told the Pod's name. With `hostNetwork`, the hostname is the node's.
+    pub needs_pod_name: bool,
     pub grace_period_s: u64,
     pub selector: Value,
     pub account: String,
@@ -86,7 +88,6 @@ impl Plan {
         // namespace would otherwise gain convene's permissions too.
         let account =
             custom_account(servers).map_or_else(|| shared_name(name(servers.set)), str::to_owned);
-        let hook = agent.pre_stop();
         let service = servers.objects.spec.service_name.clone();
         Ok(Self {
             container_index: servers.container_index,
@@ -95,8 +96,8 @@ impl Plan {
             init_container,
             token,
             probe_port: probe_port(agent, form),
-            keeps_hook: form.exits_before_agent()
-                && (hook.calls_convene("leave") || hook.script_file().is_some()),
+            keeps_hook: form.exits_before_agent() && agent.pre_stop().may_call_leave(),
+            needs_pod_name: servers.uses_host_network(),
             grace_period_s: grace_period(servers),
             selector: servers.selector(),
             loses_default_token: loses_default_token(servers),

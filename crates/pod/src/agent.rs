@@ -278,8 +278,7 @@ impl<'a> Agent<'a> {
     /// Whether the container's command sets a token, or a preStop hook that may call convene.
     pub fn sets_token_in_script(&self) -> bool {
         let hook = self.pre_stop();
-        let may_call_convene = self.form.exits_before_agent()
-            && (hook.calls_convene("leave") || hook.script_file().is_some());
+        let may_call_convene = self.form.exits_before_agent() && hook.may_call_leave();
         TOKEN_VARIABLES.iter().any(|name| {
             self.command.sets_variable(name) || may_call_convene && hook.sets_variable(name)
         })

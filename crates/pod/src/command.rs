@@ -70,6 +70,11 @@ impl CommandLine {
         self.convene_path(subcommand).is_some()
     }
 
+    /// Whether this preStop hook calls `convene leave`, or runs a script file that may.
+    pub fn may_call_leave(&self) -> bool {
+        self.calls_convene("leave") || self.script_file().is_some()
+    }
+
     /// Whether any command assigns or exports this environment variable.
     pub fn sets_variable(&self, name: &str) -> bool {
         self.commands().any(|it| it.sets_variable(name))

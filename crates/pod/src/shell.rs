@@ -177,7 +177,7 @@ fn has_substitution(word: &str) -> bool {
 }
 
 /// Whether a program's path is that of convene.
-pub(crate) fn is_convene(program: &str) -> bool {
+pub fn is_convene(program: &str) -> bool {
     Path::new(program).ends_with("convene")
 }
 

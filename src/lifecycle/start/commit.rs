@@ -1,18 +1,18 @@
 //! Records a start in the cluster marker and on the volume before the agent is launched.
 
 use super::advertise::Advertised;
-use super::handle_unwritable_volume;
+use super::{handle_unwritable_volume, node_id};
 use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::cluster::record::{
     self, RecordOutcome, archive, record_from_marker, try_record,
 };
 use crate::lifecycle::context::Context;
 use convene_report::{Failure, Reason};
-use convene_rules::cluster::ledger::{AgentStart, NodeIdSource};
+use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::start::commit::{recheck, requires_marker_write, votes};
 use convene_rules::start::node_id::lost_id;
-use convene_rules::start::{Decision, StartFacts, StartPlan, inherited_node_id, wait};
+use convene_rules::start::{Decision, StartFacts, StartPlan, wait};
 use convene_rules::volume::{PersistedState, SavedAccess};
 use tracing::warn;
 
@@ -33,7 +33,7 @@ pub(super) async fn record_start(
     let agent_start = AgentStart {
         archive: start.archive,
         votes: votes(start, facts),
-        node_id: node_id_source(context, start, facts),
+        node_id: node_id::source(&context.config, start, facts),
         lost_node_id: lost_id(facts, start).map(str::to_owned),
         cluster_id: new_id(),
         settings: state_to_persist(context, address, start.bootstrap_expect),
@@ -83,21 +83,6 @@ async fn try_record_start(
         let decision = recheck(start, &facts);
         if decision != Decision::Start(start) {
             return Ok(decision);
-        }
-    }
-}
-
-/// Returns the source of this server's node ID if it starts empty.
-fn node_id_source(context: &Context, start: StartPlan, facts: &StartFacts<'_>) -> NodeIdSource {
-    let agent = context.config.agent();
-    if let Some(id) = agent.node_id() {
-        NodeIdSource::Configured(id)
-    } else if agent.boolean("disable_host_node_id") == Some(false) {
-        NodeIdSource::HostBased
-    } else {
-        NodeIdSource::Chosen {
-            new: new_id(),
-            inherited: inherited_node_id(start, &facts.discovery, facts.node_name),
         }
     }
 }

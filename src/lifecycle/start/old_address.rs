@@ -35,6 +35,17 @@ struct Announcement<'a> {
     timeout_blocker: GossipBlocker,
 }
 
+/// Whether the server last had another address than `advertise`. The state file alone cannot show
+/// that, because Consul may have run without convene since it was written.
+pub(super) fn has_changed(
+    facts: &StartFacts<'_>,
+    advertise: IpAddr,
+    last_gossip_address: Option<IpAddr>,
+) -> bool {
+    facts.state().and_then(|state| state.advertise) != Some(advertise)
+        || last_gossip_address.is_some_and(|ip| ip != advertise)
+}
+
 /// Makes the peers accept the address `advertise` immediately. `node_id` is the ID stored with the
 /// server's data, or `None` if it starts empty. `own_ips` has the addresses of its Pod and of its
 /// per-Pod Service.
@@ -45,9 +56,7 @@ pub(super) async fn announce(
     advertise: IpAddr,
     own_ips: &BTreeSet<IpAddr>,
 ) {
-    let Some(announcement) = Announcement::new(context, facts, node_id, advertise, own_ips) else {
-        return;
-    };
+    let announcement = Announcement::new(context, facts, node_id, advertise, own_ips);
     match announcement.run_with_timeout().await {
         Ok(()) => {}
         // Peers that are not running have no member list to update.
@@ -72,9 +81,11 @@ pub(super) async fn announce_dead_predecessor(
     advertise: IpAddr,
     own_ips: &BTreeSet<IpAddr>,
 ) -> bool {
-    let Some(mut announcement) = Announcement::new(context, facts, None, advertise, own_ips) else {
+    let last_gossip_address = context.data.last_gossip_address(facts.node_name);
+    if !has_changed(facts, advertise, last_gossip_address) {
         return false;
-    };
+    }
+    let mut announcement = Announcement::new(context, facts, None, advertise, own_ips);
     if !announcement.finds_dead_predecessor().await {
         return false;
     }
@@ -83,23 +94,15 @@ pub(super) async fn announce_dead_predecessor(
 }
 
 impl<'a> Announcement<'a> {
-    /// Returns `None` if the server's address has not changed. The state file alone cannot show
-    /// that, because Consul may have run without convene since it was written.
     fn new(
         context: &'a Context,
         facts: &StartFacts<'_>,
         node_id: Option<&'a str>,
         advertise: IpAddr,
         own_ips: &'a BTreeSet<IpAddr>,
-    ) -> Option<Self> {
-        let last_gossip_address = context.data.last_gossip_address(facts.node_name);
-        if facts.state().and_then(|state| state.advertise) == Some(advertise)
-            && last_gossip_address.is_none_or(|ip| ip == advertise)
-        {
-            return None;
-        }
+    ) -> Self {
         let serf_port = context.config.serf_port();
-        Some(Self {
+        Self {
             context,
             moved_server: MovedServer {
                 name: context.config.node_name(),
@@ -123,7 +126,7 @@ impl<'a> Announcement<'a> {
                 .collect(),
             announced: BTreeSet::new(),
             timeout_blocker: GossipBlocker::NotConfirmed,
-        })
+        }
     }
 
     /// Whether any peer lists this server's name as dead at another address.

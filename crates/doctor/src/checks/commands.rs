@@ -24,6 +24,7 @@ use crate::cluster::slow::SETTLE_TIME;
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::this_pod::is_in_pod;
+use convene_pod::shell::is_convene;
 use serde_json::Value;
 use std::path::Path;
 
@@ -92,7 +93,7 @@ fn convene_invocation() -> String {
     let argv0 = std::env::args().next().unwrap_or_default();
     if Path::new(&argv0).ends_with("kubectl-convene") {
         "kubectl convene".to_owned()
-    } else if Path::new(&argv0).ends_with("convene") && !is_in_pod() {
+    } else if is_convene(&argv0) && !is_in_pod() {
         quoted(&argv0)
     } else {
         "convene".to_owned()
