@@ -228,11 +228,10 @@ impl Config {
         let acl_setting = self.agent.acls_enabled();
         // If `acl.enabled` is not set, a config file that convene could not read may still set it.
         let may_need_token = consul.token.is_none() && acl_setting.unwrap_or(self.has_unread_files);
-        let stateful_set = &self
-            .ordinal
-            .as_ref()
-            .filter(|_| may_need_token)?
-            .stateful_set;
+        if !may_need_token {
+            return None;
+        }
+        let stateful_set = &self.ordinal.as_ref()?.stateful_set;
         let release = stateful_set.strip_suffix("-server")?;
         Some(format!("{release}-bootstrap-acl-token"))
     }

@@ -32,7 +32,8 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         return Ok(true);
     }
     let has_raft_log = data.has_raft_log()?;
-    let node_id = data.node_id()?.filter(|_| has_raft_log);
+    let stored_id = data.node_id()?;
+    let node_id = if has_raft_log { stored_id } else { None };
     // Require data from a cluster member: if the server never joined a cluster, Consul 1.22.6
     // rejects `peers.json` on every start.
     let was_in_cluster = state.as_ref().is_none_or(|state| state.in_cluster);
@@ -119,8 +120,7 @@ async fn check_only_copy(context: &Context, marker: Option<&Marker>) -> Precondi
     let other_claim = marker
         .owners
         .iter()
-        .filter(|_| marker.formed)
-        .find(|owner| claim.is_none_or(|claim| claim.uid != owner.uid));
+        .find(|owner| marker.formed && claim.is_none_or(|claim| claim.uid != owner.uid));
     match other_claim {
         None => PreconditionResult::Met(
             "no other volume of this StatefulSet holds cluster data".to_owned(),

@@ -101,11 +101,14 @@ impl PeerInspector<'_> {
                     .all(|matched_peer| matched_peer.name != peer.name)
             })
             .collect();
-        let counts_match = unmatched_servers.len() == unmatched_raft_peer_count;
-        let mut unmatched_servers = unmatched_servers.into_iter().filter(|_| counts_match);
+        if unmatched_servers.len() == unmatched_raft_peer_count {
+            let mut unmatched_servers = unmatched_servers.into_iter();
+            for (_, peer) in &mut matches {
+                *peer = peer.or_else(|| unmatched_servers.next());
+            }
+        }
+        // Fall back to a server that responds at this address but has no known name.
         for (raft_peer, peer) in &mut matches {
-            *peer = peer.or_else(|| unmatched_servers.next());
-            // Fall back to a server that responds at this address but has no known name.
             *peer = peer.or_else(|| peers.iter().find(|peer| peer.is_at(raft_peer.address.ip())));
         }
         matches

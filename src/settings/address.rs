@@ -172,9 +172,10 @@ fn evaluate_template(template: &str, interfaces: &[(String, IpAddr)]) -> Option<
         .iter()
         .map(|(_, ip)| *ip)
         .filter(|ip| ip.is_ipv4() && !ip.is_loopback());
-    candidates
-        .next()
-        .filter(|_| candidates.next().is_none() && !template.contains("loopback"))
+    match (candidates.next(), candidates.next()) {
+        (Some(only), None) if !template.contains("loopback") => Some(only),
+        _ => None,
+    }
 }
 
 /// Parses `POD_IPS` or `POD_IP`. An invalid value is only a warning, because Consul does not read

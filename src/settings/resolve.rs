@@ -110,8 +110,11 @@ impl Resolved {
         }
         let pod_name = env.variable("POD_NAME").unwrap_or(&env.hostname);
         // Outside Kubernetes, a hostname such as `ip-10-0-1-23` only looks like it has an ordinal.
-        let ordinal =
-            Ordinal::of_pod(pod_name).filter(|_| is_pod_name_known && env.namespace.is_some());
+        let ordinal = if is_pod_name_known && env.namespace.is_some() {
+            Ordinal::of_pod(pod_name)
+        } else {
+            None
+        };
         let ips_from_env = pod_ips_from_env(env, &mut warnings);
         // Outside of Kubernetes, Consul chooses among this host's addresses.
         let consul_selects_address = ips_from_env.is_none() && env.namespace.is_none();

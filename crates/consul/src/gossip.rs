@@ -186,8 +186,9 @@ fn decompress(message: Vec<u8>) -> Result<Vec<u8>, Error> {
 impl Encryption {
     /// Encrypts an outgoing message, unless this config sends plaintext.
     fn seal(&self, mut message: Vec<u8>) -> Result<Vec<u8>, Error> {
-        let Some(key) = self.keys.first().filter(|_| !self.sends_plain) else {
-            return Ok(message);
+        let key = match self.keys.first() {
+            Some(key) if !self.sends_plain => key,
+            _ => return Ok(message),
         };
         let key = cipher(key).ok_or(Error::UnusableKey)?;
         // The version byte, the nonce, the ciphertext and the authentication tag.

@@ -188,7 +188,9 @@ impl Connection {
         if CERTIFICATES.fallback(Some(&certificates)).is_some() {
             connection.leader().await?;
         }
-        if let Some(token) = agent.token.as_ref().filter(|_| !tls.unverified) {
+        if !tls.unverified
+            && let Some(token) = &agent.token
+        {
             // Most methods require no token, so an unreadable token file is not fatal.
             connection.token = load_token(token).ok().flatten();
         }

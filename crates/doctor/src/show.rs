@@ -126,7 +126,9 @@ fn row(view: &View, server: &Server) -> [String; 5] {
     if !view.accepts_writes() {
         details.extend(kv_entry_count(server).map(|keys| format!("{keys} keys")));
     }
-    if let Some((term, index)) = server.last_log().filter(|_| should_show_last_index(view)) {
+    if should_show_last_index(view)
+        && let Some((term, index)) = server.last_log()
+    {
         details.push(format!("last log index {index} in term {term}"));
     }
     if view

@@ -64,10 +64,10 @@ impl<'a> Servers<'a> {
         // Next to a container that runs a server, one whose role is less clear is a sidecar.
         let clearest_role = servers.iter().map(agent_role).min();
         servers.retain(|server| Some(agent_role(server)) == clearest_role);
-        let Some(server) = servers
-            .pop()
-            .filter(|_| clearest_role != Some(AgentRole::Client))
-        else {
+        if clearest_role == Some(AgentRole::Client) {
+            return Ok(None);
+        }
+        let Some(server) = servers.pop() else {
             return Ok(None);
         };
         if clearest_role == Some(AgentRole::Unclear) {

@@ -91,11 +91,13 @@ fn retry_after_to_error(
 ) -> Result<Response<Incoming>, BoxError> {
     let response = result?;
     let code = response.status();
+    if code != StatusCode::TOO_MANY_REQUESTS && !code.is_server_error() {
+        return Ok(response);
+    }
     let seconds = response
         .headers()
         .get(RETRY_AFTER)
-        .and_then(|value| value.to_str().ok()?.parse::<u32>().ok())
-        .filter(|_| code == StatusCode::TOO_MANY_REQUESTS || code.is_server_error());
+        .and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
     let Some(seconds) = seconds else {
         return Ok(response);
     };

@@ -125,7 +125,10 @@ impl<'a> Agent<'a> {
 
     /// Returns the agent as the Pod's `convene init` container describes it.
     pub fn init(&self) -> Option<Self> {
-        let container = init_container(self.pod).filter(|_| self.form == Form::Init)?;
+        if self.form != Form::Init {
+            return None;
+        }
+        let container = init_container(self.pod)?;
         Some(Self::read(self.pod, container, self.config_maps))
     }
 

@@ -89,7 +89,11 @@ impl DiscoveryService {
             || (sources.iter()).any(|source| {
                 source == "statefulset" || source.contains('$') && !source.contains('=')
             });
-        let name = named.or(governing_service.filter(|_| may_use_governing))?;
+        let name = match named {
+            Some(name) => name,
+            None if may_use_governing => governing_service?,
+            None => return None,
+        };
         Some(Self {
             name: name.to_owned(),
             is_named: named.is_some(),

@@ -139,12 +139,10 @@ impl RescueHistory {
                 _ => {}
             }
         }
-        self.milestones.extend(
-            action
-                .milestone()
-                .filter(|_| error.is_none())
-                .map(Milestone::stored_name),
-        );
+        if error.is_none() {
+            self.milestones
+                .extend(action.milestone().map(Milestone::stored_name));
+        }
         self.attempts.push(ActionAttempt { action, at, error });
         (self.last_action_at, self.waiting) = (at, None);
     }

@@ -134,17 +134,15 @@ pub(super) fn explain_unhealthy(view: &View, history: &RescueHistory) -> Option<
             .iter()
             .filter(|server| server.is_down() && server.start_count > 1)
             .find(|server| known_cause(view, server).is_none());
-        let crashed_server = crashed_server.filter(|_| view.accepts_writes());
-        let hint = crashed_server.map(|server| {
-            format!(
+        let mut advice = "A rescue cannot fix the cause above.".to_owned();
+        if view.accepts_writes()
+            && let Some(server) = crashed_server
+        {
+            advice += &format!(
                 " If a server's data is corrupt, --lost={} lets it rejoin without data.",
                 server.name
-            )
-        });
-        let advice = format!(
-            "A rescue cannot fix the cause above.{}",
-            hint.unwrap_or_default()
-        );
+            );
+        }
         Blocker { advice, ..blocker }.with_timeout(10, Needs::Operator)
     } else if view.accepts_writes() {
         blocker.with_timeout(180, Needs::AllServers)

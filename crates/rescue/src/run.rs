@@ -129,11 +129,10 @@ fn check_lost_names(view: &View, lost: &BTreeSet<String>) -> Result<(), Failure>
         valid_names.extend(voter.identifiers());
     }
     // Skip the check when resuming: the lost voters may already have been removed.
-    match lost
-        .difference(&valid_names)
-        .next()
-        .filter(|_| view.rescue_record.is_none())
-    {
+    if view.rescue_record.is_some() {
+        return Ok(());
+    }
+    match lost.difference(&valid_names).next() {
         Some(name) => Err(Failure::new(
             Reason::InvalidConfiguration,
             format!("--lost: there is no server {name}"),

@@ -333,15 +333,14 @@ pub fn left_behind(commands: &CommandBuilder) -> Vec<String> {
              voters:\n{resume}"
         ));
     }
-    if let Some(controller) = GitOpsController::of(view).filter(|_| {
-        [
-            Milestone::Start,
-            Milestone::RollBack,
-            Milestone::BootstrapExpect,
-        ]
-        .into_iter()
-        .any(|milestone| commands.history.has_milestone(milestone))
-    }) {
+    let has_changed_manifest = [
+        Milestone::Start,
+        Milestone::RollBack,
+        Milestone::BootstrapExpect,
+    ]
+    .into_iter()
+    .any(|milestone| commands.history.has_milestone(milestone));
+    if has_changed_manifest && let Some(controller) = GitOpsController::of(view) {
         lines.push(format!(
             "Once your manifest is corrected, resume reconciliation:\n {}",
             controller.resume_command(view)

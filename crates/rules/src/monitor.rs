@@ -108,8 +108,13 @@ pub enum AfterSearch {
 /// Evaluates all rules. While auto-repair is disabled, each repair that is due is replaced by a
 /// task that only reports it.
 pub fn decide(state: &MonitorState) -> DueWork {
-    let skipped_repair =
-        |repair: Option<Repair>| repair.filter(|_| !state.auto_repair.is_enabled());
+    let skipped_repair = |repair: Option<Repair>| {
+        if state.auto_repair.is_enabled() {
+            None
+        } else {
+            repair
+        }
+    };
     let report_skipped = |repair| (Task::ReportSkipped(repair), SKIPPED_REPORT_INTERVAL);
     let restarts = restarts(state);
     let skipped_restarts = restarts
@@ -323,7 +328,10 @@ pub fn starved_at(state: &MonitorState) -> Option<LogPosition> {
         && disk.has_no_snapshots()
         && disk.space() == DiskSpace::Ok
         && replication.stalled_for() >= SEALED_AFTER;
-    replication.stall_before_restart().filter(|_| is_starved)
+    if !is_starved {
+        return None;
+    }
+    replication.stall_before_restart()
 }
 
 /// If this server is the leader, returns a voter that reports being [starved](starved_at). Only

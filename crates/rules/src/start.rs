@@ -318,10 +318,13 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
 /// Waits for an unreadable marker, unless it is certain that no cluster exists.
 fn with_unreadable_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     if !facts.volume.has_data && are_all_servers_empty(facts) {
+        let bootstrap_expect = if must_defer_to_first_pod(facts) {
+            None
+        } else {
+            facts.user_expect
+        };
         return Decision::Start(StartPlan {
-            bootstrap_expect: facts
-                .user_expect
-                .filter(|_| !must_defer_to_first_pod(facts)),
+            bootstrap_expect,
             ..Rule::Bootstrap.start()
         });
     }
@@ -454,8 +457,10 @@ pub fn inherited_node_id(
     discovery: &Discovery,
     node_name: &str,
 ) -> Option<String> {
-    let inherits = matches!(start.rule, Rule::Vote | Rule::StartNow);
-    discovery.listed_id(node_name).filter(|_| inherits).cloned()
+    match start.rule {
+        Rule::Vote | Rule::StartNow => discovery.listed_id(node_name).cloned(),
+        _ => None,
+    }
 }
 
 /// Whether at least as many servers as the user's `bootstrap_expect` respond and all are empty, so
@@ -713,12 +718,12 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     let discovery_failure = failures.first().cloned();
     let uncertainty =
         inconclusive_peer.or(discovery_failure.map(|failure| (Reason::DiscoveryFailed, failure)));
-    match uncertainty.filter(|_| must_wait) {
-        Some((reason, problem)) => wait(
+    match uncertainty {
+        Some((reason, problem)) if must_wait => wait(
             reason,
             format!("waiting to find out whether a cluster exists: {problem}"),
         ),
-        None => Decision::Start(StartPlan {
+        _ => Decision::Start(StartPlan {
             bootstrap_expect: facts.expect.servers(),
             ..Rule::Bootstrap.start()
         }),

@@ -97,7 +97,10 @@ async fn poll_committed_peers(agent_client: &AgentClient) -> Option<Vec<RaftPeer
 /// once the Pod stops.
 async fn warn_if_pvc_terminating(context: &Context) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    let Some(claim) = context.pvc().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
+    if HAS_WARNED.load(Relaxed) {
+        return;
+    }
+    let Some(claim) = context.pvc().await else {
         return;
     };
     let pvc = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;

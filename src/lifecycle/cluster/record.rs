@@ -209,7 +209,9 @@ fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Re
     if let Some(id) = &new.node_id {
         data.write(NODE_ID, id)?;
     }
-    if let Some(state) = new.state.as_ref().filter(|_| new.state != old.state) {
+    if new.state != old.state
+        && let Some(state) = &new.state
+    {
         data.write_state(state)?;
     }
     match (old.has_peers_json, new.has_peers_json) {

@@ -115,7 +115,10 @@ impl Monitor {
 /// the agent needs a new `bootstrap_expect`.
 async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     let state = context.state();
-    let old = state.bootstrap_expect.filter(|_| !state.in_cluster)?;
+    if state.in_cluster {
+        return None;
+    }
+    let old = state.bootstrap_expect?;
     if marker::read(context)
         .await
         .ok()?

@@ -260,9 +260,10 @@ async fn new_service_address(context: &Context) -> Option<IpAddr> {
     // Outside a StatefulSet, a Service with the Pod's name would be a coincidence, not a per-Pod
     // Service.
     config.ordinal()?;
-    let advertised = state
-        .advertise
-        .filter(|_| state.has_stable_address && config.advertise() == Advertise::Auto)?;
+    if !state.has_stable_address || config.advertise() != Advertise::Auto {
+        return None;
+    }
+    let advertised = state.advertise?;
     let service = service_by_api(config, &context.kube, config.pod_name())
         .await
         .ok()?;

@@ -435,11 +435,11 @@ fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
     let port = containers
         .flat_map(|container| container.ports.iter().flatten())
         .find(|port| port.name.as_deref() == Some(number_or_name))?;
-    port.host_port
-        .filter(|_| host_network)
-        .unwrap_or(port.container_port)
-        .try_into()
-        .ok()
+    let number = match port.host_port {
+        Some(host_port) if host_network => host_port,
+        _ => port.container_port,
+    };
+    number.try_into().ok()
 }
 
 async fn resolve_srv(

@@ -135,9 +135,11 @@ pub fn without_service(config: &Config, service_ips: Vec<IpAddr>) -> Advertised 
 /// Chooses a client agent's address. Consul detects IPv4 addresses itself, but IPv6 addresses only
 /// if they are public, so convene sets the address only for IPv6.
 pub fn for_client(config: &Config) -> Advertised {
-    let must_configure = config.uses_ipv6() && config.advertise() == Advertise::Auto;
+    if !config.uses_ipv6() || config.advertise() != Advertise::Auto {
+        return Advertised::default();
+    }
     Advertised {
-        ip: config.pod_ips().first().copied().filter(|_| must_configure),
+        ip: config.pod_ips().first().copied(),
         ..Advertised::default()
     }
 }

@@ -56,7 +56,11 @@ pub(super) async fn observe<'a>(
     }
     let config = &context.config;
     let node_id_file = node_id::file(&context.data, &volume);
-    let stored_id = volume.node_id.clone().filter(|_| volume.has_data);
+    let stored_id = if volume.has_data {
+        volume.node_id.clone()
+    } else {
+        None
+    };
     volume.node_id = config.agent().node_id().or(volume.node_id);
     let mut facts = StartFacts {
         pod_name: config.pod_name(),

@@ -38,7 +38,7 @@ impl LastResorts {
             return Self::default();
         }
         Self {
-            repair: self.repair.filter(|_| !has_cause),
+            repair: if has_cause { None } else { self.repair },
             ..self
         }
     }

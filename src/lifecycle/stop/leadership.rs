@@ -58,7 +58,7 @@ async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> ServerAd
         let started = pod::last_start(&response.ok()?.ok()??)?;
         // A start time in the future counts as zero uptime: another node's clock may be ahead.
         let uptime = started.elapsed().unwrap_or_default();
-        server.socket().filter(|_| uptime < SERVICE_SETTLE_TIME)
+        (uptime < SERVICE_SETTLE_TIME).then_some(server.socket()?)
     });
     join_all(queries).await.into_iter().flatten().collect()
 }

@@ -130,7 +130,11 @@ impl AgentCommand {
         });
         // The entrypoint script writes `CONSUL_LOCAL_CONFIG` to `local.json` before the agent
         // starts. That file may not exist yet, so read the environment variable in its place.
-        let local_config = env_var(LOCAL_CONFIG).filter(|_| programs.iter().any(is_entrypoint));
+        let local_config = if programs.iter().any(is_entrypoint) {
+            env_var(LOCAL_CONFIG)
+        } else {
+            None
+        };
         command.read_config(&flags, &local_config.unwrap_or_default(), rendered_file);
         Ok(command)
     }

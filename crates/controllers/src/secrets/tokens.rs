@@ -57,9 +57,9 @@ pub async fn ensure(
             let is_managed = server_secret
                 .as_ref()
                 .is_some_and(|secret| secret.is_managed);
-            let token = match initial_token.clone().filter(|_| !is_managed) {
-                Some(token) => token,
-                None => Uuid::new_v4().to_string(),
+            let token = match initial_token.clone() {
+                Some(token) if !is_managed => token,
+                _ => Uuid::new_v4().to_string(),
             };
             let data = ObjectData::from([(TOKEN_KEY.to_owned(), token.clone())]);
             objects.create_secret(MANAGEMENT_ACL_SECRET, &data).await?;

@@ -88,11 +88,10 @@ pub fn parse_services(pod: &Pod) -> PodServices {
         .status
         .as_ref()
         .and_then(|status| status.phase.as_deref());
-    let Some(address) = addresses(pod)
-        .first()
-        .copied()
-        .filter(|_| phase == Some("Running"))
-    else {
+    if phase != Some("Running") {
+        return parsed;
+    }
+    let Some(address) = addresses(pod).first().copied() else {
         return parsed;
     };
     parsed.is_ready = !is_terminating(pod)
@@ -222,9 +221,11 @@ impl Annotations<'_> {
                 }
             }
         }
-        let forced_health = self
-            .get_for_service("service-health", name)
-            .filter(|_| !is_terminating(self.pod));
+        let forced_health = if is_terminating(self.pod) {
+            None
+        } else {
+            self.get_for_service("service-health", name)
+        };
         let health = forced_health
             .map_or(Ok(health), |text| serde_json::from_value(json!(text)))
             .unwrap_or_else(|error| {

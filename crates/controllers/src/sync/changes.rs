@@ -53,13 +53,15 @@ pub fn changes<'a>(
     now: Instant,
 ) -> Vec<ServiceChange<'a>> {
     let change_for = |service: &'a Service| {
-        let registration = registered.get(&service.id);
-        let sent = sent
+        let is_registered = registered
             .get(&service.id)
-            .filter(|_| registration.is_some_and(|registration| registration.matches(service)));
+            .is_some_and(|registration| registration.matches(service));
+        if !is_registered {
+            return Some(ServiceChange::Register(service));
+        }
         // Compare the definitions without their health, because a change of health needs no new
         // registration.
-        match sent.filter(|(last_sent, _)| {
+        match sent.get(&service.id).filter(|(last_sent, _)| {
             Service {
                 health: service.health,
                 ..last_sent.clone()

@@ -179,8 +179,10 @@ fn why_convene_token_unknown(view: &View) -> Option<&str> {
 
 /// Returns why the node affinity of an unscheduled Pod's volume is unknown.
 fn why_affinity_unknown(server: &Server) -> Option<&str> {
-    let claim = server.claim().filter(|_| server.node.is_none())?;
-    claim.nodes.why_unknown()
+    if server.node.is_some() {
+        return None;
+    }
+    server.claim()?.nodes.why_unknown()
 }
 
 impl Finding {

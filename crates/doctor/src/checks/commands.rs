@@ -52,10 +52,11 @@ pub fn doubled(quantity: &str) -> Option<String> {
 /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
 /// upgrade` would undo a patch. Returns `otherwise` for any other installation.
 pub fn helm_fix_or(view: &View, value: &str, otherwise: String) -> String {
-    let release = view.objects.label_or_annotation("release");
-    match release.filter(|_| view.objects.is_hashicorps_chart()) {
-        Some(release) => format!("change the values of the Helm release {release}: {value}"),
-        None => otherwise,
+    match view.objects.label_or_annotation("release") {
+        Some(release) if view.objects.is_hashicorps_chart() => {
+            format!("change the values of the Helm release {release}: {value}")
+        }
+        _ => otherwise,
     }
 }
 

@@ -87,7 +87,10 @@ pub fn log_sealed(view: &View) -> Option<Finding> {
 
 pub fn disk_hangs(view: &View) -> Option<Finding> {
     Finding::per_server(view, "pod", |server| {
-        let seconds = server.disk_wait_seconds.filter(|_| server.is_disk_hung())?;
+        if !server.is_disk_hung() {
+            return None;
+        }
+        let seconds = server.disk_wait_seconds?;
         let fix = format!(
             "# do not stop any other server. Repair this disk: docs/runbook.md#a-disk-hangs\n{}",
             commands::describe(view, &format!("pod {}", server.name))
@@ -180,14 +183,15 @@ fn disk_space_fix(view: &View, server: &Server) -> String {
 
 /// Returns the log line showing that an agent lacks permission to open its data.
 fn data_permission_error<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
+    if server.agent.get().is_some() {
+        return None;
+    }
     let data_dir = view.objects.data_path();
-    let mut lines = server
+    server
         .unresolved_log()
         .iter()
-        .map(|line| line.text.as_str());
-    let line =
-        lines.rfind(|line| LogPattern::FileForbidden.matches(line) && line.contains(&data_dir));
-    line.filter(|_| server.agent.get().is_none())
+        .map(|line| line.text.as_str())
+        .rfind(|line| LogPattern::FileForbidden.matches(line) && line.contains(&data_dir))
 }
 
 pub fn data_not_readable(view: &View) -> Option<Finding> {

@@ -32,7 +32,10 @@ pub fn open_api(view: &View) -> Option<Finding> {
 
 /// Finds a load balancer that exposes the API, but only to its `loadBalancerSourceRanges`.
 pub fn open_to_some_networks(view: &View) -> Option<Finding> {
-    find_open_service(view, restricts_source_ranges).filter(|_| open_api(view).is_none())
+    if open_api(view).is_some() {
+        return None;
+    }
+    find_open_service(view, restricts_source_ranges)
 }
 
 fn restricts_source_ranges(spec: &ServiceSpec) -> bool {

@@ -258,11 +258,10 @@ pub fn claims_deleted(view: &View) -> Option<Finding> {
 }
 
 pub fn disruption_budget(view: &View) -> Option<Finding> {
-    let budgets = view
-        .objects
-        .budgets
-        .get()
-        .filter(|_| has_multiple_servers(view))?;
+    if !has_multiple_servers(view) {
+        return None;
+    }
+    let budgets = view.objects.budgets.get()?;
     let labels = view.objects.pod_labels();
     let matching_budgets: Vec<_> = budgets
         .iter()

@@ -285,9 +285,11 @@ fn why_waiting(
     }
     // Quote the previous exit only for a crash loop. It does not explain other failures, such as an
     // image that cannot be pulled.
-    let last_exit = terminated
-        .or_else(|| container.last_state.as_ref()?.terminated.as_ref())
-        .filter(|_| reason == "CrashLoopBackOff");
+    let last_exit = if reason == "CrashLoopBackOff" {
+        terminated.or_else(|| container.last_state.as_ref()?.terminated.as_ref())
+    } else {
+        None
+    };
     let exit_note = last_exit
         .map(|last_exit| format!(" (exit code {})", last_exit.exit_code))
         .unwrap_or_default();

@@ -65,13 +65,19 @@ pub fn gossip_not_encrypted(view: &View) -> Option<Finding> {
 /// Finds a configured gossip key that the servers ignore, because their volumes hold a different
 /// one. If that already keeps a server from joining, [`stale_key_blocks_join`] reports it instead.
 pub fn configured_key_ignored(view: &View) -> Option<Finding> {
-    stale_key_finding(view).filter(|_| !is_any_server_locked_out(view))
+    if is_any_server_locked_out(view) {
+        return None;
+    }
+    stale_key_finding(view)
 }
 
 /// Finds a server that cannot join because its new volume uses the configured gossip key, while
 /// other servers still use a different key from their volumes.
 pub fn stale_key_blocks_join(view: &View) -> Option<Finding> {
-    stale_key_finding(view).filter(|_| is_any_server_locked_out(view))
+    if !is_any_server_locked_out(view) {
+        return None;
+    }
+    stale_key_finding(view)
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.

@@ -12,9 +12,14 @@ use convene_report::Reason;
 /// Prefers the finding from the manifest, whose fix adds the token. That finding also covers
 /// servers whose convene is too old to test its token.
 pub fn token_missing(view: &View) -> Option<Finding> {
+    if let Some(finding) = setup::token_missing(view) {
+        return Some(finding);
+    }
     // A single server transfers no leadership, and has no promotion to wait for.
-    setup::token_missing(view)
-        .or_else(|| reported(view, Reason::TokenMissing).filter(|_| view.servers.len() > 1))
+    if view.servers.len() <= 1 {
+        return None;
+    }
+    reported(view, Reason::TokenMissing)
 }
 
 /// Yields to [`logs::token_unknown`]. `consul-secure` recreates unknown tokens, and gives the

@@ -50,12 +50,18 @@ pub fn init_mismatch(view: &View) -> Option<Finding> {
 /// Reports an unavailable Kubernetes API while some server has no leader, and so may be waiting for
 /// the API.
 pub fn api_unavailable(view: &View) -> Option<Finding> {
-    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| !all_report_leader(view))
+    if all_report_leader(view) {
+        return None;
+    }
+    reported_by_servers(view, Reason::KubernetesUnavailable)
 }
 
 /// Reports an unavailable Kubernetes API in a cluster that works without it.
 pub fn api_unavailable_while_healthy(view: &View) -> Option<Finding> {
-    reported_by_servers(view, Reason::KubernetesUnavailable).filter(|_| all_report_leader(view))
+    if !all_report_leader(view) {
+        return None;
+    }
+    reported_by_servers(view, Reason::KubernetesUnavailable)
 }
 
 /// Reports `OrderedReady` while it keeps Kubernetes from creating the remaining Pods.
@@ -65,32 +71,49 @@ pub fn ordered_start(view: &View) -> Option<Finding> {
         && !first_server.is_ready
         && is_past_startup_grace(view, first_server.created)
         && others.iter().any(|server| server.pod.is_none());
-    manifests::ordered_start(view).filter(|_| is_deadlocked)
+    if !is_deadlocked {
+        return None;
+    }
+    manifests::ordered_start(view)
 }
 
 /// Reports `OrderedReady` while it is only a risk, and is not blocking any Pod.
 pub fn ordered_start_risk(view: &View) -> Option<Finding> {
-    manifests::ordered_start(view).filter(|_| ordered_start(view).is_none())
+    if ordered_start(view).is_some() {
+        return None;
+    }
+    manifests::ordered_start(view)
 }
 
 pub fn discovery_failed(view: &View) -> Option<Finding> {
-    reported_by_servers(view, Reason::DiscoveryFailed).filter(|_| !all_report_leader(view))
+    if all_report_leader(view) {
+        return None;
+    }
+    reported_by_servers(view, Reason::DiscoveryFailed)
 }
 
 pub fn no_server_found(view: &View) -> Option<Finding> {
-    reported_with_all_pods_up(view, Reason::NoServerFound).filter(|_| !all_report_leader(view))
+    if all_report_leader(view) {
+        return None;
+    }
+    reported_with_all_pods_up(view, Reason::NoServerFound)
 }
 
 /// Reports a mistyped name or selector in a cluster that formed through Consul's own `retry_join`.
 pub fn no_server_found_while_healthy(view: &View) -> Option<Finding> {
-    reported_with_all_pods_up(view, Reason::NoServerFound).filter(|_| all_report_leader(view))
+    if !all_report_leader(view) {
+        return None;
+    }
+    reported_with_all_pods_up(view, Reason::NoServerFound)
 }
 
 /// Reports failing discovery in a working cluster, unless an unavailable Kubernetes API explains
 /// it.
 pub fn discovery_failed_while_healthy(view: &View) -> Option<Finding> {
+    if !all_report_leader(view) || api_unavailable_while_healthy(view).is_some() {
+        return None;
+    }
     reported_by_servers(view, Reason::DiscoveryFailed)
-        .filter(|_| all_report_leader(view) && api_unavailable_while_healthy(view).is_none())
 }
 
 /// Reports a Role that does not let the servers read their StatefulSet. Only a server can test
@@ -116,12 +139,17 @@ pub fn peer_unreachable(view: &View) -> Option<Finding> {
 
 /// Applies only to a new cluster. Earlier versions of convene also report this after a lost quorum.
 pub fn too_few_servers(view: &View) -> Option<Finding> {
+    if view.most_current_server().is_some() {
+        return None;
+    }
     reported_with_all_pods_up(view, Reason::TooFewServers)
-        .filter(|_| view.most_current_server().is_none())
 }
 
 pub fn expect_unknown(view: &View) -> Option<Finding> {
-    reported_with_all_pods_up(view, Reason::ExpectUnknown).filter(|_| !any_reports_leader(view))
+    if any_reports_leader(view) {
+        return None;
+    }
+    reported_with_all_pods_up(view, Reason::ExpectUnknown)
 }
 
 /// Whether the cluster has not formed yet, so that `convene rescue` has nothing to repair. No agent
@@ -223,7 +251,10 @@ fn reported_with_all_pods_up(view: &View, reason: Reason) -> Option<Finding> {
             && is_past_startup_grace(view, server.created)
             && (server.state == PodState::Running || runs_init)
     };
-    reported_by_servers(view, reason).filter(|_| view.servers.iter().all(is_up))
+    if !view.servers.iter().all(is_up) {
+        return None;
+    }
+    reported_by_servers(view, reason)
 }
 
 /// Reports a mistake in the Pod template. This works even if the agent crashes, or has no probe.

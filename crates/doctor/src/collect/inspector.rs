@@ -147,7 +147,11 @@ impl Inspector {
             self.query_agent(shell, server, container, &mut session),
         );
         // After a failure, leave `started` empty, so that the next query rebuilds the cache.
-        session.started = server.started.filter(|_| agent.is_ok() && has_shell);
+        session.started = if agent.is_ok() && has_shell {
+            server.started
+        } else {
+            None
+        };
         (server.disk, server.agent) = (disk.into(), agent.into());
         session
     }

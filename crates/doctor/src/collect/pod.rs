@@ -162,8 +162,8 @@ fn pod_state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -
     if pod.metadata.deletion_timestamp.is_some() {
         return PodState::Transitioning("is terminating".to_owned());
     }
-    if let Some(condition) =
-        unmet_condition(pod, "PodScheduled").filter(|_| age > SCHEDULING_TIMEOUT)
+    if age > SCHEDULING_TIMEOUT
+        && let Some(condition) = unmet_condition(pod, "PodScheduled")
     {
         let why = condition.message.as_deref().unwrap_or_default();
         // The rest of the message is about preempting other Pods.

@@ -16,8 +16,12 @@ use serde_json::Value;
 pub(super) fn doctor_warnings(servers: &Servers) -> Vec<String> {
     let (agent, output) = (&servers.agent, servers.objects);
     let (spec, replicas) = (&output.spec, servers.replicas());
-    let discovery = DiscoveryService::find(agent, name(servers.set), spec, &output.services)
-        .filter(|_| replicas > 1 && !checks::discovers_by_api(agent));
+    let needs_dns = replicas > 1 && !checks::discovers_by_api(agent);
+    let discovery = if needs_dns {
+        DiscoveryService::find(agent, name(servers.set), spec, &output.services)
+    } else {
+        None
+    };
     let headless_service = discovery
         .as_ref()
         .and_then(|it| checks::headless_service(agent, it, output.service(&it.name)?));
@@ -157,7 +161,10 @@ pub(super) fn missing_token_warning(servers: &Servers) -> Option<String> {
 
 pub(super) fn uncovered_replicas_warning(servers: &Servers) -> Option<String> {
     let (covered_count, custom_role) = covered_replicas(servers);
-    let role = custom_role.filter(|_| covered_count < servers.replicas())?;
+    if covered_count >= servers.replicas() {
+        return None;
+    }
+    let role = custom_role?;
     Some(format!(
         "the Role {} names only {covered_count} of the {} servers: add the other Pods and \
          their PVCs to its resourceNames",
@@ -207,9 +214,10 @@ pub(super) fn deadlock_warning(servers: &Servers) -> Option<String> {
 /// Warns about a preStop hook that runs a script file, whose contents `inject` cannot check.
 pub(super) fn unverified_pre_stop_warning(servers: &Servers) -> Option<String> {
     let hook = servers.agent.pre_stop();
-    let script = hook
-        .script_file()
-        .filter(|_| !hook.calls_convene("leave"))?;
+    if hook.calls_convene("leave") {
+        return None;
+    }
+    let script = hook.script_file()?;
     Some(format!(
         "the preStop hook runs {script}: make sure that it calls `{} leave`, and not `consul leave`",
         binary_path(servers)

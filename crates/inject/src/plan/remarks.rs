@@ -33,15 +33,15 @@ pub(super) fn warnings(
     account: &str,
     has_services: bool,
 ) -> Vec<String> {
-    [
-        lost_entrypoint_warning(servers, placement),
-        lost_pull_secrets_warning(servers, account),
-        external_agents_warning(servers).filter(|_| has_services),
-        lost_permissions_warning(servers, account).filter(|_| !servers.is_single_server()),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    let mut warnings = Vec::from_iter(lost_entrypoint_warning(servers, placement));
+    warnings.extend(lost_pull_secrets_warning(servers, account));
+    if has_services {
+        warnings.extend(external_agents_warning(servers));
+    }
+    if !servers.is_single_server() {
+        warnings.extend(lost_permissions_warning(servers, account));
+    }
+    warnings
 }
 
 /// Warns that setting `command` discards an ENTRYPOINT that the manifest does not show.

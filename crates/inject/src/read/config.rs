@@ -68,10 +68,11 @@ pub fn discovers_by_selector(servers: &Servers) -> bool {
 /// Whether the way in which the servers find each other is configured outside the manifest.
 pub fn has_unknown_discovery(servers: &Servers) -> bool {
     // A generated init container has the agent's config, even if a mount makes it look unknown.
-    let init = servers
-        .agent
-        .init()
-        .filter(|_| !servers.generates_init_container());
+    let init = if servers.generates_init_container() {
+        None
+    } else {
+        servers.agent.init()
+    };
     let agent = init.as_ref().unwrap_or(&servers.agent);
     !agent.has_all_config && servers.agent.sources().is_empty() && !agent.may_contain("retry_join")
 }

@@ -20,7 +20,11 @@ pub enum AgentRole {
 pub fn agent_role(servers: &Servers) -> AgentRole {
     // `convene init` renders `server`, but only for the Pod's main container, not for a sidecar
     // with Consul's image.
-    let init = servers.agent.init().filter(|_| is_main_container(servers));
+    let init = if is_main_container(servers) {
+        servers.agent.init()
+    } else {
+        None
+    };
     match (servers.agent.role(), init.map(|init| init.role())) {
         _ if servers.agent.overrides.boolean("server") == Some(false) => AgentRole::Client,
         (Role::Server, _) | (_, Some(Role::Server)) => AgentRole::Server,

@@ -25,7 +25,7 @@ pub fn discovers_by_api(agent: &Agent) -> bool {
 /// does not show, or a lookup of that name or of a variable.
 pub fn may_wait_for_dns(agent: &Agent, service: &str) -> bool {
     // The scripts of Bitnami's image look nothing up.
-    let agent_container = Some(agent.container).filter(|_| !agent.is_bitnami());
+    let agent_container = (!agent.is_bitnami()).then_some(agent.container);
     let init_containers = agent.pod.init_containers.iter().flatten();
     agent.uses_default_command()
         || init_containers.chain(agent_container).any(|container| {

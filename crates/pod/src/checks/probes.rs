@@ -62,7 +62,10 @@ pub fn convene_probe_port(container: &Container) -> Option<&IntOrString> {
 
 /// Finds an HTTP probe that targets convene on a port where convene does not listen.
 pub fn probe_port(agent: &Agent) -> Option<Mistake> {
-    let port = convene_probe_port(agent.container).filter(|_| agent.form != Form::Plain)?;
+    if agent.form == Form::Plain {
+        return None;
+    }
+    let port = convene_probe_port(agent.container)?;
     if agent.form.exits_before_agent() {
         return Some(Mistake::new(
             "ProbePort",

@@ -122,14 +122,14 @@ pub fn resume_and_restore(situation: &Situation) -> RuleResult {
         .history
         .successes()
         .any(|action| *action == Action::Restore);
-    let snapshot = situation.request.restore.iter().filter(|_| !is_restored);
-    Ok(snapshot
-        .map(|file| {
+    match &situation.request.restore {
+        Some(file) if !is_restored => Ok(vec![
             Action::Restore
                 .because(format!("restore {}", file.display()))
-                .loses(Loss::CurrentData)
-        })
-        .collect())
+                .loses(Loss::CurrentData),
+        ]),
+        _ => Ok(Vec::new()),
+    }
 }
 
 #[cfg(test)]

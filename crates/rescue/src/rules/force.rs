@@ -375,17 +375,16 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, B
         } else if matches!(server.storage, Storage::Volume | Storage::Unknown) {
             return Ok(None);
         } else {
-            let node = server
-                .node
-                .as_ref()
-                .filter(|_| server.state == PodState::NodeUnreachable);
-            let power_off_hint =
-                node.map(|node| format!(". Make sure that node {node} is powered off"));
+            let power_off_hint = match &server.node {
+                Some(node) if server.state == PodState::NodeUnreachable => {
+                    format!(". Make sure that node {node} is powered off")
+                }
+                _ => String::new(),
+            };
             Action::ReplaceDisk(name.clone()).because(format!(
-            "you declared the data of {name} lost, and it is unreachable: give the server a new \
-             volume, so that the old one cannot come back{}",
-            power_off_hint.unwrap_or_default()
-        ))
+                "you declared the data of {name} lost, and it is unreachable: give the server a \
+                 new volume, so that the old one cannot come back{power_off_hint}"
+            ))
         };
     Ok(Some(step.loses(Loss::Writes(vec![name]))))
 }

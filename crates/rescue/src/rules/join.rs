@@ -73,7 +73,10 @@ pub fn join(situation: &Situation) -> RuleResult {
             server.lists_as_alive(hub) == Some(false) || hub.lists_as_alive(server) == Some(false)
         })
         .collect();
-    let Some(&to) = hub.addresses.first().filter(|_| !isolated.is_empty()) else {
+    if isolated.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Some(&to) = hub.addresses.first() else {
         return Ok(Vec::new());
     };
     let safe_to_join = safe_to_join(view, hub, &isolated);

@@ -101,7 +101,9 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
         return Ok((None, ReplayOutcome::Kept));
     }
     // Fall back to the running agent's snapshot, unless the agent has already taken one.
-    if let Some(obstacle) = extra_agents_obstacle.filter(|_| newer_snapshot_index.is_none()) {
+    if newer_snapshot_index.is_none()
+        && let Some(obstacle) = extra_agents_obstacle
+    {
         return agent_snapshot_step(situation, new_leader, obstacle);
     }
     // `convene recover` takes the snapshot itself, or refuses to proceed.
@@ -165,7 +167,10 @@ fn agent_snapshot_step(
 ) -> ReplayPreparation {
     let (name, why) = (&server.name, obstacle.text());
     let action = Action::SnapshotAgent(name.clone());
-    let way_out = more_memory_advice(situation, server).filter(|_| obstacle == Obstacle::LowMemory);
+    let way_out = match obstacle {
+        Obstacle::LowMemory => more_memory_advice(situation, server),
+        _ => None,
+    };
     if !situation.history.is_exhausted(&action) {
         let mut reason = format!("{name} {why}: first have its agent take a snapshot");
         if obstacle == Obstacle::LowMemory {
@@ -246,12 +251,12 @@ pub fn report_crashed_recovery(situation: &Situation) -> RuleResult {
             && (server.has_logged(LogPattern::ChunkedEntry)
                 || init_log.any(|line| LogPattern::ChunkedEntry.matches(&line.text)))
     });
-    match crashed_server.filter(|_| !situation.has_leader()) {
-        Some(server) => Err(Blocker::needs_operator(
+    match crashed_server {
+        Some(server) if !situation.has_leader() => Err(Blocker::needs_operator(
             format!("{} {CHUNKED_ENTRY_PROBLEM}", server.name),
             format!("Its data is intact. Remove its raft/peers.json.\n{ELECTION_ADVICE}"),
         )),
-        None => Ok(Vec::new()),
+        _ => Ok(Vec::new()),
     }
 }
 

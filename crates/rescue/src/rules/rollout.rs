@@ -38,10 +38,10 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
         rollout.current != rollout.newest && !(rollout.is_on_delete && old_servers.is_empty());
     let good_revision = match old_servers.iter().find(|server| view.votes(server)) {
         Some(server) => server.revision.as_ref(),
-        None => rollout
-            .current
-            .as_ref()
-            .filter(|_| is_in_progress && updated_servers.iter().all(has_failed)),
+        None if is_in_progress && updated_servers.iter().all(has_failed) => {
+            rollout.current.as_ref()
+        }
+        None => None,
     };
     let Some(&revision) = good_revision.and_then(|name| rollout.numbers.get(name)) else {
         return Ok(Vec::new());
@@ -104,10 +104,11 @@ pub fn correct_bootstrap_expect(situation: &Situation) -> RuleResult {
     let next_server = in_bootstrap_mode
         .iter()
         .min_by_key(|server| (view.votes(server), view.role(server) == RaftRole::Leader));
-    let Some(next_server) = next_server.filter(|_| {
-        in_bootstrap_mode.len() > 1 && can_recreate_all && !all_vote && view.accepts_writes()
-    }) else {
-        return Ok(Vec::new());
+    let should_recreate =
+        in_bootstrap_mode.len() > 1 && can_recreate_all && !all_vote && view.accepts_writes();
+    let next_server = match next_server {
+        Some(server) if should_recreate => server,
+        _ => return Ok(Vec::new()),
     };
     // Wait until recreated servers report a leader, not until they vote: while two servers still
     // have `bootstrap_expect=1`, the leader might not promote any server.

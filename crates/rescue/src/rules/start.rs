@@ -115,8 +115,9 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
         let blocking_file = BLOCKING_FILES
             .iter()
             .find(|(pattern, _)| server.has_logged(*pattern));
-        if let Some((_, file)) =
-            blocking_file.filter(|_| may_be_voter && can_reach_disk(view, server))
+        if let Some((_, file)) = blocking_file
+            && may_be_voter
+            && can_reach_disk(view, server)
         {
             let reason = format!(
                 "{} cannot start because of {file}, which holds no data: remove it",
@@ -224,9 +225,7 @@ pub fn bind_pods(situation: &Situation) -> RuleResult {
             .iter()
             .filter(|other| other.state == PodState::Running);
         let neighbor = running_servers.find(|other| can_mount_on_node_of(server, other));
-        if let Some(node) = neighbor
-            .and_then(|other| other.node.clone())
-            .filter(|_| is_blocked_by_spreading)
+        if is_blocked_by_spreading && let Some(node) = neighbor.and_then(|other| other.node.clone())
         {
             let reason = format!(
                 "{} is unschedulable because it may not share a node: start it on {node}",

@@ -239,7 +239,11 @@ impl RescueWorld {
         let member = |at: &usize| self.peer(*at, self.leader_of(*at) == Some(leader));
         let is_dead = |peer: &&ConfigPeer| pool.iter().all(|at| self.disk(*at).id != peer.id);
         let dead = raft.peers().iter().find(is_dead);
-        let clean_up = dead.filter(|_| self.setup.removes_dead_servers);
+        let clean_up = if self.setup.removes_dead_servers {
+            dead
+        } else {
+            None
+        };
         (pool.iter().find_map(|at| raft.reconcile(member(at))))
             .or(clean_up.map(|peer| ConfigChange::Remove(peer.id)))
     }

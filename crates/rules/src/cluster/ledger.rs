@@ -173,8 +173,10 @@ impl Ledger<'_> {
         let node_id = match (&agent_start.node_id, &self.marker) {
             (NodeIdSource::Configured(id), _) => Some(id.clone()),
             (NodeIdSource::Chosen { new, .. }, MarkerStatus::Present(marker)) => {
-                let reused_id = marker.reusable_node_id(self.server).filter(|_| votes);
-                Some(reused_id.unwrap_or(new).to_owned())
+                match marker.reusable_node_id(self.server) {
+                    Some(reusable) if votes => Some(reusable.to_owned()),
+                    _ => Some(new.clone()),
+                }
             }
             (NodeIdSource::Chosen { inherited, .. }, MarkerStatus::Unused) => inherited.clone(),
             (NodeIdSource::Chosen { .. }, MarkerStatus::Unreadable(_))
@@ -210,8 +212,11 @@ impl Ledger<'_> {
             marker.ids.insert(id.to_owned());
         }
         // Keep a lost ID, so that the operator can still restore it.
-        let node_id = self.volume.node_id.as_deref();
-        let node_id = node_id.filter(|_| !marker.has_lost_id_of(self.server, state));
+        let node_id = if marker.has_lost_id_of(self.server, state) {
+            None
+        } else {
+            self.volume.node_id.as_deref()
+        };
         marker.record_data(self.server, node_id, self.claim);
         if let Some(claim) = self.claim {
             state.claim_uid = Some(claim.uid.clone());
@@ -243,9 +248,11 @@ impl Ledger<'_> {
             // Clear the server's "leaving" and "voting without data" states. `record_data` then
             // records its PVC again.
             marker.clear_location_and_leaving(self.server);
-            match state.advertise.filter(|_| state.has_stable_address) {
-                Some(ip) => marker.addresses.insert(self.server.to_owned(), ip),
-                None => marker.addresses.remove(self.server),
+            match state.advertise {
+                Some(ip) if state.has_stable_address => {
+                    marker.addresses.insert(self.server.to_owned(), ip)
+                }
+                _ => marker.addresses.remove(self.server),
             };
         }
         self.record_data(&ready.cluster_id);

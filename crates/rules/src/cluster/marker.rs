@@ -251,8 +251,9 @@ impl Marker {
         node_id: Option<&str>,
         state: Option<&PersistedState>,
     ) -> bool {
-        let Some(state) = state.filter(|_| self.formed) else {
-            return false;
+        let state = match state {
+            Some(state) if self.formed => state,
+            _ => return false,
         };
         let recorded_node_id = self.node_ids.get(server).map(String::as_str);
         let has_different_node_id = node_id.is_some()

@@ -46,7 +46,10 @@ fn address_of(pod: &Pod) -> Option<IpAddr> {
 
 /// Returns the Pod's address if it is ready and not terminating.
 fn serving_address(pod: &Pod) -> Option<IpAddr> {
-    address_of(pod).filter(|_| pod::is_ready(pod) && !pod::is_terminating(pod))
+    if !pod::is_ready(pod) || pod::is_terminating(pod) {
+        return None;
+    }
+    address_of(pod)
 }
 
 impl Failover {

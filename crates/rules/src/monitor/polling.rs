@@ -66,7 +66,9 @@ fn client_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
 
 fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     let cluster = state.replication.view();
-    let peer_disks_interval = if state.disk.is_slow() || state.disk.view().is_hung() {
+    let peer_disks_interval = if !cluster.is_leader() {
+        None
+    } else if state.disk.is_slow() || state.disk.view().is_hung() {
         Some(FAST_POLL_INTERVAL)
     } else {
         (!cluster.lagging_voters().is_empty()).then_some(STEADY_POLL_INTERVAL)
@@ -83,10 +85,7 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         query(state, Query::Voter),
         query(state, Query::Forwarding),
         query(state, Query::Cluster),
-        (
-            Task::QueryPeerDisks,
-            peer_disks_interval.filter(|_| cluster.is_leader()),
-        ),
+        (Task::QueryPeerDisks, peer_disks_interval),
         (
             Task::QueryToken,
             state

@@ -35,7 +35,7 @@ fn lists_this_server(facts: &StartFacts<'_>, view: &PeerView) -> bool {
     let VolumeRecord {
         node_id, has_data, ..
     } = &facts.volume;
-    let node_id = node_id.as_ref().filter(|_| !has_data);
+    let node_id = if *has_data { None } else { node_id.as_ref() };
     view.raft_peers
         .iter()
         .any(|peer| facts.is_own_address(peer))

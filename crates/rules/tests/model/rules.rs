@@ -165,7 +165,7 @@ impl StartRules {
                 };
             }
         };
-        start_now.filter(|_| may_start)
+        if may_start { start_now } else { None }
     }
 
     /// Treats the peers that these rules overlook as if they had lost their data.

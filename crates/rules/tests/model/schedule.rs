@@ -17,7 +17,10 @@ pub fn draws(size: usize) -> DrawBounds {
 pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
     let (kind, a, b, subset) = (draw.kind, draw.a, draw.b, draw.subset.clone());
     let (size, all) = (world.size(), world.all());
-    let leader = world.leader().filter(|_| draw.is_at_leader).unwrap_or(a);
+    let leader = match world.leader() {
+        Some(leader) if draw.is_at_leader => leader,
+        _ => a,
+    };
     let start = |server| started(&[server], size);
     // The width of each range is the event's weight.
     match kind {

@@ -235,7 +235,7 @@ impl DiskWorld {
         let servers = (0..size).map(server).collect();
         Self {
             rules,
-            marker: Some(marker).filter(|_| rules.uses_marker()),
+            marker: rules.uses_marker().then_some(marker),
             name_counter: size,
             node_ids: (0..size).map(node_id).collect(),
             last_recovery: None,

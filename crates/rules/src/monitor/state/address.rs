@@ -21,7 +21,10 @@ impl AdvertisedAddress {
 
     /// The Service's new address, once two consecutive reads have agreed on it.
     pub fn confirmed_change(&self) -> Option<IpAddr> {
-        self.new.filter(|_| self.same_new_address.is_active())
+        if !self.same_new_address.is_active() {
+            return None;
+        }
+        self.new
     }
 
     /// Records the advertised address from `convene/state.json`. `None` keeps the last known one.

@@ -66,9 +66,10 @@ impl VoterHealth {
 
     /// The problem with convene's ACL token, if it has lasted for at least `duration`.
     pub fn token_problem_for(&self, duration: Duration) -> Option<&Failure> {
-        self.token_problem
-            .as_ref()
-            .filter(|_| self.token_denied.duration() >= duration)
+        if self.token_denied.duration() < duration {
+            return None;
+        }
+        self.token_problem.as_ref()
     }
 
     /// Whether convene has persisted that the server is ready, and released the restart lock.
@@ -117,7 +118,7 @@ impl VoterHealth {
         // A failing request takes seconds, so a voter check may have succeeded in the meantime. The
         // error is then stale, and is dropped.
         let is_stale = self.is_verified();
-        self.forwarding_error = error.filter(|_| !is_stale);
+        self.forwarding_error = if is_stale { None } else { error };
         self.leader_untracked
             .observe(now, is_leader_untracked && !is_stale);
     }

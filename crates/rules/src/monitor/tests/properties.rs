@@ -77,8 +77,10 @@ impl SimulatedCluster {
     }
 
     fn fault(&self, server: u8) -> Option<GeneratedFault> {
-        let fault = self.faults.get(usize::from(server)).copied().flatten();
-        match fault.filter(|_| self.second >= FAULT_START) {
+        if self.second < FAULT_START {
+            return None;
+        }
+        match self.faults.get(usize::from(server)).copied().flatten() {
             Some(GeneratedFault::SlowDiskAsLeader) => {
                 (server == self.leader).then_some(GeneratedFault::SlowDisk)
             }
@@ -127,9 +129,11 @@ impl SimulatedCluster {
 
     fn view(&self, server: u8) -> ClusterView {
         let mut view = healthy(self.size(), server, self.leader);
-        view.last_log = self
-            .last_log(server)
-            .filter(|_| self.can_observe(OWN_RPC_PORT) && self.responds(server));
+        view.last_log = if self.can_observe(OWN_RPC_PORT) && self.responds(server) {
+            self.last_log(server)
+        } else {
+            None
+        };
         view.leader_status = self.leader_status(server);
         view.peers
             .take_if(|_| view.leader_status.leader().is_none());

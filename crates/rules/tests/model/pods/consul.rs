@@ -21,7 +21,10 @@ impl RaftCluster for PodWorld {
     }
 
     fn node(&self, at: usize) -> Option<&RaftNode> {
-        self.pods[at].agent().filter(|_| !self.pods[at].is_paused)
+        if self.pods[at].is_paused {
+            return None;
+        }
+        self.pods[at].agent()
     }
 
     fn node_mut(&mut self, at: usize) -> Option<&mut RaftNode> {
@@ -113,7 +116,9 @@ impl PodWorld {
         let Some(leader) = self.leader() else { return };
         self.replicate(leader, reached);
         // With the chart, servers keep their addresses and stay voters.
-        if let Some(change) = self.next_change(leader).filter(|_| !self.rules.is_chart()) {
+        if !self.rules.is_chart()
+            && let Some(change) = self.next_change(leader)
+        {
             self.change_peers(leader, change, reached);
         }
     }

@@ -115,7 +115,10 @@ impl PodWorld {
     }
 
     fn remove_predecessor(&mut self, server: usize) {
-        let Some(leader) = self.leader().filter(|_| !self.has_acls) else {
+        if self.has_acls {
+            return;
+        }
+        let Some(leader) = self.leader() else {
             return;
         };
         let mut peers = self.raft(leader).peers().iter();
@@ -146,7 +149,7 @@ impl PodWorld {
             Some(agent) => PeerStatus::InCluster(self.view(server, agent)),
         };
         Peer {
-            node_name: Some(name(server)).filter(|_| !pod.is_paused),
+            node_name: (!pod.is_paused).then(|| name(server)),
             ..peer(ip(pod.address).to_string(), pod.address, status)
         }
     }
@@ -273,7 +276,8 @@ impl PodWorld {
         let holder = self
             .lock
             .filter(|at| self.pods[*at].stop.is_some() || !self.is_caught_up(*at));
-        if let Some(holder) = holder.filter(|_| self.rules != PodRules::ChartWithoutLock)
+        if self.rules != PodRules::ChartWithoutLock
+            && let Some(holder) = holder
             && (self.is_exiting(holder) || !may_take(Some(&name(holder)), &name(server), overdue))
         {
             return LockResult::HeldBy(name(holder));
@@ -339,8 +343,10 @@ impl PodWorld {
             leader: self
                 .leader_of(at)
                 .map(|leader| socket(self.pods[leader].address)),
-            last_log: known_position(self.raft(at).last_log_position())
-                .filter(|_| self.rules != PodRules::ChartWithoutLogs),
+            last_log: match self.rules {
+                PodRules::ChartWithoutLogs => None,
+                _ => known_position(self.raft(at).last_log_position()),
+            },
             ..ServerStatus::default()
         })
     }

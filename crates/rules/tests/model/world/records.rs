@@ -123,8 +123,10 @@ impl DiskWorld {
         if !self.servers[number].disk.is_empty() {
             return;
         }
-        let marker = self.marker.as_ref().filter(|_| !self.api_fails);
-        let deleted = marker.and_then(|marker| self.deleted(marker, number));
+        let deleted = match &self.marker {
+            Some(marker) if !self.api_fails => self.deleted(marker, number),
+            _ => None,
+        };
         self.record(number, |ledger| ledger.found_empty(deleted.as_deref()));
     }
 
