@@ -37,6 +37,15 @@ pub enum Role {
     Client,
 }
 
+/// Where convene runs when it prepares the agent's start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Container {
+    /// In the agent's container, or on its host.
+    Agent,
+    /// In an init container. It may lack the agent's files, and cannot override the agent's flags.
+    Init,
+}
+
 /// The config of one agent, and of convene's handling of it.
 #[derive(Clone)]
 pub struct Config {
@@ -65,7 +74,7 @@ pub struct Config {
     data_dir: PathBuf,
     create_data_dir: bool,
     is_started_indirectly: bool,
-    is_init_container: bool,
+    container: Container,
     adopt_volume: Option<AdoptVolume>,
 }
 
@@ -178,10 +187,13 @@ impl Config {
         self.is_started_indirectly
     }
 
-    /// Whether convene runs in an init container, which may lack the agent's files and cannot
-    /// override the agent's flags.
-    pub fn is_init_container(&self) -> bool {
-        self.is_init_container
+    pub fn container(&self) -> Container {
+        self.container
+    }
+
+    /// Whether this is an init container that cannot read all of the agent's config files.
+    pub fn lacks_agent_files(&self) -> bool {
+        self.container == Container::Init && self.has_unread_files
     }
 
     /// What to do with a volume that belongs to another server.

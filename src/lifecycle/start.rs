@@ -35,7 +35,7 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::promotion;
 use crate::lifecycle::peers::find_for_client;
 use crate::lifecycle::wiring;
-use crate::settings::Config;
+use crate::settings::{Config, Container};
 use crate::volume::{READ_LIMIT, START_NOW};
 use advertise::Advertised;
 use commit::{record_start, state_to_persist};
@@ -235,7 +235,7 @@ fn warn_if_token_missing(context: &Context) {
     if !config.lacks_token(&context.consul) {
         return;
     }
-    let fix = if config.is_init_container() {
+    let fix = if config.container() == Container::Init {
         "Unless the agent's container has a token, set CONSUL_HTTP_TOKEN_FILE in both containers"
     } else {
         "Set CONSUL_HTTP_TOKEN_FILE"

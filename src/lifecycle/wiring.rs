@@ -68,11 +68,8 @@ pub fn diagnose_discovery(
         return None;
     }
     // Count this server too.
-    let found_count = 1 + discovery
-        .peers
-        .iter()
-        .filter(|peer| !peer.addresses.is_empty())
-        .count();
+    let has_address = |peer: &&Peer| !peer.addresses.is_empty();
+    let found_count = 1 + discovery.peers.iter().filter(has_address).count();
     let has_enough = expected.map_or(found_count > 1, |expected| found_count >= expected as usize);
     if !has_enough && !discovery.failures.is_empty() {
         return Some(discovery_failed(discovery));

@@ -3,7 +3,7 @@
 use super::access::{agent_client, http_addr};
 use super::address::{advertise, bound_ips, parse_address, pod_ips_from_env};
 use super::args::{DiscoveryArgs, StartArgs};
-use super::{Advertise, Config, Environment, Role, data_dir_of};
+use super::{Advertise, Config, Container, Environment, Role, data_dir_of};
 use convene_consul::AgentClient;
 use convene_consul::config::command::AgentCommand;
 use convene_consul::config::source::Source;
@@ -47,7 +47,7 @@ impl Resolved {
     ) -> Self {
         let mut this = Self::for_start(args, command, env);
         let config = &mut this.config;
-        config.is_init_container = true;
+        config.container = Container::Init;
         config.overrides = command.flags.clone();
         let Some(container) = container else {
             return this;
@@ -171,7 +171,7 @@ impl Resolved {
             data_dir: data_dir_of(&agent).to_owned(),
             create_data_dir: false,
             is_started_indirectly: false,
-            is_init_container: false,
+            container: Container::Agent,
             adopt_volume: None,
             has_unread_files: false,
             has_hidden_config: false,

@@ -54,19 +54,15 @@ fn heading(number: usize, step: &RescueStep) -> String {
 /// Returns the text below a plan, which explains `--yes` and the losses that it accepts.
 pub fn confirmation(steps: &[RescueStep], history: &RescueHistory) -> String {
     let mut text = "\nNothing was changed. To run this plan, add --yes".to_owned();
-    if steps
-        .iter()
-        .any(|step| !matches!(step.loss, Loss::Nothing | Loss::Acl))
-    {
+    let can_lose_data = |step: &RescueStep| !matches!(step.loss, Loss::Nothing | Loss::Acl);
+    if steps.iter().any(can_lose_data) {
         text += "\nWith --yes, you accept the losses listed above.";
     }
+    let loses_writes = |step: &RescueStep| step.loss.consent() == Some(Consent::LoseWrites);
     if history.allowed.contains(&Consent::LoseWrites) {
         text += "\nBecause of --lost or --lose-writes, later steps may lose more writes without \
                  confirmation.";
-    } else if steps
-        .iter()
-        .any(|step| step.loss.consent() == Some(Consent::LoseWrites))
-    {
+    } else if steps.iter().any(loses_writes) {
         text += "\nLater steps may also lose recent writes that a majority of servers has not \
                  persisted.\nIf another disk turns out to be lost, the rescue stops for \
                  confirmation.";

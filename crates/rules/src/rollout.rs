@@ -11,10 +11,10 @@ pub fn is_below_partition(ordinal: u32, set: &StatefulSet) -> bool {
         let strategy = spec.update_strategy.as_ref()?;
         u32::try_from(strategy.rolling_update.as_ref()?.partition?).ok()
     });
-    ordinal
-        < ordinals(set)
-            .start
-            .saturating_add(partition.unwrap_or_default())
+    let first_to_update = ordinals(set)
+        .start
+        .saturating_add(partition.unwrap_or_default());
+    ordinal < first_to_update
 }
 
 /// Whether the Pod was created from the current template. The controller deletes the first Pod of a

@@ -41,6 +41,11 @@ impl CatchUp {
     }
 }
 
+/// Discards the progress, so that a server that lost its vote has to catch up again.
+pub(super) fn reset_progress(data: &DataDir) {
+    let _ = data.delete_file(LOG_APPLIED);
+}
+
 /// Whether an earlier check found the running agent ready, and no later check has found that it
 /// lost its vote.
 pub fn was_ready_before(local: &LocalAgent, data: &DataDir) -> bool {

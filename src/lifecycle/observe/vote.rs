@@ -3,7 +3,7 @@
 
 use super::{LocalAgent, catch_up, check_members, promotion};
 use crate::settings::Config;
-use crate::volume::{DataDir, LOG_APPLIED};
+use crate::volume::DataDir;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::check_error::{VoterCheckError, failed};
@@ -99,8 +99,7 @@ pub async fn check(
             let local = LocalAgent::new(config, agent, state.advertise);
             catch_up::check(&local, agent_self.as_ref(), leader, data).await?;
         }
-        // A server that lost its vote has to catch up again.
-        (Err(VoterCheckError::Failed(_)), Some(data)) => drop(data.delete_file(LOG_APPLIED)),
+        (Err(VoterCheckError::Failed(_)), Some(data)) => catch_up::reset_progress(data),
         _ => {}
     }
     summary

@@ -133,7 +133,7 @@ async fn diagnose_failure(
         return parsed;
     }
     let why = match text.as_deref() {
-        _ if config.is_init_container() && config.has_unread_files() => format!(
+        _ if config.lacks_agent_files() => format!(
             "is running, but does not respond: {error}. If the servers use TLS, mount the agent's \
              config and certificates into convene's container too"
         ),

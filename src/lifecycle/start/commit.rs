@@ -7,6 +7,7 @@ use crate::lifecycle::cluster::record::{
     self, RecordOutcome, archive, record_from_marker, try_record,
 };
 use crate::lifecycle::context::Context;
+use crate::settings::Container;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::MarkerStatus;
@@ -108,7 +109,7 @@ pub(super) fn state_to_persist(
         keeps_dead_servers: config.keeps_dead_servers(address.has_stable_address),
         bootstrap_expect,
         restarting: config.is_server(),
-        is_prepared_by_init: config.is_init_container(),
+        is_prepared_by_init: config.container() == Container::Init,
         server_port: is_port_known.then_some(config.server_port()),
         access: is_config_complete.then(|| SavedAccess::of(&context.consul)),
         agent: is_config_complete.then(|| config.agent().without_secrets()),

@@ -1,6 +1,7 @@
 //! Reports what is blocking startup through logs, Events, a metric and the probes.
 
 use crate::lifecycle::context::Context;
+use crate::settings::Container;
 use crate::volume::START_NOW;
 use convene_kubernetes::events::EventType;
 use convene_report::log::LogRateLimiter;
@@ -98,7 +99,7 @@ impl<'a> WaitReporter<'a> {
             // convene's image has no `touch`, so use a busybox debug container. It needs the
             // `general` profile, because `restricted` would refuse to run busybox in a Pod without
             // `runAsUser`.
-            Some(namespace) if config.is_init_container() => format!(
+            Some(namespace) if config.container() == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=general --image=busybox \
                  --target=INIT_CONTAINER -- touch /proc/1/root{path}",
                 config.pod_name()
@@ -121,7 +122,7 @@ impl<'a> WaitReporter<'a> {
             reason,
             Reason::ClusterMarkerUnreadable | Reason::DiscoveryFailed
         );
-        if is_network_error && self.context.config.is_init_container() {
+        if is_network_error && self.context.config.container() == Container::Init {
             ". In a service mesh, an init container may have no network. Then exclude port 443 \
              from the mesh, or use `convene run`"
         } else {

@@ -2,7 +2,7 @@
 //! timeout.
 
 use crate::lifecycle::observe::{LocalAgent, port};
-use convene_consul::{AgentClient, Error, RaftServer};
+use convene_consul::{AgentClient, DataIndexes, Error, RaftServer};
 use convene_kubernetes::{Kube, pod};
 use convene_rules::stop::next_leader::{FollowerHealth, NextLeader, next_leaders};
 use convene_rules::view::ServerAddrs;
@@ -43,7 +43,7 @@ async fn still_applying(
     let queries = servers.iter().map(async |server| {
         port::data_indexes(agent, *server)
             .await
-            .is_none_or(|indexes| zip(indexes, leader_indexes).any(|(own, leader)| own < leader))
+            .is_none_or(|indexes| lacks_data(indexes, leader_indexes))
             .then_some(*server)
     });
     join_all(queries).await.into_iter().flatten().collect()
@@ -127,4 +127,9 @@ pub async fn transfer(
         }
     }
     last_error.map_or(Ok(None), Err)
+}
+
+/// Whether a follower has yet to apply some of the leader's data.
+fn lacks_data(follower: DataIndexes, leader: DataIndexes) -> bool {
+    zip(follower, leader).any(|(follower_index, leader_index)| follower_index < leader_index)
 }

@@ -112,10 +112,8 @@ async fn count_acls(api: &AgentClient) -> Option<(usize, usize)> {
         Err(_) => return None,
     };
     let caller_policies = caller.policies?;
-    if !caller_policies
-        .iter()
-        .any(|policy| policy.id == MANAGEMENT_POLICY)
-    {
+    let is_management = |policy: &PolicyRef| policy.id == MANAGEMENT_POLICY;
+    if !caller_policies.iter().any(is_management) {
         return None;
     }
     let tokens: Vec<TokenSummary> = get(api, "/v1/acl/tokens").await.ok()?;

@@ -132,10 +132,8 @@ pub fn leader_not_tracked(view: &View) -> Option<Finding> {
     let objects: Vec<_> = (servers.iter())
         .map(|server| format!("pod/{}", server.name))
         .collect();
-    let (details, fix) = if servers
-        .iter()
-        .any(|server| server.lists_as_alive(leader) == Some(false))
-    {
+    let lacks_leader_in_gossip = |server: &&Server| server.lists_as_alive(leader) == Some(false);
+    let (details, fix) = if servers.iter().any(lacks_leader_in_gossip) {
         (
             format!(
                 "gossip does not list {} at its current address",

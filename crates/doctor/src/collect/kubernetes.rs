@@ -197,9 +197,8 @@ async fn read_server(
     let (events, node) = tokio::join!(events(kube, &uid_selector), node);
     server.warning_events = events.into();
     if let Known::Is(events) = &mut server.warning_events {
-        server.normal_events = events
-            .extract_if(.., |event| event.type_.as_deref() == Some("Normal"))
-            .collect();
+        let is_normal = |event: &mut Event| event.type_.as_deref() == Some("Normal");
+        server.normal_events = events.extract_if(.., is_normal).collect();
     }
     pod::read(
         server,

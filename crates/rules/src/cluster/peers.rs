@@ -59,13 +59,16 @@ pub struct Sibling {
 impl PartitionedPeers {
     /// Partitions `peers` using the cluster marker, or by node name if there is no marker.
     pub fn new(stateful_set: &str, marker: Option<&Marker>, peers: Vec<RaftServer>) -> Self {
+        let sibling_pod_of = |peer: &RaftServer| {
+            let pod = match marker {
+                Some(marker) => marker.pod_of(peer)?,
+                None => &peer.node,
+            };
+            Ordinal::of_pod(pod).filter(|pod| pod.stateful_set == stateful_set)
+        };
         let (mut siblings, mut external_voters) = (Vec::new(), Vec::new());
         for peer in peers {
-            let pod = marker.map_or(Some(peer.node.as_str()), |marker| marker.pod_of(&peer));
-            match pod
-                .and_then(Ordinal::of_pod)
-                .filter(|pod| pod.stateful_set == stateful_set)
-            {
+            match sibling_pod_of(&peer) {
                 Some(pod) => siblings.push(Sibling { pod, peer }),
                 // Consul reports no name for a peer that has been down since before the other
                 // servers restarted. Such a peer does not count as an external voter.
@@ -114,14 +117,13 @@ impl PartitionedPeers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::quorum::tests::voter;
 
     fn peer(node: &str, id: &str) -> RaftServer {
         RaftServer {
             id: id.to_owned(),
             node: node.to_owned(),
-            address: "10.0.0.1:8300".to_owned(),
-            leader: false,
-            voter: true,
+            ..voter(1)
         }
     }
 

@@ -66,15 +66,13 @@ pub fn check_entry(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::quorum::tests::voter;
 
     #[test]
     fn only_a_voter_at_its_current_address_is_ready() {
-        let listed = |voter| RaftServer {
-            id: "id".to_owned(),
-            node: "consul-0".to_owned(),
-            address: "10.0.0.1:8300".to_owned(),
-            leader: false,
-            voter,
+        let listed = |is_voter| RaftServer {
+            voter: is_voter,
+            ..voter(1)
         };
         for (entry, own_ip, expected) in [
             (Some(listed(true)), "10.0.0.1", true),

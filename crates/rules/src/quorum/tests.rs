@@ -1,6 +1,7 @@
 //! Tests for the majority calculations, and cluster fixtures that other tests share.
 
 use crate::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
+use convene_consul::RaftServer;
 use std::net::SocketAddr;
 
 /// Returns the Raft address of the server with this number.
@@ -10,6 +11,17 @@ pub fn at(number: u8) -> SocketAddr {
 
 pub fn servers(numbers: &[u8]) -> ServerAddrs {
     numbers.iter().copied().map(at).collect()
+}
+
+/// Returns the entry of a follower that votes, as the Raft configuration lists it.
+pub fn voter(number: u8) -> RaftServer {
+    RaftServer {
+        id: format!("id-{number}"),
+        node: format!("consul-server-{number}"),
+        address: at(number).to_string(),
+        leader: false,
+        voter: true,
+    }
 }
 
 /// Returns the view of server `own_number` in a healthy cluster of `size` servers, which server

@@ -82,28 +82,22 @@ fn is_in(servers: &ServerAddrs, server: &RaftServer) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::SocketAddr;
+    use crate::quorum::tests::{servers, voter};
 
     /// The Raft peer with ordinal `number`, in a cluster that the ordinal `leader` leads. Server 1
     /// is not a voter.
     fn server(number: u8, leader: u8) -> RaftServer {
         RaftServer {
             id: number.to_string(),
-            node: format!("consul-server-{number}"),
-            address: format!("10.0.0.{number}:8300"),
             leader: number == leader,
             voter: number != 1,
+            ..voter(number)
         }
-    }
-
-    fn addresses(numbers: &[u8]) -> ServerAddrs {
-        let address = |number: &u8| SocketAddr::from(([10, 0, 0, *number], 8300));
-        numbers.iter().map(address).collect()
     }
 
     fn healthy(numbers: &[u8]) -> FollowerHealth {
         FollowerHealth {
-            healthy: addresses(numbers),
+            healthy: servers(numbers),
             ..FollowerHealth::default()
         }
     }
@@ -111,13 +105,13 @@ mod tests {
     /// Returns the ordinals of the leadership candidates, best first. There are six servers: server
     /// 1 is not a voter, and server 4 reports no leader.
     fn order(leader: u8, behind: &[u8], just_restarted: &[u8], choice: NextLeader) -> Vec<u8> {
-        let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
+        let peers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
         let followers = FollowerHealth {
-            behind: addresses(behind),
-            just_restarted: addresses(just_restarted),
+            behind: servers(behind),
+            just_restarted: servers(just_restarted),
             ..healthy(&[0, 1, 2, 3, 10])
         };
-        next_leaders(&servers, &followers, choice)
+        next_leaders(&peers, &followers, choice)
             .iter()
             .map(|server| server.id.parse().unwrap())
             .collect()
