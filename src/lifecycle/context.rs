@@ -4,7 +4,6 @@
 //! Kubernetes objects are read on demand, so an API outage at startup is not permanent.
 
 mod pvc;
-mod token;
 
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::own_pod::OwnPod;
@@ -12,6 +11,7 @@ use crate::settings::{Advertise, Config, Resolved};
 use crate::volume::{DataDir, create};
 use convene_consul::AgentClient;
 use convene_consul::config::command::RunningAgent;
+use convene_consul::credentials::{self, TokenSource};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_network::dns::Dns;
@@ -19,6 +19,7 @@ use convene_report::log::LogRateLimiter;
 use convene_report::{Failure, Reason, error_chain};
 use convene_rules::volume::PersistedState;
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -148,6 +149,21 @@ impl<Volume> Context<Volume> {
 }
 
 impl<Volume: ?Sized> Context<Volume> {
+    /// Returns the client for Consul's APIs. If it has no ACL token yet, reads the bootstrap token
+    /// from the Secret of HashiCorp's Helm chart.
+    pub async fn agent_client(&self) -> AgentClient {
+        let mut consul = self.consul.clone();
+        if let Some(name) = self.config.bootstrap_token_secret(&consul)
+            && let Ok(Some(secret)) = self.kube.get::<Secret>(&name).await
+        {
+            let token = secret
+                .data
+                .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
+            consul.token = token.map(|token| TokenSource::Inline(credentials::Secret(token)));
+        }
+        consul
+    }
+
     /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
     /// Logs a failure, after which the monitor calls this again.
     pub async fn add_to_service(&self) {

@@ -1,10 +1,12 @@
 //! Reads and updates other agents' member lists through the gossip protocol. This needs the agent's
 //! gossip key, but no ACL token.
 
-pub mod suspect;
-
 use crate::lifecycle::context::Context;
+use crate::lifecycle::observe::port::any_accepts;
 use convene_consul::gossip::{self, Encryption, GossipMember, KEYRING};
+use convene_report::Reason;
+use convene_rules::gossip::suspects;
+use futures_util::future::join_all;
 use k8s_openapi::ByteString;
 use serde_json::json;
 use std::io;
@@ -12,6 +14,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tracing::info;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -62,4 +65,45 @@ pub fn encryption(context: &Context) -> Option<Encryption> {
         sends_plain: agent_config.boolean("encrypt_verify_outgoing") == Some(false),
         accepts_plain: agent_config.boolean("encrypt_verify_incoming") == Some(false),
     })
+}
+
+/// Ends the gossip suspicion of the member `name`, whose Raft peer is about to be removed, by
+/// [these rules](convene_rules::gossip). Announces to the `agents` that suspect it that it has left.
+/// If that fails, the suspicion times out as usual.
+pub async fn announce_left(
+    context: &Context,
+    agents: Vec<SocketAddr>,
+    name: &str,
+    node_id: Option<&str>,
+) {
+    let Some(encryption) = encryption(context) else {
+        return;
+    };
+    let queries = agents.into_iter().map(async |agent| {
+        let members = exchange(agent, &encryption, &[]).await.ok()?;
+        Some((
+            agent,
+            members.into_iter().find(|member| member.name == name)?,
+        ))
+    });
+    let suspects = suspects(
+        join_all(queries).await.into_iter().flatten().collect(),
+        node_id,
+    );
+    let addresses = suspects
+        .values()
+        .filter_map(GossipMember::address)
+        .collect();
+    if any_accepts(&addresses).await {
+        return;
+    }
+    let announcements = suspects
+        .into_iter()
+        .map(async |(agent, member)| exchange(agent, &encryption, &member.leave_updates()).await);
+    if join_all(announcements).await.iter().any(Result::is_ok) {
+        info!(
+            reason = %Reason::SuspicionEnded, server = name,
+            "announced to the peers that an unreachable agent has left"
+        );
+    }
 }

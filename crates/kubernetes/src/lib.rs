@@ -14,7 +14,6 @@ pub mod restart_lock;
 pub mod stateful_set;
 pub mod this_pod;
 mod transport;
-mod watched_pod;
 pub mod zones;
 
 use convene_network::dns::Dns;
@@ -28,6 +27,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, LogParams, ObjectList, Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
+use parse::WatchedPod;
 use request::{API_SERVER, Retry};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -38,7 +38,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use transport::Transport;
-use watched_pod::WatchedPod;
 
 pub use cli::{CredentialPlugins, Destination};
 pub use config::has_credentials;

@@ -6,14 +6,13 @@
 mod dns;
 mod init;
 mod probes;
-mod token;
 
 pub use dns::{discovers_by_api, may_wait_for_dns};
 pub use init::{bootstrap_forced, config_not_loaded, hides_config_from_init, init_mismatch};
 pub use probes::{checks_voter, convene_probe_port, liveness_probe, needs_leader, probe_port};
-pub use token::may_get_token_from_script;
 
 use crate::agent::Agent;
+use crate::command::CommandLine;
 use crate::discovery::{DiscoveryService, is_headless, publishes_not_ready};
 use crate::image::Image;
 use crate::volumes::{is_templated, is_temporary, locate, mount_at, mounts, volume_of};
@@ -278,4 +277,27 @@ pub fn headless_service(
              address",
         )
     })
+}
+
+/// Whether the script that calls convene in this container may set variables from elsewhere, as
+/// with Vault's injector. A preStop hook does not inherit the variables of the start script.
+pub fn may_get_token_from_script(agent: &Agent) -> bool {
+    if agent.form.exits_before_agent() && !agent.command.runs_init() {
+        may_import_variables(&agent.pre_stop())
+    } else {
+        // The scripts of Bitnami's image set no token.
+        !agent.is_bitnami() && may_import_variables(&agent.command)
+    }
+}
+
+fn may_import_variables(command: &CommandLine) -> bool {
+    command.script_file().is_some()
+        || command.commands().any(|command| {
+            let mut arguments = command.words.iter().skip(command.program_index() + 1);
+            match command.program() {
+                "." | "source" | "eval" => true,
+                "export" | "env" => arguments.next().is_some_and(|it| it.starts_with('$')),
+                _ => false,
+            }
+        })
 }

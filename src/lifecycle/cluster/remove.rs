@@ -9,7 +9,7 @@
 use super::marker;
 use super::record::record_or_refuse;
 use crate::lifecycle::context::Context;
-use crate::lifecycle::gossip::suspect;
+use crate::lifecycle::gossip;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::port;
 use convene_consul::{AgentClient, Error, RaftServer};
@@ -38,7 +38,7 @@ pub async fn remove_predecessor(context: &Context, facts: &StartFacts<'_>, leade
         .filter_map(|(peer, _)| peer.gossip_address(config.serf_port()))
         .collect();
     // Autopilot waits for gossip too, so this also helps if convene may not remove the peer.
-    suspect::announce_left(context, agents, config.node_name(), None).await;
+    gossip::announce_left(context, agents, config.node_name(), None).await;
     match try_remove_predecessor(context, &facts.own_addresses, leader).await {
         Ok(true) => {
             let message = "the leader removed this server's old Raft peer";
@@ -187,7 +187,7 @@ async fn complete_removal(
             .filter(|server| server.id != peer.id)
             .filter_map(|server| Some(SocketAddr::new(server.ip()?, context.config.serf_port())))
             .collect();
-        suspect::announce_left(context, agents, &peer.node, Some(&peer.id)).await;
+        gossip::announce_left(context, agents, &peer.node, Some(&peer.id)).await;
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -4,23 +4,20 @@
 //! several components, or needs the current time, goes through a `record_*` method of
 //! [`MonitorState`]. All times are relative to the moment convene began to prepare this run.
 
-mod address;
 mod agent;
 mod disk;
 mod probes;
 mod read_limit;
 mod replication;
 mod restart;
-mod serving;
 mod voter;
 
-pub use address::AdvertisedAddress;
 pub use agent::AgentHealth;
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
 pub use probes::log_stalled_failure;
 pub use read_limit::{ReadLimit, ReadResponse};
 pub use replication::{Replication, UNREADY_AFTER, stall_fails_readiness};
-pub use restart::RestartGate;
+pub use restart::{AdvertisedAddress, RestartGate};
 pub use voter::VoterHealth;
 
 use super::auto_repair::AutoRepair;
@@ -31,7 +28,7 @@ use super::schedule::{Query, Schedule, Task};
 use crate::view::{ClusterView, LeaderStatus};
 use crate::volume::SnapshotFile;
 use convene_report::Failure;
-use serving::Serving;
+use probes::Serving;
 use std::net::IpAddr;
 use std::time::Duration;
 

@@ -1,9 +1,12 @@
 //! Derives the probe results from the state. A success carries a one-line summary for the user.
 
 use super::MonitorState;
+use super::replication::UNREADY_AFTER;
+use crate::tracking::Streak;
 use crate::view::{DiskView, LeaderStatus};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 impl MonitorState {
     /// The result of `/joined`. Ignores whether the catalog lists a client: after a snapshot
@@ -111,4 +114,25 @@ pub fn log_stalled_failure(disk: &DiskView) -> Failure {
     };
     let message = format!("Raft log is stalled behind the leader's: {cause}");
     Failure::new(Reason::NotStoring, message)
+}
+
+/// Whether a server should stay in its Services: readiness, with tolerance for an election.
+#[derive(Default)]
+pub struct Serving {
+    is_serving: bool,
+    unready: Streak,
+}
+
+impl Serving {
+    pub fn is_serving(&self) -> bool {
+        self.is_serving
+    }
+
+    /// A server starts serving when it becomes ready. It stops after [`UNREADY_AFTER`] without
+    /// readiness, or as soon as it is unready and `must_leave_services` is set.
+    pub fn update(&mut self, now: Duration, is_ready: bool, must_leave_services: bool) {
+        self.unready.observe(now, !is_ready);
+        let is_tolerated = !must_leave_services && self.unready.duration() < UNREADY_AFTER;
+        self.is_serving = is_ready || self.is_serving && is_tolerated;
+    }
 }
