@@ -9,7 +9,7 @@ BINARY = $(TARGET)/$(HOST)/release/convene
 # Creates the test cluster if needed, loads the images and exports the tests' environment variables.
 ON_CLUSTER = variables=$$(tests/e2e/images); eval "$$variables";
 
-.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-sync bench-secure bench-backup bench-helm bench-long-log bench-rescue chaos reference lint static clean
+.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue chaos reference lint static clean
 
 help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
@@ -53,20 +53,8 @@ bench-inject: ## migrate the Consul servers in MANIFESTS="FILE..." with `convene
 bench-inject-size: ## measure how the time of `convene inject` grows with its input; needs no cluster
 	$(BENCH) inject_size
 
-bench-sync: ## measure service discovery errors while applications and client agents are replaced
-	$(ON_CLUSTER) $(BENCH) sync
-
-bench-secure: ## run only the e2e tests for TLS and ACLs: denied access, lost disks, certificate rotation
-	$(ON_CLUSTER) $(E2E) lifecycle::security lifecycle::upkeep secrets::
-
 bench-backup: ## run only the e2e tests for backup and restore, with 100,000 keys
 	$(ON_CLUSTER) BACKUP_KEYS=100000 $(E2E) lifecycle::upkeep backups::
-
-bench-helm: ## run only the e2e tests that install, upgrade and uninstall the Helm chart
-	$(ON_CLUSTER) $(E2E) lifecycle:: helm::
-
-bench-long-log: ## restart servers that must replay a 1 GB Raft log, under read and write load
-	$(ON_CLUSTER) $(BENCH) long_log
 
 bench-rescue: ## measure how soon plain Consul accepts writes after losing two disks, with `rescue` and by hand
 	$(ON_CLUSTER) $(BENCH) rescue
