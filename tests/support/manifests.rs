@@ -1,6 +1,23 @@
-//! Helpers for tests that inspect Kubernetes manifests.
+//! Helpers for tests that build or inspect Kubernetes manifests.
 
+use json_patch::merge;
 use serde_json::{Value, json};
+
+/// Returns a StatefulSet of three servers, with a merge patch applied to their container.
+pub fn stateful_set(change: &Value) -> Value {
+    let mounts = json!([{"name": "data", "mountPath": "/consul/data"}]);
+    let mut container =
+        json!({"name": "consul", "image": "hashicorp/consul:1.22.6", "volumeMounts": mounts});
+    merge(&mut container, change);
+    json!({
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "consul"},
+        "spec": {
+            "serviceName": "consul", "replicas": 3, "selector": {"matchLabels": {"app": "consul"}},
+            "template": {"metadata": {"labels": {"app": "consul"}}, "spec": {"containers": [container]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}],
+        },
+    })
+}
 
 /// Replaces each `List` with its items.
 pub fn without_lists(documents: Vec<Value>) -> Vec<Value> {

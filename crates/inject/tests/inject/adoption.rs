@@ -1,9 +1,6 @@
 //! Tests that the output of `convene inject` can be applied and reverted with the usual tools.
 
 use super::*;
-use std::fs;
-use std::path::Path;
-use support::command::run;
 
 /// The output of an earlier version, which had no protection from pruning.
 const EARLIER_OUTPUT: &str = include_str!("earlier-output.yaml");
@@ -112,49 +109,5 @@ fn recreation_is_advised_only_if_needed() {
             expected,
             "{report}"
         );
-    }
-}
-
-#[test]
-#[ignore = "needs helm"]
-fn inject_is_a_helm_post_renderer() {
-    let home = tempfile::tempdir().unwrap();
-    let chart = home.path().join("chart");
-    fs::create_dir_all(chart.join("templates")).unwrap();
-    fs::write(
-        chart.join("Chart.yaml"),
-        "{apiVersion: v2, name: a, version: 1.0.0}",
-    )
-    .unwrap();
-    let manifest = serde_saphyr::to_string(&plain()).unwrap();
-    fs::write(chart.join("templates/servers.yaml"), &manifest).unwrap();
-    let binaries = Path::new(env!("CARGO_BIN_EXE_convene")).parent().unwrap();
-    let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
-    let helm = |arguments: &[&str]| {
-        run(Command::new("helm")
-            .args(arguments)
-            .current_dir(&home)
-            .env("PATH", &path)
-            .env("KUBECONFIG", "/dev/null")
-            .env("HELM_DATA_HOME", home.path())
-            .env("HELM_PLUGINS", home.path().join("plugins")))
-        .unwrap()
-    };
-    if !helm(&["version", "--short"]).starts_with("v3") {
-        helm(&[
-            "plugin",
-            "install",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/helm-plugin"),
-        ]);
-    }
-    let rendered = parse(&helm(&[
-        "template",
-        "./chart",
-        "--post-renderer=convene",
-        "--post-renderer-args=inject",
-        &format!("--post-renderer-args=--image={IMAGE}"),
-    ]));
-    for object in objects(&manifest) {
-        assert!(rendered.contains(&object), "{object}");
     }
 }

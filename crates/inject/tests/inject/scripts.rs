@@ -3,6 +3,7 @@
 
 use super::*;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use support::command::write_script;
 use support::deadline::BoundedOutput;
 

@@ -18,9 +18,9 @@ fn may_list_pods(manifest: &str) -> bool {
 fn role_is_renamed_for_the_stateful_set() {
     let named = |manifest: &str| manifest.replace("consul-server", "ring");
     let generated = objects(&named(include_str!(
-        "../../../deploy/server/statefulset.yaml"
+        "../../../../deploy/server/statefulset.yaml"
     )));
-    let expected = named(include_str!("../../../deploy/server/access.yaml"));
+    let expected = named(include_str!("../../../../deploy/server/access.yaml"));
     let expected: Vec<Value> = serde_saphyr::from_multiple(&expected).unwrap();
     assert_eq!(
         find(&generated, "Role", "ring-convene")["rules"],
@@ -42,7 +42,7 @@ fn pods_may_be_listed_only_for_discovery_by_selector() {
         format!("{set}\n---\n{map}")
     };
     let variable = json!([{"name": "CONVENE_DISCOVER", "value": "dns:a;k8s:app=consul"}]);
-    let init = include_str!("../../../deploy/examples/init-container-selector.yaml");
+    let init = include_str!("../../../../deploy/examples/init-container-selector.yaml");
     for (manifest, expected) in [
         (run(&["--discover=k8s:app=consul"], json!([])), true),
         (run(&["--discover", "k8s:app=consul"], json!([])), true),
@@ -181,7 +181,7 @@ fn report_states_how_many_replicas_are_covered() {
     assert_eq!(inject(&scaled_down).manifest, scaled_down);
 
     // The user's own Role names three servers, and `inject` does not edit it.
-    let access = include_str!("../../../deploy/migrate/own-statefulset/access.yaml");
+    let access = include_str!("../../../../deploy/migrate/own-statefulset/access.yaml");
     for (replicas, warning_count) in [(3, 0), (5, 1)] {
         let mut set = with_pod_spec(plain(), json!({"serviceAccountName": "consul"}));
         set["spec"]["replicas"] = json!(replicas);

@@ -4,8 +4,8 @@
 
 use super::*;
 
-pub const ENTRYPOINT: &str = include_str!("../../../deploy/examples/entrypoint-dns.yaml");
-pub const INIT: &str = include_str!("../../../deploy/examples/init-container-selector.yaml");
+pub const ENTRYPOINT: &str = include_str!("../../../../deploy/examples/entrypoint-dns.yaml");
+pub const INIT: &str = include_str!("../../../../deploy/examples/init-container-selector.yaml");
 const AGENT: &str = "consul agent -server -config-file=/consul/data/convene/agent.json";
 
 fn pod(set: &Value) -> &Value {
