@@ -166,8 +166,8 @@ pub struct RunArgs {
         value_parser = convene_kubernetes::auto_repair::parse
     )]
     pub auto_repair: bool,
-    /// Make a restarted server refuse reads until it has caught up, so that client agents retry them
-    /// on another server instead of getting wrong answers. Requires --probe-port
+    /// Make a restarted server refuse reads until it has caught up, so that client agents retry
+    /// them on another server instead of getting wrong answers. Requires --probe-port
     #[arg(long, env = "CONVENE_REFUSE_READS_UNTIL_READY")]
     pub refuse_reads_until_ready: bool,
     /// The agent's command, such as: consul agent -server -data-dir=/consul/data

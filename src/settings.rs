@@ -3,8 +3,8 @@
 //! There are no flags for what convene can detect: the Pod name is the hostname, the namespace is
 //! in resolv.conf, and the ports and addresses are in the agent's config.
 //!
-//! [`Environment`] does all the reading. [`Resolved`] is computed from it by pure functions, and its
-//! [`Config`] cannot be changed.
+//! [`Environment`] does all the reading. [`Resolved`] is computed from it by pure functions, and
+//! its [`Config`] cannot be changed.
 
 mod access;
 mod address;
@@ -117,8 +117,8 @@ impl Config {
         &self.pod_ips
     }
 
-    /// Like [`Config::pod_ips`], plus the IPv6 address of a dual-stack Pod, which peers may get from
-    /// DNS.
+    /// Like [`Config::pod_ips`], plus the IPv6 address of a dual-stack Pod, which peers may get
+    /// from DNS.
     pub fn all_pod_ips(&self) -> Vec<IpAddr> {
         [&self.pod_ips, self.dual_stack_ipv6.as_slice()].concat()
     }

@@ -62,8 +62,9 @@ pub const START_NOW: &str = "convene/start-now";
 /// Records whether the server has applied its Raft log since the agent last started. The server is
 /// not ready until it has.
 pub const LOG_APPLIED: &str = "convene/log-applied.json";
-/// Exists while a server that cannot read who votes waits to become a voter, and records when it
-/// became a Raft peer: see [what each probe checks](servers.md#what-each-probe-checks).
+/// Exists while a server waits for its promotion to voter, if convene has no ACL token to observe
+/// it. Records when the server became a Raft peer: see [what each probe
+/// checks](servers.md#what-each-probe-checks).
 pub const PROMOTION: &str = "convene/promotion";
 /// A file that `convene run` writes and fsyncs every second on a server, to detect a hung disk.
 const DISK_CHECK: &str = "convene/disk-check";

@@ -89,7 +89,8 @@ pub fn count_during<T>(
     (result, wrong)
 }
 
-/// Reads through a client agent that keeps changing its server, as it does after any failed request.
+/// Reads through a client agent that keeps changing its server, as it does after any failed
+/// request.
 fn read_through_client<T>(agent: &AgentApi, work: impl FnOnce() -> T) -> (T, ClientReads) {
     let agent = AgentApi {
         timeout: CLIENT_TIMEOUT,

@@ -1,8 +1,9 @@
 //! `make bench-cluster`: measures how long servers on Kubernetes take to all become Ready voters,
 //! both at cluster formation and after restarts and failures. It also reports what applications
 //! see in the meantime: failed requests, stalls, wrong answers, lost locks and, if `vault` is on
-//! PATH, Vault's outages. Servers with convene are compared with plain Consul, both behind per-Pod Services and
-//! configured like HashiCorp's chart. The rows that kill a server need root, and nodes on this host.
+//! PATH, Vault's outages. Servers with convene are compared with plain Consul, both behind per-Pod
+//! Services and configured like HashiCorp's chart. The rows that kill a server need root, and nodes
+//! on this host.
 //!
 //! Prints Markdown tables and any missed targets, and exits with 1 if there are any.
 //! `CONVENE_BENCH_RUNS` sets the number of runs (default: 5). `CONVENE_BENCH_SIDES` and

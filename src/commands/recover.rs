@@ -31,8 +31,8 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     Ok(exit_code(succeeded))
 }
 
-/// Keeps the ports and certificates of the volume's original server, but uses this server's name and
-/// namespace, and discards the original addresses.
+/// Keeps the ports and certificates of the volume's original server, but uses this server's name
+/// and namespace, and discards the original addresses.
 fn as_this_server(original: StartedAgent, env: &Environment) -> Resolved {
     let mut agent = StartedAgent {
         data_dir: original.data_dir,

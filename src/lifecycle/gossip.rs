@@ -68,8 +68,8 @@ pub fn encryption(context: &Context) -> Option<Encryption> {
 }
 
 /// Ends the gossip suspicion of the member `name`, whose Raft peer is about to be removed, by
-/// [these rules](convene_rules::gossip). Announces to the `agents` that suspect it that it has left.
-/// If that fails, the suspicion times out as usual.
+/// [these rules](convene_rules::gossip). Announces to the `agents` that suspect it that it has
+/// left. If that fails, the suspicion times out as usual.
 pub async fn announce_left(
     context: &Context,
     agents: Vec<SocketAddr>,

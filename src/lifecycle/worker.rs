@@ -1,4 +1,4 @@
-//! The only way from the main thread of `convene run` to the volume.
+//! Runs the work of `convene run` on the volume, away from its main thread.
 
 use super::context::{Context, DisklessContext};
 use super::executor::SerialExecutor;

@@ -36,7 +36,7 @@ pub struct Environment {
     pub(super) data_dir: DataDirFacts,
 }
 
-/// What the config depends on in the agent's data directory.
+/// The properties of the agent's data directory that affect its config.
 #[derive(Default)]
 pub(super) struct DataDirFacts {
     pub exists: bool,

@@ -11,7 +11,7 @@ use convene_consul::config::{AgentConfig, SERF_PORT, SERVER_PORT};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_pod::{Agent, checks};
 
-/// An agent's config, with what else follows from its inputs.
+/// An agent's config, with the API client and the warnings that are derived from the same inputs.
 #[derive(Clone)]
 pub struct Resolved {
     pub config: Config,

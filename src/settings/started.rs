@@ -101,8 +101,8 @@ impl StartedAgent {
         Ok(resolved)
     }
 
-    /// Resolves the config for `convene discover`, which may run on a host with neither an agent nor
-    /// a state file.
+    /// Resolves the config for `convene discover`, which may run on a host with neither an agent
+    /// nor a state file.
     pub fn resolve_for_discovery(&self, args: &DiscoveryArgs, env: &Environment) -> Resolved {
         let has_api_settings = self.command.is_some()
             || self

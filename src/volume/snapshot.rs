@@ -55,8 +55,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Deletes the partial snapshots that a kill or a full disk has left, which Raft never does. Call
-    /// it only while no agent runs. Errors are ignored.
+    /// Deletes the partial snapshots that a kill or a full disk has left, which Raft never does.
+    /// Call it only while no agent runs. Errors are ignored.
     pub fn delete_partial_snapshots(&self) {
         for entry in self.entries(SNAPSHOTS).unwrap_or_default() {
             let name = format!("{SNAPSHOTS}/{entry}");

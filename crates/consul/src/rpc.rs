@@ -294,7 +294,8 @@ impl Connection {
     }
 
     /// Returns the server's datacenter. Consul sorts datacenters by distance, so the server's own
-    /// comes first. This counts as a read for `request_limits`, and a refusal closes the connection.
+    /// comes first. This counts as a read for `request_limits`, and a refusal closes the
+    /// connection.
     pub async fn datacenter(&mut self) -> Result<Option<String>, Error> {
         let datacenters: Vec<String> = self
             .call("Catalog.ListDatacenters", &Arguments::default())

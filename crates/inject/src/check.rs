@@ -16,7 +16,7 @@ use convene_pod::Form;
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 
-/// What the user should know about the output.
+/// The warnings and notes about the output.
 #[derive(Debug)]
 pub struct Checked {
     pub notes: Vec<String>,

@@ -83,7 +83,8 @@ impl Editor {
     fn edit_node(&mut self, node: YamlNode, old: &Value, new: &Value) -> Option<()> {
         let string_count = self.strings.len();
         let edited = match (node, old, new) {
-            // `{}` and `[]` are the only spelling of an empty collection, not a choice of flow style.
+            // `{}` and `[]` are the only spelling of an empty collection, not a choice of flow
+            // style.
             _ if is_empty(old) || is_empty(new) => None,
             (YamlNode::Mapping(node), Value::Object(old), Value::Object(new)) => {
                 self.edit_mapping(&node, old, new)

@@ -43,7 +43,7 @@ pub struct Plan {
     pub probe_port: Option<u16>,
     /// Whether the preStop hook stays, because it calls `convene leave` or runs a script that may.
     pub keeps_hook: bool,
-    /// Whether convene must be told the Pod's name. With `hostNetwork`, the hostname is the node's.
+    /// Whether the containers need `POD_NAME`. With `hostNetwork`, the hostname is the node's.
     pub needs_pod_name: bool,
     pub grace_period_s: u64,
     pub selector: Value,

@@ -134,7 +134,8 @@ pub(crate) fn active_arguments(container: &Container) -> Vec<&str> {
         .collect()
 }
 
-/// Returns the [active text](shell::active_text) of a container's `command` and `args`, in one line.
+/// Returns the [active text](shell::active_text) of a container's `command` and `args`, in one
+/// line.
 pub fn joined_command(container: &Container) -> String {
     let arguments = active_arguments(container).into_iter();
     Vec::from_iter(arguments.map(shell::active_text)).join(" ")

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Container, KeyToPath, PodSpec, Volum
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// What a manifest shows of a directory or a mount.
+/// The contents of a directory or a mount, as far as the manifest shows them.
 #[derive(Default)]
 pub struct Listing<'a> {
     /// The files by their path in the container. The content is `None` if it is unknown.

@@ -107,8 +107,8 @@ impl Command {
         Some((program, call.get(1..)?))
     }
 
-    /// Returns the path by which the command calls this subcommand of convene. A wrapper may precede
-    /// convene, and convene's global flags may precede the subcommand.
+    /// Returns the path by which the command calls this subcommand of convene. A wrapper may
+    /// precede convene, and convene's global flags may precede the subcommand.
     pub fn convene_path(&self, subcommand: &str) -> Option<&str> {
         if PRINTERS.contains(&self.program()) {
             return None;

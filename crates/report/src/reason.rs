@@ -236,8 +236,8 @@ reasons! {
     // Reasons that `convene sync` reports about an application's Pod.
     /// A Pod annotation is invalid, or Consul's DNS cannot resolve the service name. To do: Correct
     /// the annotation as described in the message. See the [annotations for application
-    /// Pods](labels.md#annotations-for-application-pods), or [how a server stops](servers.md#shutdown) for
-    /// `convene.dev/leave`.
+    /// Pods](labels.md#annotations-for-application-pods), or [how a server
+    /// stops](servers.md#shutdown) for `convene.dev/leave`.
     AnnotationInvalid => Usage,
     /// The agent rejected a request to register or look up the Pod's service. To do: If Consul uses
     /// ACLs, attach the required [policy](../security.md#tokens) to the token of `convene sync`.
@@ -400,8 +400,8 @@ reasons! {
     /// ID](../runbook.md#a-lost-node-id).
     NodeIdEmpty => NeedsOperator,
     /// The file `node-id` is missing or invalid, but the volume has data. A single server does not
-    /// start without the file, and with an invalid one, a server waits for a leader. To do: See [a lost node
-    /// ID](../runbook.md#a-lost-node-id).
+    /// start without the file, and with an invalid one, a server waits for a leader. To do: See [a
+    /// lost node ID](../runbook.md#a-lost-node-id).
     NodeIdLost => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
     /// the data directory. To keep existing data, run `consul snapshot save` before you change the

@@ -1,6 +1,7 @@
 //! Converts between the stored formats of the state file and cluster marker and their current
 //! fields. convene must read what earlier versions wrote, and write what they can read after a
-//! rollback. All knowledge of earlier formats is confined to this module.
+//! rollback. Apart from [`convene_kubernetes::ownership`], which recognizes the marker by the keys
+//! of every format, no other module depends on earlier formats.
 //!
 //! | format | state file | cluster marker |
 //! |---|---|---|

@@ -2,7 +2,7 @@
 //!
 //! This crate reads no file, socket or clock, which `clippy.toml` enforces. The program collects
 //! the observations, passes the elapsed time as a value, and carries out the result. So the Raft
-//! model in `tests/model` runs the same code as a real server.
+//! model in `tests/model` starts and stops its servers with the same code as a real server.
 //!
 //! | question | answer |
 //! |---|---|

@@ -56,7 +56,8 @@ impl Monitor {
         }
     }
 
-    /// Forces an election if this leader still has the read limit, like [`Self::replace_stuck_leader`].
+    /// Forces an election if this leader still has the read limit, like
+    /// [`Self::replace_stuck_leader`].
     pub(super) async fn replace_limited_leader(&self) {
         let message = "giving up leadership: this server still refuses reads, because Consul has \
                        not reloaded its config";

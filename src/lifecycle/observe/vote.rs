@@ -139,7 +139,7 @@ async fn check_membership(
         Err(error) => return Err(error.into()),
     };
     // The token may not read the Raft configuration, so fall back to the list of Raft peers, which
-    // needs no token but does not show who votes.
+    // needs no token but does not distinguish voters from non-voters.
     let peers = agent.raft_peers().await?;
     if own_ip.is_some_and(|own_ip| !peers.iter().any(|peer| peer.ip() == own_ip)) {
         return failed(Reason::NotAVoter, "this server is not a Raft peer");

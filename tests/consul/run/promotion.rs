@@ -1,4 +1,4 @@
-//! Tests when a server becomes ready if convene has no token to read who votes.
+//! Tests when a server becomes ready if convene has no token to read its voter status.
 
 use super::pods::{Pods, TOKEN};
 use std::fs;

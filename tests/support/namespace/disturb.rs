@@ -52,9 +52,9 @@ impl TestNamespace {
         self.delete_pods(ordinals, "--force --grace-period=0");
     }
 
-    /// Kills every process of these Pods with SIGKILL, and deletes the Pods. A forced deletion alone
-    /// sends SIGTERM first. Requires root, and nodes that run on this host, because a container
-    /// cannot kill its own first process.
+    /// Kills every process of these Pods with SIGKILL, and deletes the Pods. A forced deletion
+    /// alone sends SIGTERM first. Requires root, and nodes that run on this host, because a
+    /// container cannot kill its own first process.
     pub fn crash(&self, ordinals: &[usize]) {
         let pods = self.pods(&self.selector);
         let processes: Vec<_> = ordinals

@@ -1,7 +1,7 @@
 //! The log store of a stopped server, read as Raft would see it.
 //!
-//! [`Files`](super::Files) salvages every entry that it can find. This module instead reads only the
-//! entries that are part of the log, and can prove that none of them is damaged or missing.
+//! [`Files`](super::Files) salvages every entry that it can find. This module instead reads only
+//! the entries that are part of the log, and can prove that none of them is damaged or missing.
 
 use super::log::LogEntry;
 use super::{bolt, wal};

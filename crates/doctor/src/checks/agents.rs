@@ -338,9 +338,9 @@ pub fn autopilot_cleanup(view: &View) -> Option<Finding> {
         .then(|| Finding::for_stateful_set(view, "", fix))
 }
 
-/// Finds the cleanup disabled where nothing else removes a lost server, as after a revert of convene.
-/// Does not apply while any server has convene or a stable address, or if the manifest configures
-/// the setting.
+/// Finds the cleanup disabled where nothing else removes a lost server, as after a revert of
+/// convene. Does not apply while any server has convene or a stable address, or if the manifest
+/// configures the setting.
 pub fn autopilot_cleanup_off(view: &View) -> Option<Finding> {
     view.agents()
         .find(|(_, agent)| agent.cleanup_dead_servers == Some(false))?;

@@ -23,7 +23,7 @@ pub fn has_consul_container(pod: &Pod) -> bool {
         .any(runs_consul)
 }
 
-/// Whether a Pod asks to be registered in Consul.
+/// Whether a Pod requests its registration in Consul.
 pub fn has_service_annotation(pod: &Pod) -> bool {
     let mut domains = ["convene.dev", "katalog-sync.wish.com"].into_iter();
     domains.any(|domain| annotation(pod, &format!("{domain}/service-names")).is_some())

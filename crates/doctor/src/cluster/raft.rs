@@ -91,7 +91,8 @@ impl View {
     }
 
     /// Returns what to tell the operator, who may delete a PVC if Consul accepts writes. Unlike
-    /// [`Self::writes`], this does not take a leader for proof of that if there is contrary evidence.
+    /// [`Self::writes`], this does not take a leader for proof of that if there is contrary
+    /// evidence.
     pub fn reported_writes(&self) -> WriteAvailability {
         match self.writes() {
             WriteAvailability::Accepted if self.why_writes_are_doubtful().is_some() => {

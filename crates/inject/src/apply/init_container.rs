@@ -1,8 +1,8 @@
 //! Generates the init container for `--init-container`.
 //!
 //! `convene init` must see what the agent will see, so every run copies the agent's arguments,
-//! mounts, environment and user again. The init container's other fields and convene's own flags are
-//! written once, and the user may change them.
+//! mounts, environment and user again. The init container's other fields and convene's own flags
+//! are written once, and the user may change them.
 
 use super::{GRACE_PERIOD_VAR, convene_inits};
 use crate::plan::init_container::InitContainer;

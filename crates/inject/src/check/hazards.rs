@@ -1,5 +1,5 @@
-//! Warns about parts of the manifest that would defeat one of convene's safeguards, or that `inject`
-//! cannot see.
+//! Warns about parts of the manifest that would defeat one of convene's safeguards, or that
+//! `inject` cannot see.
 
 use super::has_services;
 use crate::options::Options;

@@ -10,8 +10,8 @@ const LOOKUP_PROGRAMS: [&str; 9] = [
     "curl", "dig", "drill", "getent", "host", "nc", "nslookup", "ping", "wget",
 ];
 
-/// Whether convene looks the servers up in the Kubernetes API, provided that it has its Role. DNS is
-/// then only the fallback during an API outage. Without `--discover`, convene always uses the
+/// Whether convene looks the servers up in the Kubernetes API, provided that it has its Role. DNS
+/// is then only the fallback during an API outage. Without `--discover`, convene always uses the
 /// StatefulSet in addition to the agent's join addresses.
 pub fn discovers_by_api(agent: &Agent) -> bool {
     let sources = agent.option("discover");

@@ -101,7 +101,8 @@ impl<'a> Script<'a> {
         }
     }
 
-    /// Whether the script traps SIGTERM and waits, in which case it is assumed to forward the signal.
+    /// Whether the script traps SIGTERM and waits, in which case it is assumed to forward the
+    /// signal.
     fn forwards_sigterm(&self) -> bool {
         let waits = |commands: &[Command]| commands.iter().any(|it| it.program() == "wait");
         let mut actions = self.commands.iter().filter_map(sigterm_action);

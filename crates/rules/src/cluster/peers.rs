@@ -1,5 +1,5 @@
-//! Identifies the Raft peers that convene may remove: the old peer of a server that lost its volume,
-//! and servers that were scaled down.
+//! Identifies the Raft peers that convene may remove: the old peer of a server that lost its
+//! volume, and servers that were scaled down.
 
 use super::marker::Marker;
 use crate::quorum::leave_lowers_quorum;

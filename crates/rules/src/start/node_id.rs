@@ -1,8 +1,8 @@
 //! Decides what a start does about a `node-id` file that is missing, empty or invalid.
 //!
 //! Consul rejects an empty or invalid file, and replaces a missing one. The server then runs on its
-//! old log under a new ID, which is not a voter until a leader adds it. So convene refuses only what
-//! cannot work:
+//! old log under a new ID, which is not a voter until a leader adds it. So convene refuses only
+//! what cannot work:
 //!
 //! - an empty file;
 //! - a missing file, if no other server can become that leader.
@@ -43,7 +43,7 @@ pub enum Damage {
     Invalid,
 }
 
-/// What the agent's config says about its node ID.
+/// The node ID setting in the agent's config.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum NodeIdSetting {
     /// Nothing, so Consul uses the file, or else a random ID.

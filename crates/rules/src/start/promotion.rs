@@ -1,8 +1,8 @@
 //! Decides whether a server joins as a non-voter.
 //!
-//! Without an ACL token, convene cannot read who votes. A server that joins as a non-voter then
-//! becomes ready [`PROMOTION_TIME`] after it is a Raft peer, so that a rollout does not stop the
-//! next server before that. The delay must not apply:
+//! Without an ACL token, convene cannot read which Raft peers are voters. A server that joins as a
+//! non-voter then becomes ready [`PROMOTION_TIME`] after it is a Raft peer, so that a rollout does
+//! not stop the next server before that. The delay must not apply:
 //!
 //! - to a server that kept its vote, or whose previous address is unknown although it has data;
 //! - in a new cluster or after a full restart, where no peer reports a leader;

@@ -5,7 +5,7 @@
 //! readiness. They do retry a read on another server if the limit refuses it. The
 //! [monitor](crate::monitor::state::ReadLimit) lifts the limit with a config reload.
 
-/// What decides whether a server can start with the read limit.
+/// The facts that determine whether a server can start with the read limit.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimitFacts {
     pub is_client: bool,

@@ -200,8 +200,8 @@ mod tests {
         assert_eq!(format!("{modes:?}"), "[Stop, Restart, Leave]");
     }
 
-    /// The JSON pointers refer to an object with the keys `pod` and `set`. Before the changes, Pod 1
-    /// runs convene, and the rollout of a template without convene has started.
+    /// The JSON pointers refer to an object with the keys `pod` and `set`. Before the changes, Pod
+    /// 1 runs convene, and the rollout of a template without convene has started.
     #[test]
     fn deletion_is_a_revert_only_if_the_next_pod_lacks_convene() {
         use Cause::{ConveneRemoved, PodDeleted, ScaledDown, TornDown};

@@ -21,8 +21,8 @@ impl Denial {
     /// because `kubectl delete -k` deletes the ServiceAccount and the Role first.
     ///
     /// A 403 counts too, because the API server keeps accepting the token of a deleted
-    /// ServiceAccount for 10 s. That requires a cluster marker's ID on the volume, which proves that
-    /// this server once had permissions.
+    /// ServiceAccount for 10 s. That requires a cluster marker's ID on the volume, which proves
+    /// that this server once had permissions.
     pub fn is_lost_access(self, state: &PersistedState) -> bool {
         match self {
             Self::Unauthorized => true,

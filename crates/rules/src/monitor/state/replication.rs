@@ -173,8 +173,8 @@ impl Replication {
         self.sealed.reset();
     }
 
-    /// Any snapshot shows that the disk works. A received one is also progress, because the log does
-    /// not change while it is being installed.
+    /// Any snapshot shows that the disk works. A received one is also progress, because the log
+    /// does not change while it is being installed.
     pub(super) fn record_snapshot_change(&mut self, change: SnapshotChange) {
         self.unchanged.reset();
         if change == SnapshotChange::Received {
