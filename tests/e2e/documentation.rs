@@ -1,7 +1,7 @@
 //! Tests that the API server accepts every YAML example in the docs, and that the examples use only
 //! known images.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,9 @@ const IMAGES: [&str; 4] = [
     "rclone/rclone:1.75.2",
 ];
 /// Top-level keys that identify an example as Helm values, for HashiCorp's chart or convene's.
-const HELM_VALUE_KEYS: [&str; 4] = ["server", "replicaCount", "ingress", "extraConfig"];
+const HELM_VALUE_KEYS: [&str; 3] = ["server", "replicaCount", "ingress"];
+/// The prefix of chart values such as `extraConfig`. No field of a Pod or a container has it.
+const HELM_VALUE_PREFIX: &str = "extra";
 /// The bases that example patches are applied to.
 const PATCH_BASES: [&str; 2] = ["server", "sync"];
 /// The components that are enabled on those bases.
@@ -33,10 +35,15 @@ fn examples(page: &str) -> Vec<Value> {
         .collect()
 }
 
+fn is_helm_values(example: &Value) -> bool {
+    let mut keys = example.as_object().into_iter().flat_map(Map::keys);
+    keys.any(|key| HELM_VALUE_KEYS.contains(&key.as_str()) || key.starts_with(HELM_VALUE_PREFIX))
+}
+
 /// Wraps an example in a kustomization or object that can be applied. Returns `None` for Helm
 /// values.
 fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> {
-    if HELM_VALUE_KEYS.iter().any(|key| !example[key].is_null()) {
+    if is_helm_values(example) {
         return None;
     }
     if !example["apiVersion"].is_null() {
