@@ -1,7 +1,7 @@
 //! Turns what the Kubernetes API reports, or fails to report, into the plan of a shutdown.
 
 use super::cause::{Cause, Leave, ShutdownMode, choose_mode};
-use super::timing::{KUBERNETES_TIMEOUT, last_throttle_extension};
+use super::timing::ApiTimeout;
 use crate::view::ServerAddrs;
 use crate::volume::PersistedState;
 use k8s_openapi::api::core::v1::Pod;
@@ -52,18 +52,18 @@ pub enum QueryFailure {
     Other,
 }
 
-/// Decides how long to retry the queries for the cause: for [`KUBERNETES_TIMEOUT`], or for most of
-/// the grace period if the API server is throttling them.
+/// Decides how long to retry the queries for the cause: for a few seconds, or for most of the grace
+/// period if the API server is throttling them.
 pub struct CauseRetry {
     grace_period: Duration,
-    failing_since: Duration,
+    timeout: ApiTimeout,
 }
 
 impl CauseRetry {
     pub fn new(grace_period: Duration) -> Self {
         Self {
             grace_period,
-            failing_since: Duration::ZERO,
+            timeout: ApiTimeout::starting_at(Duration::ZERO),
         }
     }
 
@@ -78,13 +78,10 @@ impl CauseRetry {
             // get a 403 instead. They then watch the first ordinal for only 5 s, and leave the
             // cluster if it is still running. So there is no time to retry.
             QueryFailure::Unauthorized(ServiceStatus::Unused) => return Some(Cause::Unknown),
-            QueryFailure::Throttled => {
-                self.failing_since = now.min(last_throttle_extension(self.grace_period));
-            }
+            QueryFailure::Throttled => self.timeout.extend(now, self.grace_period),
             QueryFailure::Unauthorized(ServiceStatus::Present) | QueryFailure::Other => {}
         }
-        let has_timed_out = now.saturating_sub(self.failing_since) >= KUBERNETES_TIMEOUT;
-        has_timed_out.then_some(Cause::Unknown)
+        self.timeout.has_expired(now).then_some(Cause::Unknown)
     }
 }
 

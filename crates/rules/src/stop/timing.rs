@@ -39,8 +39,26 @@ pub fn deadline(grace_period: Duration) -> Duration {
         .max(MIN_DEADLINE)
 }
 
-/// The latest time at which a 429 response restarts [`KUBERNETES_TIMEOUT`]. A throttling API server
-/// is worth a long wait. An unreachable one is not, because this node may be shutting down.
-pub fn last_throttle_extension(grace_period: Duration) -> Duration {
-    grace_period.saturating_sub(THROTTLE_RESERVE + KUBERNETES_TIMEOUT)
+/// Measures [`KUBERNETES_TIMEOUT`] for a series of failed requests.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ApiTimeout {
+    started: Duration,
+}
+
+impl ApiTimeout {
+    pub fn starting_at(started: Duration) -> Self {
+        Self { started }
+    }
+
+    /// Restarts the timeout after a 429 response, but not so late that it would expire within
+    /// [`THROTTLE_RESERVE`]. A throttling API server is worth a long wait. An unreachable one is
+    /// not, because this node may be shutting down.
+    pub fn extend(&mut self, now: Duration, grace_period: Duration) {
+        let latest_start = grace_period.saturating_sub(THROTTLE_RESERVE + KUBERNETES_TIMEOUT);
+        self.started = self.started.max(now.min(latest_start));
+    }
+
+    pub fn has_expired(self, now: Duration) -> bool {
+        now.saturating_sub(self.started) >= KUBERNETES_TIMEOUT
+    }
 }

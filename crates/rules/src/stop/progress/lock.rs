@@ -1,7 +1,7 @@
 //! A shutdown's wait for the restart lock.
 
 use crate::stop::observation::LockResult;
-use crate::stop::timing::{KUBERNETES_TIMEOUT, last_throttle_extension};
+use crate::stop::timing::ApiTimeout;
 use std::time::Duration;
 
 /// Tracks the requests for the restart lock, from the first until the shutdown moves on.
@@ -10,8 +10,8 @@ pub struct LockWait {
     /// `None` before the first request.
     result: Option<LockResult>,
     result_changed_at: Duration,
-    /// When the current run of failed requests started.
-    failing_since: Option<Duration>,
+    /// Set while the requests keep failing.
+    failure_timeout: Option<ApiTimeout>,
     finished_at: Option<Duration>,
 }
 
@@ -48,19 +48,15 @@ impl LockWait {
     }
 
     /// Records the result of a request. Finishes the wait if the lock is taken or not available to
-    /// this server, or if the requests have failed for [`KUBERNETES_TIMEOUT`].
+    /// this server, or if the requests have failed for too long.
     pub(super) fn record(&mut self, result: LockResult, now: Duration, grace_period: Duration) {
-        let failing_since = self.failing_since.unwrap_or(now);
-        self.failing_since = match result {
-            LockResult::Unknown => Some(failing_since),
-            // Each 429 restarts the failure timeout, up to a limit.
-            LockResult::Throttled => {
-                let extended = now.min(last_throttle_extension(grace_period));
-                Some(failing_since.max(extended))
-            }
-            _ => None,
-        };
-        let result = if self.failing_since.is_some() {
+        let mut timeout = self.failure_timeout.unwrap_or(ApiTimeout::starting_at(now));
+        if result == LockResult::Throttled {
+            timeout.extend(now, grace_period);
+        }
+        let has_failed = matches!(result, LockResult::Unknown | LockResult::Throttled);
+        self.failure_timeout = has_failed.then_some(timeout);
+        let result = if has_failed {
             self.result.clone().unwrap_or(LockResult::Unknown)
         } else {
             result
@@ -69,9 +65,7 @@ impl LockWait {
             self.result_changed_at = now;
         }
         let is_settled = matches!(result, LockResult::Taken | LockResult::Skipped);
-        let has_timed_out = self
-            .failing_since
-            .is_some_and(|since| now.saturating_sub(since) >= KUBERNETES_TIMEOUT);
+        let has_timed_out = has_failed && timeout.has_expired(now);
         self.finished_at = (is_settled || has_timed_out).then_some(now);
         self.result = Some(result);
     }
