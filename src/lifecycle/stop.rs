@@ -2,7 +2,7 @@
 //! reports them in one Event.
 //!
 //! The agent is stopped whether the server leaves or keeps its vote. [The
-//! rules](convene_rules::stop) decide which it does, and when, and have a diagram of the phases.
+//! rules](convene_rules::stop) decide which it does, and when. See there for a diagram.
 //! Before a restart or a leave, the server takes the **restart lock**, a Lease that lets one server
 //! go down at a time. Without RBAC permissions there is no lock.
 //!
@@ -106,7 +106,7 @@ struct Shutdown<'a> {
     trigger: Trigger,
     cause: Cause,
     /// The value of the Pod's annotation, or else of `--leave`.
-    leave: Leave,
+    leave_setting: Leave,
     leave_annotation: Option<Leave>,
     local: LocalAgent,
     state: PersistedState,
@@ -252,7 +252,7 @@ impl<'a> Shutdown<'a> {
             context,
             trigger,
             cause,
-            leave,
+            leave_setting: leave,
             leave_annotation,
             local,
             state,
@@ -269,7 +269,9 @@ impl<'a> Shutdown<'a> {
     fn log_plan(&self) {
         let cause = self.cause;
         info!(?cause, plan = ?self.mode(), "shutting down: {cause}");
-        if self.trigger == Trigger::PreStop && cause == Cause::NoAccess && self.leave == Leave::Auto
+        if self.trigger == Trigger::PreStop
+            && cause == Cause::NoAccess
+            && self.leave_setting == Leave::Auto
         {
             info!(
                 reason = %Reason::KubernetesForbidden,
@@ -379,7 +381,7 @@ impl<'a> Shutdown<'a> {
             info!(
                 fix = force_leave_hint(self.leave_annotation),
                 "this server stays in the cluster, because {}",
-                stay_explanation(self.cause, self.leave, self.mode())
+                stay_explanation(self.cause, self.leave_setting, self.mode())
             );
         }
     }

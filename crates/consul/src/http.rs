@@ -44,10 +44,9 @@ pub struct AgentClient {
 }
 
 /// How requests reach the agent.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub enum Route {
     /// The agent runs on this host.
-    #[default]
     Local,
     /// The agent runs on another host, as it may for `convene sync`. Its certificate is verified if
     /// the user configured a CA.

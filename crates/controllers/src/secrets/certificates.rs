@@ -23,6 +23,8 @@ const PRIVATE_KEY: &str = "tls.key";
 /// The certificate is renewed when less than this validity remains. New certificates are valid for
 /// 365 days, so they are renewed after 30.
 const RENEW_BEFORE: Duration = Duration::from_hours(335 * 24);
+/// The number of per-Pod Services in the `deploy` manifests.
+const PER_POD_SERVICES: u32 = 5;
 
 /// Ensures that the servers have a valid certificate for `names`, and returns the CA bundle that
 /// clients must trust.
@@ -186,9 +188,6 @@ fn secret_data(pair: &CertificateWithKey) -> ObjectData {
         (PRIVATE_KEY.to_owned(), pair.key.clone()),
     ])
 }
-
-/// The number of per-Pod Services in the `deploy` manifests.
-const PER_POD_SERVICES: u32 = 5;
 
 /// The hostnames (subject alternative names) of the server certificate.
 pub struct Hostnames {
