@@ -80,6 +80,9 @@ pub fn diagnose_discovery(
     if let Some(failure) = peers_unreachable(config, discovery) {
         return Some(failure);
     }
+    if !was_in_cluster && let Some(failure) = former_single_server_missing(config, discovery) {
+        return Some(failure);
+    }
     match expected {
         // `--expect` only matters for a new cluster. Lowering it cannot restore a lost quorum.
         Some(expected) if !has_enough && !was_in_cluster => {
@@ -255,6 +258,29 @@ fn peers_unreachable(config: &Config, discovery: &Discovery) -> Option<Failure> 
         config.serf_port()
     );
     Some(Failure::new(Reason::PeerUnreachable, message))
+}
+
+/// Reports the servers that a new cluster waits for only because a configured 1 has become the
+/// number of replicas. A Pod that is slow to start has an address, but does not respond.
+fn former_single_server_missing(config: &Config, discovery: &Discovery) -> Option<Failure> {
+    let (replicas, majority) = (
+        discovery.replicas? as usize,
+        discovery.majority_of_replicas()?,
+    );
+    let (responding, missing): (Vec<_>, Vec<_>) =
+        discovery.peers.iter().partition(|peer| peer.responds());
+    let found_count = 1 + responding.len();
+    if config.expect() != Some(1) || !(majority..replicas).contains(&found_count) {
+        return None;
+    }
+    let names: Vec<_> = missing.iter().map(|peer| peer.name.as_str()).collect();
+    let message = format!(
+        "found {found_count} of {replicas} expected servers. The configured number of servers is \
+         1, so a missing server may have the data of an existing cluster: start {}. Only if this \
+         is a new cluster, --expect={majority} skips this wait",
+        names.join(" and ")
+    );
+    Some(Failure::new(Reason::TooFewServers, message))
 }
 
 fn too_few_servers(

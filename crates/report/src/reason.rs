@@ -141,7 +141,8 @@ reasons! {
     NoServerFound => TryAgain,
     /// Discovery works, but returns fewer servers than a new cluster needs. To do: Set
     /// `podManagementPolicy: Parallel`, look for Pending Pods, and make `--expect` match the
-    /// StatefulSet's replicas.
+    /// StatefulSet's replicas. If you have scaled up a single server, start that server, because it
+    /// has the data.
     TooFewServers => TryAgain,
     /// Discovery returns other servers, but none of them responds at the server port. To do: Allow
     /// TCP port 8300 between the servers in your NetworkPolicy or firewall.

@@ -206,6 +206,11 @@ impl ClusterView {
 }
 
 impl Discovery {
+    /// The fewest servers of the StatefulSet that may form a cluster.
+    pub fn majority_of_replicas(&self) -> Option<usize> {
+        Some(quorum_size(self.replicas? as usize))
+    }
+
     /// Whether a majority of the leader's voters reports that leader and satisfies `agrees`.
     pub fn majority_follows_leader(&self, agrees: impl Fn(&PeerView) -> bool) -> bool {
         self.leader().is_some_and(|(_, leaders_view, leader)| {

@@ -237,3 +237,26 @@ async fn gossip_is_unreachable_only_if_no_running_peer_accepts_a_connection() {
         );
     }
 }
+
+#[test]
+fn missing_server_is_named_if_it_may_have_been_the_only_one() {
+    let diagnose = |expect: u32, statuses: &[PeerStatus], was_in_cluster| {
+        let config = config_with(
+            "statefulset",
+            &format!("-server -bootstrap-expect={expect}"),
+        );
+        let discovery = Discovery {
+            replicas: Some(3),
+            ..discovery_with(statuses)
+        };
+        diagnose_discovery(&config, &discovery, was_in_cluster)
+    };
+    let failure = diagnose(1, &[NEW, REFUSED], false).unwrap();
+    assert_eq!(failure.reason, Reason::TooFewServers);
+    for text in ["consul-2", "--expect=2"] {
+        assert!(failure.message.contains(text), "{failure}");
+    }
+    assert_eq!(diagnose(1, &[NEW, NEW], false), None);
+    assert_eq!(diagnose(1, &[NEW, REFUSED], true), None);
+    assert_eq!(diagnose(2, &[NEW, REFUSED], false), None);
+}

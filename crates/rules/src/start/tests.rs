@@ -860,7 +860,7 @@ fn expected_server_count_makes_two_clusters_impossible() {
     assert_eq!(expect(None, Some(3), false, &[]), Expect::Servers(3));
     // Three StatefulSets have one server each, such as one for each zone.
     assert_eq!(expect(Some(3), Some(1), true, &[]), Expect::Servers(3));
-    assert_eq!(expect(Some(1), Some(5), false, &[]), Expect::Servers(3));
+    assert_eq!(expect(Some(1), Some(5), false, &[]), Expect::Servers(5));
     assert_eq!(expect(Some(3), None, false, &["api"]), Expect::Servers(3));
     // `retry_join` points to a server outside the StatefulSet, and there is no `bootstrap_expect`.
     assert_eq!(expect(None, Some(3), true, &[]), Expect::ToJoin);
