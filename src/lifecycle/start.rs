@@ -29,7 +29,7 @@ mod state_file;
 
 use crate::lifecycle::cluster::claims::deleted_claim;
 use crate::lifecycle::cluster::pending_recovery;
-use crate::lifecycle::cluster::record::{read_marker, record_from_marker, update_volume};
+use crate::lifecycle::cluster::record::{read_marker, record_from_marker};
 use crate::lifecycle::cluster::remove::remove_predecessor;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::promotion;
@@ -38,7 +38,7 @@ use crate::lifecycle::wiring;
 use crate::settings::{Config, Container};
 use crate::volume::{READ_LIMIT, START_NOW};
 use advertise::Advertised;
-use commit::{record_start, state_to_persist};
+use commit::{record_client_start, record_start};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::cluster::pending_recovery::cancellation_reason;
@@ -374,16 +374,8 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
     let discovery = find_for_client(context).await;
     let address = advertise::for_client(&context.config);
-    let write_result = update_volume(context, |volume| {
-        // Prefer the configured node ID, then the stored one, then one derived from the node name.
-        // With none of these, Consul chooses its own.
-        let stored_id = volume.node_id.take();
-        let fallback_id =
-            stored_id.or_else(|| context.config.client_node_id(context.consul.datacenter()));
-        volume.node_id = context.config.agent().node_id().or(fallback_id);
-        volume.state = Some(state_to_persist(context, &address, None));
-    });
-    write_result.or_else(|failure| handle_unwritable_volume(context, failure))?;
+    record_client_start(context, &address)
+        .or_else(|failure| handle_unwritable_volume(context, failure))?;
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;

@@ -5,6 +5,7 @@ mod configuration;
 mod failover;
 pub mod kubernetes;
 mod manifests;
+mod missing_server_flag;
 mod stand_in;
 mod stateful_sets;
 

@@ -4,10 +4,11 @@ use super::advertise::Advertised;
 use super::{handle_unwritable_volume, node_id};
 use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::cluster::record::{
-    self, RecordOutcome, archive, record_from_marker, try_record,
+    self, RecordOutcome, archive, record_from_marker, try_record, update_volume,
 };
 use crate::lifecycle::context::Context;
 use crate::settings::Container;
+use crate::volume::StateFile;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::MarkerStatus;
@@ -88,8 +89,42 @@ async fn try_record_start(
     }
 }
 
+/// Records a client's start on the volume.
+///
+/// A volume with Raft data is a server's, which may lack `-server` by mistake. It keeps everything
+/// that decides whether that server can start again: its node ID, its owner and its cluster, or
+/// else its damaged state file.
+pub(super) fn record_client_start(
+    context: &Context,
+    address: &Advertised,
+) -> Result<(), record::Error> {
+    let config = &context.config;
+    let settings = state_to_persist(context, address, None);
+    let is_state_damaged = matches!(context.data.state_file()?, StateFile::Damaged(_));
+    update_volume(context, |volume| {
+        if !volume.has_data {
+            // Prefer the configured node ID, then the stored one, then one derived from the node
+            // name. With none of these, Consul chooses its own.
+            let stored_id = volume.node_id.take();
+            let fallback_id =
+                stored_id.or_else(|| config.client_node_id(context.consul.datacenter()));
+            volume.node_id = config.agent().node_id().or(fallback_id);
+            volume.state = Some(settings);
+        } else if let Some(state) = &mut volume.state {
+            // The probes need these settings if the server has become a client on purpose.
+            state.server = settings.server;
+            state.is_prepared_by_init = settings.is_prepared_by_init;
+            state.access = settings.access;
+            state.agent = settings.agent;
+            state.discovery = settings.discovery;
+        } else if !is_state_damaged {
+            volume.state = Some(settings);
+        }
+    })
+}
+
 /// Builds the contents of the state file for this start.
-pub(super) fn state_to_persist(
+fn state_to_persist(
     context: &Context,
     address: &Advertised,
     bootstrap_expect: Option<u32>,
