@@ -51,8 +51,9 @@ pub const PEERS_INFO: &str = "raft/peers.info";
 pub const CANCELLED_PEERS_JSON: &str = "raft/peers.json.void";
 /// A temporary copy of the Raft data, from which `convene recover` creates a snapshot.
 pub const LOG_COPY: &str = "convene/log-copy";
-/// The last snapshot that convene moved aside: see [an interrupted
-/// restore](../backups.md#if-a-restore-is-interrupted). No server reads it, so you can delete it.
+/// The snapshot that convene last moved aside: see [an interrupted
+/// restore](../backups.md#if-a-restore-is-interrupted). If that start moved several, the older ones
+/// are in subdirectories. No server reads them, so you can delete them.
 pub const MOVED_SNAPSHOT: &str = "convene/moved-snapshot";
 /// A lock file, which a convene process holds while it prepares or supervises the agent.
 const LOCK: &str = "convene/lock";

@@ -1,7 +1,7 @@
 //! Raft's snapshots. Raft names each one's directory `TERM-INDEX-MILLISECONDS`, with the suffix
 //! `.tmp` until the snapshot is complete.
 
-use super::{DIRECTORY, DataDir, Error, MOVED_SNAPSHOT};
+use super::{DIRECTORY, DataDir, Error};
 use convene_consul::LogPosition;
 use convene_rules::volume::SnapshotFile;
 use std::fs;
@@ -34,19 +34,20 @@ impl DataDir {
             .max()
     }
 
-    /// Moves a snapshot to [`MOVED_SNAPSHOT`], in place of the one that was moved before.
-    pub fn move_snapshot_aside(&self, name: &str) -> Result<(), Error> {
+    /// Moves a snapshot to the directory `target`, replacing whatever that holds. The target is
+    /// [`MOVED_SNAPSHOT`](super::MOVED_SNAPSHOT), or a subdirectory of it.
+    pub fn move_snapshot_aside(&self, name: &str, target: &str) -> Result<(), Error> {
         let snapshot = format!("{SNAPSHOTS}/{name}");
-        self.delete_directory(MOVED_SNAPSHOT)?;
+        self.delete_directory(target)?;
         // `rename` would mistake a missing target directory for a missing snapshot.
         self.create_directory(DIRECTORY)?;
-        match self.rename(&snapshot, MOVED_SNAPSHOT) {
+        match self.rename(&snapshot, target) {
             Err(error) if error.cause.kind() == ErrorKind::CrossesDevices => {}
             result => return result,
         }
         // The snapshots are on another volume.
-        if let Err(error) = self.copy_directory(&snapshot, MOVED_SNAPSHOT) {
-            self.delete_directory(MOVED_SNAPSHOT)?;
+        if let Err(error) = self.copy_directory(&snapshot, target) {
+            self.delete_directory(target)?;
             return Err(error);
         }
         // Raft ignores a partial snapshot, so it never sees one that is half deleted.
@@ -90,6 +91,7 @@ fn read(directory: &Path, since: SystemTime) -> Option<SnapshotFile> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::volume::MOVED_SNAPSHOT;
 
     fn with_snapshots(names: &[&str]) -> (tempfile::TempDir, DataDir) {
         let directory = tempfile::tempdir().unwrap();
@@ -109,12 +111,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_moved_snapshot_is_kept() {
+    fn moved_snapshot_replaces_its_target() {
         let (_directory, data) = with_snapshots(&["2-10-1", "2-20-2", "2-30-3"]);
         for name in ["2-30-3", "2-20-2"] {
             data.write(&format!("{SNAPSHOTS}/{name}/meta.json"), name)
                 .unwrap();
-            data.move_snapshot_aside(name).unwrap();
+            data.move_snapshot_aside(name, MOVED_SNAPSHOT).unwrap();
         }
         assert_eq!(data.entries(SNAPSHOTS).unwrap(), ["2-10-1"]);
         let kept = data.read(&format!("{MOVED_SNAPSHOT}/meta.json")).unwrap();
@@ -128,7 +130,7 @@ mod tests {
         std::os::unix::fs::symlink(raft.path(), data.path.join("raft")).unwrap();
         data.write(&format!("{SNAPSHOTS}/2-10-1/{STATE_FILE}"), "data")
             .unwrap();
-        data.move_snapshot_aside("2-10-1").unwrap();
+        data.move_snapshot_aside("2-10-1", MOVED_SNAPSHOT).unwrap();
         assert_eq!(data.entries(SNAPSHOTS).unwrap(), [""; 0]);
         let kept = data.read(&format!("{MOVED_SNAPSHOT}/{STATE_FILE}"));
         assert_eq!(kept.unwrap().as_deref(), Some("data"));

@@ -77,6 +77,7 @@ const USED_SETTINGS: &[&str] = &[
     "node_id",
     "node_name",
     "ports",
+    "raft_logstore",
     "retry_interval",
     "retry_join",
     "retry_join_wan",

@@ -94,6 +94,11 @@ reasons! {
     /// log. To do: If you were restoring a backup, [restore it
     /// again](../backups.md#if-a-restore-is-interrupted).
     SnapshotMovedAside => Success,
+    /// convene skipped the check for [an interrupted
+    /// restore](../backups.md#if-a-restore-is-interrupted), because the Raft log was unreadable or
+    /// locked for 5 s. To do: Stop any other agent that uses this volume. If a restore was
+    /// interrupted, delete this server's Pod.
+    SnapshotNotChecked => Success,
     /// You created the file `convene/start-now` on the volume, so convene stopped waiting and
     /// started the agent. To do: Check for missing writes. A write can be missing if it was stored
     /// only on servers that are not running.

@@ -230,7 +230,7 @@ fn restore_saves_its_snapshot_before_it_empties_the_wal() {
     };
     let mut server = started("server", &FLAGS);
     let backup = Backup::save(&server);
-    assert!(LogStore::open(&server.data).is_none(), "the agent's lock");
+    assert!(LogStore::open(&server.data).is_err(), "the agent's lock");
     backup.restore(&server);
     server.put("key", "value");
     server.kill();

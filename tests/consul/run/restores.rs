@@ -6,12 +6,12 @@ use serde_json::json;
 use std::fs;
 use support::backup::Backup;
 use support::command::consul_binary;
-use support::fake_agent::SINGLE_SERVER;
+use support::fake_agent::{SINGLE_SERVER, write_file};
 use support::local_cluster::{
     NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, put_on_all, start_with, three_servers, until_all_ready,
 };
 use support::server::LocalServer;
-use support::subcommands::init;
+use support::subcommands::{init, spawn_init};
 
 const WAL: &str = r#"-hcl=raft_logstore { backend = "wal" }"#;
 const BOLT: &str = r#"-hcl=raft_logstore { backend = "boltdb" }"#;
@@ -258,6 +258,7 @@ fn init_container_moves_the_snapshot_only_if_that_is_safe() {
     other_agent.run_plain(&consul_binary(), &["-server"]);
     other_agent.until("the agent", || other_agent.agent().get("/v1/agent/self"));
     assert_eq!(moved_by_init(server), 0, "another agent");
+    assert_eq!(server.count("SnapshotNotChecked"), 1);
     other_agent.kill();
 
     let previous = backup.meta["ID"].as_str().unwrap();
@@ -284,4 +285,66 @@ fn init_container_moves_the_snapshot_only_if_that_is_safe() {
     fs::remove_file(server.data.join("raft/peers.json")).unwrap();
 
     assert_eq!(moved_by_init(server), 1);
+}
+
+/// Returns a stopped server with an interrupted restore.
+fn interrupted_single_server() -> LocalServer {
+    let (mut cluster, backup) = Cluster::single(WAL);
+    cluster.interrupt(&backup);
+    cluster.servers.remove(0)
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn all_snapshots_that_one_start_moves_are_kept() {
+    let mut server = interrupted_single_server();
+    let older = Backup::newest(&server);
+    let mut newest = Backup::newest(&server);
+    let (term, index) = older.position();
+    newest.meta["Index"] = json!(index + 1);
+    newest.meta["ID"] = json!(format!("{term}-{}-1", index + 1));
+    newest.copy_to(&server);
+    write_file(
+        &server,
+        "convene/moved-snapshot/meta.json",
+        "an earlier start's",
+    );
+
+    start_with(
+        &mut server,
+        &consul_binary(),
+        &SINGLE_SERVER.map(str::to_owned),
+        &[WAL],
+    );
+    server.until_logged("Ready");
+    assert_eq!(server.count(MOVED), 2);
+    assert_eq!(server.json("convene/moved-snapshot/meta.json"), newest.meta);
+    let name = older.meta["ID"].as_str().unwrap();
+    let kept = server.json(&format!("convene/moved-snapshot/{name}/meta.json"));
+    assert_eq!(kept, older.meta);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn leftover_wal_is_no_evidence_if_the_config_selects_bolt() {
+    let mut server = interrupted_single_server();
+    for (store, moved) in [(BOLT, 0), (WAL, 1)] {
+        let command = server.consul(&consul_binary(), &["-server", store]);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+        assert_eq!(server.count(MOVED), moved, "{store}");
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn start_waits_for_the_lock_of_a_killed_agent() {
+    let mut server = interrupted_single_server();
+    let store = fs::File::open(server.data.join("raft/wal/wal-meta.db")).unwrap();
+    store.lock().unwrap();
+    let command = server.consul(&consul_binary(), &["-server"]);
+    spawn_init(&mut server, &SINGLE_SERVER, &command);
+    server.until_logged("VolumeInUse");
+    store.unlock().unwrap();
+    assert_eq!(server.wait_for_exit(), 0);
+    assert_eq!(server.count(MOVED), 1);
 }

@@ -7,6 +7,7 @@ use super::log::LogEntry;
 use super::{bolt, wal};
 use crate::{LogPosition, if_exists};
 use std::fs::File;
+use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -28,21 +29,21 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Opens the log store that Consul would use. Returns `None` if there is none, if it is
-    /// unreadable, or if an agent uses it.
-    pub fn open(data_dir: &Path) -> Option<Self> {
+    /// Opens the log store that Consul would use. Fails with `NotFound` if there is none, and with
+    /// `WouldBlock` if an agent uses it.
+    pub fn open(data_dir: &Path) -> io::Result<Self> {
         let wal_directory = data_dir.join("raft/wal");
         // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
-        let (kind, database) = match if_exists(File::open(data_dir.join("raft/raft.db"))).ok()? {
+        let (kind, database) = match if_exists(File::open(data_dir.join("raft/raft.db")))? {
             Some(database) => (StoreKind::BoltDb, database),
             None => (
                 StoreKind::Wal,
-                File::open(wal_directory.join("wal-meta.db")).ok()?,
+                File::open(wal_directory.join("wal-meta.db"))?,
             ),
         };
         // bbolt holds an exclusive lock on its file for as long as the agent runs.
-        database.try_lock_shared().ok()?;
-        Some(Self {
+        database.try_lock_shared()?;
+        Ok(Self {
             kind,
             database,
             wal_directory,

@@ -14,6 +14,7 @@
 //! - if a BoltDB log merely ends below the snapshot. BoltDB keeps its old entries, so the server
 //!   may have acknowledged that snapshot.
 //! - unless the previous snapshot and the log are intact and together hold all data.
+//! - if the config selects BoltDB and only a WAL exists. Consul ignores that leftover WAL.
 //! - while `peers.json` exists, or while another agent uses the volume.
 
 use convene_consul::LogPosition;

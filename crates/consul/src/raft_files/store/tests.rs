@@ -174,7 +174,8 @@ fn store_that_an_agent_has_locked_is_not_opened() {
     let volume = create_volume(&[("raft.db", bolt_log(&[(1, 1)]))]);
     let agent = File::open(volume.path().join("raft/raft.db")).unwrap();
     agent.lock().unwrap();
-    assert!(LogStore::open(volume.path()).is_none());
+    let error = LogStore::open(volume.path()).err().unwrap();
+    assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
     agent.unlock().unwrap();
-    assert!(LogStore::open(volume.path()).is_some());
+    assert!(LogStore::open(volume.path()).is_ok());
 }
