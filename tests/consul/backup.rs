@@ -299,6 +299,25 @@ fn slow_failure_is_retried_for_a_save_but_not_for_a_restore() {
     assert_eq!(attempts("restore-attempts"), 1);
 }
 
+#[test]
+#[ignore = "needs consul, rclone"]
+fn restore_waits_for_a_leader_and_is_sent_once() {
+    let job = Job::new();
+    // The first query finds no leader, and a restore fails immediately.
+    job.replace_consul(
+        r#"case "$1 $2" in
+             "operator raft") echo query >>calls; [ "$(wc -l <calls)" -gt 1 ] ;;
+             "snapshot restore") echo restore >>calls; exit 1 ;;
+           esac"#,
+    );
+    for name in ["backup.snap", "fetched"] {
+        fs::write(job.file(name), "").unwrap();
+    }
+    assert!(!job.succeeds("restore.sh", &LocalServer::new("unused")));
+    let calls = fs::read_to_string(job.file("calls")).unwrap();
+    assert_eq!(calls, "query\nquery\nrestore\n");
+}
+
 /// Pruning comes first so that lowering KEEP frees space on a full volume.
 #[test]
 #[ignore = "needs consul, rclone"]

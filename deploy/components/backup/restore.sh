@@ -23,7 +23,9 @@ echo "The backup $(cat fetched) is $((minutes / 60)) h $((minutes % 60)) min old
   "Consul has $now now."
 if [ -n "${PREVIEW:-}" ]; then exit; fi
 
-repeat timeout 600 consul snapshot restore backup.snap || fail "The restore failed: $(last_line "$output"). Consul may have replaced its data" \
+repeat consul operator raft list-peers || fail "Nothing was restored, because no leader responded: $(last_line "$output")"
+# Never retry: a snapshot that exceeds the leader's memory would kill the next leader too.
+output=$(timeout 600 consul snapshot restore backup.snap 2>&1) || fail "The restore failed: $(last_line "$output"). Consul may have replaced its data" \
   "all the same. The previous data is in the directory \`before-restore\` beside the backups. If writes hang now, see" \
   "docs/runbook.md#a-restore-deadlocks-a-server. If a server has crashed, see docs/backups.md#if-a-restore-is-interrupted."
 
