@@ -3,8 +3,10 @@
 
 use crate::ports::add_port;
 use crate::template::{TEMPLATE_SET, template};
+use crate::typed::typed;
 use crate::values::{is_superset, items, object_at, remove, strings};
-use convene_kubernetes::pod::REACHABLE;
+use convene_kubernetes::pod::{POD_NAME_LABEL, REACHABLE};
+use convene_pod::budget::only_stateful_pods;
 use serde_json::{Value, json};
 
 /// The label on every generated object. Its value is the name of the StatefulSet.
@@ -87,7 +89,7 @@ impl ObjectBuilder<'_> {
             let mut service = self.object("Service", pod);
             service["spec"]["selector"] = selector["matchLabels"].clone();
             let labels = object_at(&mut service, &["spec", "selector"]);
-            labels["statefulset.kubernetes.io/pod-name"] = json!(pod);
+            labels[POD_NAME_LABEL] = json!(pod);
             labels[REACHABLE] = json!("true");
             service["spec"]["ports"] = json!(self.ports);
             service
@@ -97,6 +99,8 @@ impl ObjectBuilder<'_> {
     pub fn disruption_budget(&self, selector: &Value) -> Value {
         let mut budget = self.object("PodDisruptionBudget", &shared_name(self.stateful_set));
         budget["spec"]["selector"] = selector.clone();
+        object_at(&mut budget, &["spec", "selector"])["matchExpressions"] =
+            json!(only_stateful_pods(typed(selector)).match_expressions);
         budget
     }
 

@@ -9,6 +9,7 @@ pub mod role;
 use crate::typed::{TypedObjects, typed};
 use crate::values::{items, may_share_namespace, name, refers_to_config_map, remove};
 use convene_kubernetes::pod::REACHABLE;
+use convene_pod::budget::selects_pod;
 use convene_pod::discovery::{pod_labels, selects};
 use convene_pod::signals::ignores_sigterm;
 use convene_pod::volumes::mounts;
@@ -163,9 +164,14 @@ impl<'a> Servers<'a> {
     /// Returns the PodDisruptionBudget that the manifest has for the servers.
     pub fn own_budget(&self) -> Option<&Value> {
         self.manifest.iter().find(|object| {
+            let selector = &object["spec"]["selector"];
             object["kind"] == "PodDisruptionBudget"
                 && may_share_namespace(object, self.set)
-                && self.is_selected_by(&object["spec"]["selector"])
+                && selector.is_object()
+                && self
+                    .pod_names()
+                    .take(self.replicas().max(1))
+                    .any(|pod| selects_pod(&typed(selector), &self.objects.spec, &pod))
         })
     }
 

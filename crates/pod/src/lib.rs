@@ -6,6 +6,7 @@
 //! fails on any finding.
 
 mod agent;
+pub mod budget;
 pub mod checks;
 mod command;
 pub mod discovery;

@@ -6,8 +6,10 @@ use super::commands::{self, UPDATE_MANIFEST_HINT, commented_out};
 use super::setup::required_dns_service;
 use crate::cluster::View;
 use convene_pod::Form;
+use convene_pod::budget::{only_stateful_pods, selects_pod};
 use convene_pod::checks::{self, needs_leader};
-use convene_pod::discovery::selects;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use kube::core::Selector;
@@ -257,19 +259,58 @@ pub fn claims_deleted(view: &View) -> Option<Finding> {
     ))
 }
 
+fn selector_of(budget: &PodDisruptionBudget) -> Option<&LabelSelector> {
+    budget.spec.as_ref()?.selector.as_ref()
+}
+
+/// Returns the budgets of the server that has the most.
+fn matching_budgets(view: &View) -> Option<Vec<&PodDisruptionBudget>> {
+    let budgets = view.objects.budgets.get()?;
+    let stateful_set = &view.objects.stateful_set;
+    let budgets_of = |pod: &str| {
+        budgets
+            .iter()
+            .filter(|budget| {
+                selector_of(budget).is_some_and(|selector| selects_pod(selector, stateful_set, pod))
+            })
+            .collect()
+    };
+    view.servers
+        .iter()
+        .map(|server| budgets_of(&server.name))
+        .max_by_key(Vec::len)
+}
+
+/// Reports a budget that allows no eviction, because Kubernetes cannot count its Pods.
+fn budget_sync_failed(view: &View, budget: &PodDisruptionBudget) -> Option<Finding> {
+    let mut conditions = budget.status.as_ref()?.conditions.iter().flatten();
+    let failure = conditions.find(|condition| condition.reason == "SyncFailed")?;
+    let object = format!("poddisruptionbudget/{}", budget.name_any());
+    let selector = selector_of(budget)?;
+    let restricted = only_stateful_pods(selector.clone());
+    let fix = if restricted == *selector {
+        commands::describe(view, &object)
+    } else {
+        commands::patch(view, &object, &json!({"spec": {"selector": restricted}}))
+    };
+    let details = format!(
+        "no server can be evicted, because Kubernetes cannot count the Pods that the \
+         PodDisruptionBudget selects: {}",
+        failure.message
+    );
+    Some(Finding::new(object, details, fix))
+}
+
 pub fn disruption_budget(view: &View) -> Option<Finding> {
+    let matching_budgets = matching_budgets(view)?;
+    if let [budget] = matching_budgets[..]
+        && let Some(finding) = budget_sync_failed(view, budget)
+    {
+        return Some(finding);
+    }
     if !has_multiple_servers(view) {
         return None;
     }
-    let budgets = view.objects.budgets.get()?;
-    let labels = view.objects.pod_labels();
-    let matching_budgets: Vec<_> = budgets
-        .iter()
-        .filter(|budget| {
-            let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-            selector.is_some_and(|selector| selects(selector, &labels))
-        })
-        .collect();
     if matching_budgets.len() > 1 {
         let names: Vec<_> = matching_budgets
             .iter()
@@ -293,7 +334,8 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
         ));
     }
     let Some(budget) = matching_budgets.first() else {
-        let selector = Selector::try_from(view.objects.stateful_set.selector.clone()).ok()?;
+        let selector = only_stateful_pods(view.objects.stateful_set.selector.clone());
+        let selector = Selector::try_from(selector).ok()?;
         let create = commands::create_budget(view, &selector.to_string());
         let fix = commands::helm_fix_or(
             view,

@@ -298,3 +298,20 @@ fn blocked(set: &Value, specs: &[Value]) -> (bool, bool) {
         warnings.contains("8510"),
     )
 }
+
+#[test]
+fn added_budget_selects_only_the_pods_of_a_stateful_set() {
+    let own = json!({"key": "app", "operator": "In", "values": ["consul"]});
+    let added = json!({"key": "statefulset.kubernetes.io/pod-name", "operator": "Exists"});
+    let mut set = plain();
+    set["spec"]["selector"]["matchExpressions"] = json!([own]);
+    let output = objects(&set.to_string());
+    let mut budget = find(&output, "PodDisruptionBudget", "consul-convene").clone();
+    let expected = json!({"matchLabels": {"app": "consul"}, "matchExpressions": [own, added]});
+    assert_eq!(budget["spec"]["selector"], expected);
+
+    // Under another name, it is still recognized as the servers' budget.
+    budget["metadata"] = json!({"name": "mine"});
+    let output = inject(&format!("{set}\n---\n{budget}")).manifest;
+    assert_eq!(output.matches("PodDisruptionBudget").count(), 1);
+}

@@ -129,6 +129,16 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "DisruptionBudget",
+        |view| set_budget_condition(view, "SyncFailed"),
+        |view| set_budget_condition(view, "InsufficientPods"),
+    ),
+    (
+        "DisruptionBudget",
+        |view| require_label_in_budget(view, "batch.kubernetes.io/job-name"),
+        |view| require_label_in_budget(view, "statefulset.kubernetes.io/pod-name"),
+    ),
+    (
+        "DisruptionBudget",
         |view| set_budget_min_available(view, 3),
         |view| set_budget_min_available(view, 2),
     ),
@@ -174,6 +184,18 @@ pub const FIXES: &[FixCase] = &[
         "-server -bootstrap-expect=3",
     ),
 ];
+
+fn set_budget_condition(view: &mut View, reason: &str) {
+    let condition = json!({"type": "DisruptionAllowed", "status": "False", "reason": reason, "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let change = json!({"status": {"conditions": [condition]}});
+    merge(&mut known(&mut view.objects.budgets)[0], &change);
+}
+
+fn require_label_in_budget(view: &mut View, label: &str) {
+    let selector = json!({"matchExpressions": [{"key": label, "operator": "Exists"}]});
+    let change = json!({"spec": {"selector": selector}});
+    merge(&mut known(&mut view.objects.budgets)[0], &change);
+}
 
 /// Makes the PodDisruptionBudget require `min_available` of the three servers to be available.
 fn set_budget_min_available(view: &mut View, min_available: u32) {
