@@ -452,3 +452,21 @@ fn failure_of_the_cluster_zone_is_not_an_empty_result() {
         );
     }
 }
+
+#[test]
+fn selector_finds_a_terminating_server_until_its_pod_has_terminated() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    for name in ["consul-1", "consul-2"] {
+        let peer = LocalServer::new(name);
+        serve_peer(peer.ip, healthy(&peer));
+        kubernetes.create_or_replace_pod(name, peer.ip);
+        kubernetes.terminate(name);
+    }
+    kubernetes.apply("pods/consul-2", json!({"status": {"phase": "Succeeded"}}));
+    let mut server = LocalServer::new("consul-0");
+    server.in_kubernetes(&kubernetes);
+    let (_, report) = discover(&mut server, &["--discover=k8s:app=consul"]);
+    let peers = report["peers"].as_array().unwrap();
+    let names: Vec<_> = peers.iter().map(|peer| &peer["name"]).collect();
+    assert_eq!(names, ["consul-1"]);
+}

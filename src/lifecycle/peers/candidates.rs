@@ -5,7 +5,7 @@ use crate::lifecycle::kubernetes::KubeApi;
 use crate::settings::Config;
 use convene_consul::config::source::{Host, Selector, Source};
 use convene_kubernetes as kubernetes;
-use convene_kubernetes::pod::{addresses, annotation, has_terminated, is_terminating};
+use convene_kubernetes::pod::{addresses, annotation, has_terminated};
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_network::dns;
 use convene_report::{Failure, Reason};
@@ -356,7 +356,8 @@ async fn find_by_selector(context: &DisklessContext, selector: &Selector) -> Dis
             for pod in &pods {
                 if is_own_namespace && pod.metadata.name.as_deref() == Some(config.pod_name()) {
                     discovery.includes_self = true;
-                } else if !has_terminated(pod) && !is_terminating(pod) {
+                } else if !has_terminated(pod) {
+                    // A Terminating server still runs, for example while it waits for the lock.
                     discovery
                         .peers
                         .push(peer_from_pod(pod, selector.host_network));
