@@ -8,7 +8,10 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 use support::command::convene;
 use support::deadline::BoundedOutput;
-use support::dns::{NXDOMAIN, SERVER_FAILURE, serve_names, serve_names_with};
+use support::dns::{
+    NXDOMAIN, SERVER_FAILURE, TYPE_A, TYPE_AAAA, serve_names, serve_names_failing,
+    serve_names_on_port_53, serve_names_with,
+};
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, blackhole};
 use support::kubernetes::Kubernetes;
@@ -469,4 +472,45 @@ fn selector_finds_a_terminating_server_until_its_pod_has_terminated() {
     let peers = report["peers"].as_array().unwrap();
     let names: Vec<_> = peers.iter().map(|peer| &peer["name"]).collect();
     assert_eq!(names, ["consul-1"]);
+}
+
+#[test]
+fn failed_a_query_is_a_failure_but_a_failed_aaaa_query_is_harmless() {
+    for (record_type, expected) in [(TYPE_A, [0, 1]), (TYPE_AAAA, [1, 0])] {
+        let nameserver = serve_names_failing(&[("consul.test", &[new_ip()])], record_type);
+        let options = [
+            "--discover=dns:consul.test.",
+            &format!("--nameserver={nameserver}"),
+        ];
+        let (_, report) = discover(&mut LocalServer::new("client"), &options);
+        let counts = ["peers", "failures"].map(|key| report[key].as_array().unwrap().len());
+        assert_eq!(counts, expected, "{report}");
+    }
+}
+
+#[test]
+#[ignore = "needs root, unshare"]
+fn domain_of_the_hostname_is_searched_only_without_a_search_list() {
+    let (listed, in_own_domain) = (new_ip(), new_ip());
+    let nameserver = serve_names_on_port_53(&[
+        ("consul.listed.test", &[listed]),
+        ("consul.own.test", &[in_own_domain]),
+    ]);
+    for (search, expected) in [("search listed.test", listed), ("", in_own_domain)] {
+        let server = LocalServer::new("client");
+        let resolv_conf = server.file("resolv.conf");
+        std::fs::write(&resolv_conf, format!("nameserver {nameserver}\n{search}\n")).unwrap();
+        let script = r#"mount --bind "$0" /etc/resolv.conf && hostname node.own.test && exec "$@""#;
+        let output = Command::new("unshare")
+            .args(["--mount", "--uts", "sh", "-c", script])
+            .arg(resolv_conf)
+            .arg(convene())
+            .args(["discover", "--output=json", "--discover=dns:consul"])
+            .env("CONVENE_DATA_DIR", &server.data)
+            .env("KUBECONFIG", server.file("missing"))
+            .bounded_output()
+            .unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(report["peers"][0]["name"], format!("{expected} (consul)"));
+    }
 }

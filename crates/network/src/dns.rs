@@ -9,7 +9,9 @@
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::config::{
+    LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
+};
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
@@ -320,12 +322,19 @@ fn build_resolvers(
     options.attempts = 0;
     options.cache_size = 0;
     options.use_hosts_file = ResolveHosts::Never;
+    // If neither query returns records, hickory reports the result of the first. Most clusters have
+    // no AAAA records, so an empty AAAA response must not hide a failure of the A query.
+    options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
     config
         .name_servers()
         .iter()
         .map(|nameserver| {
             let mut config = config.clone();
             config.name_servers = vec![nameserver.clone()];
+            // hickory would try the host's own domain first. Go uses it only without a search list.
+            if !config.search.is_empty() {
+                config.domain = None;
+            }
             Resolver::builder_with_config(config, TokioRuntimeProvider::default())
                 .with_options(options.clone())
                 .build()
