@@ -253,12 +253,17 @@ fn server_without_expect_only_joins() {
 /// `setpriv` simulates that.
 #[test]
 fn agent_without_a_parent_death_signal_does_not_outlive_convene() {
+    assert_all_exit_with_convene(["setpriv", "--pdeathsig=clear"]);
+}
+
+#[test]
+fn agent_behind_a_wrapper_that_forks_does_not_outlive_convene() {
+    assert_all_exit_with_convene(["timeout", "600"]);
+}
+
+fn assert_all_exit_with_convene(wrapper: [&str; 2]) {
     let mut server = fake("echo up; while :; do sleep 0.05; done");
-    let command = [
-        vec!["setpriv".to_owned(), "--pdeathsig=clear".to_owned()],
-        agent(&server),
-    ]
-    .concat();
+    let command = [wrapper.map(str::to_owned).to_vec(), agent(&server)].concat();
     server.run(&SINGLE_SERVER, &command);
     until_up(&server);
     let all = descendants(server.pid());

@@ -235,12 +235,12 @@ fn redirect_api_client(command: &mut Command, address: SocketAddr) {
     }
 }
 
-/// Starts a shell that kills the agent if convene dies.
+/// Starts a shell that kills the agent and its process group if convene dies.
 ///
-/// This backs up the parent-death signal from [`become_agent`], which the kernel clears if the
-/// agent's binary has file capabilities or the agent changes its user. The shell exits quietly when
-/// convene writes a line, and kills the agent when the pipe closes without one. PID 1 needs no
-/// watchdog, because its exit terminates the whole container.
+/// This backs up the parent-death signal from [`become_agent`], which the kernel clears if a
+/// wrapper forks, the agent's binary has file capabilities, or the agent changes its user. The
+/// shell exits quietly when convene writes a line, and kills the agent when the pipe closes without
+/// one. PID 1 needs no watchdog, because its exit terminates the whole container.
 fn spawn_watchdog(agent_pid: u32) -> Option<ChildStdin> {
     if std::process::id() == 1 {
         return None;
@@ -248,7 +248,7 @@ fn spawn_watchdog(agent_pid: u32) -> Option<ChildStdin> {
     let mut shell = Command::new("sh");
     shell.args([
         "-c",
-        "read -r line || kill -9 \"$0\"",
+        "read -r line || kill -9 \"-$0\" \"$0\"",
         &agent_pid.to_string(),
     ]);
     shell
