@@ -223,3 +223,16 @@ fn only_a_server_outside_kubernetes_warns_that_it_leaves_on_a_signal() {
         assert_eq!(server.count("ShutdownBypassed"), warnings, "{flags:?}");
     }
 }
+
+#[test]
+fn final_separator_is_dropped_unless_it_is_the_value_of_a_flag() {
+    for (flags, expected) in [
+        (["-ui", "--"], "-ui -hcl="),
+        (["-pid-file", "--"], "-pid-file -- -hcl="),
+    ] {
+        let mut server = fake(r#"echo "$*""#);
+        let command = agent_with(&server, &flags);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 0);
+        assert!(server.output().contains(expected), "{flags:?}");
+    }
+}

@@ -123,7 +123,9 @@ impl AgentCommand {
                 .skip(1)
                 .map(|word| word.to_string_lossy().into_owned()),
         );
-        let flags = parse_flags(attach_values(flags)?)?;
+        let mut flags = attach_values(flags)?;
+        let has_final_separator = flags.pop_if(|flag| flag == "--").is_some();
+        let flags = parse_flags(flags)?;
         command.persists_data = !flags.iter().any(|flag| {
             ["dev", "h", "help"].contains(&flag.name.as_str())
                 && parse_bool(&flag.value) != Some(false)
@@ -135,6 +137,10 @@ impl AgentCommand {
         } else {
             None
         };
+        // A final `--` has no effect, but Consul would reject the flag that convene appends to it.
+        if has_final_separator {
+            command.words.pop();
+        }
         command.read_config(&flags, &local_config.unwrap_or_default(), rendered_file);
         Ok(command)
     }

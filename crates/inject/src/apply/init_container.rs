@@ -23,6 +23,10 @@ pub(super) fn wire(plan: &InitContainer, pod: &mut Value, container_index: usize
     } else {
         "command"
     };
+    // Consul would reject the flags that follow a final `--`.
+    if let Some(Value::Array(words)) = agent.get_mut(last_field) {
+        words.pop_if(|word| word == "--");
+    }
     // The removed flag may have been the only visible sign of a server.
     if expect.is_some() && !plan.has_server_setting {
         push(agent, last_field, json!("-server"));

@@ -254,3 +254,10 @@ fn services_can_be_declined_only_before_they_exist() {
         Err(Reason::FlagConflict)
     );
 }
+
+#[test]
+fn config_file_does_not_follow_a_final_separator() {
+    let (_, agent) = containers(&server("--").to_string(), &init_container());
+    let expected = format!("agent -server -data-dir=/consul/data {LOAD}");
+    assert_eq!(agent["args"], words(&expected));
+}
