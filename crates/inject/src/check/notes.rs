@@ -10,6 +10,7 @@ pub(super) fn notes(servers: &Servers) -> Vec<String> {
         list_permission_note(servers),
         namesake_note(servers),
         dropped_intentions_note(servers),
+        post_start_note(servers),
         Some(coverage_note(servers)),
     ]
     .into_iter()
@@ -37,6 +38,23 @@ fn dropped_intentions_note(servers: &Servers) -> Option<String> {
     servers.generates_init_container().then(|| {
         "unlike the entrypoint, an init container cannot keep Consul from dropping recent \
          intentions when it starts: docs/limits.md#entries-that-consul-drops-at-a-start"
+            .to_owned()
+    })
+}
+
+/// With an init container, the agent still starts together with its container.
+fn post_start_note(servers: &Servers) -> Option<String> {
+    let has_hook = servers
+        .agent
+        .container
+        .lifecycle
+        .as_ref()?
+        .post_start
+        .is_some();
+    (has_hook && servers.agent.command.calls_convene("run")).then(|| {
+        "convene starts the agent some seconds after its container, so a postStart hook that uses \
+         Consul must wait for its API, and not for a fixed time: `until consul members; do sleep \
+         1; done`"
             .to_owned()
     })
 }

@@ -261,3 +261,24 @@ fn config_file_does_not_follow_a_final_separator() {
     let expected = format!("agent -server -data-dir=/consul/data {LOAD}");
     assert_eq!(agent["args"], words(&expected));
 }
+
+#[test]
+fn post_start_hook_is_noted_only_if_the_agent_starts_later() {
+    let mut with_hook = server("");
+    with_hook["spec"]["template"]["spec"]["containers"][0]["lifecycle"] =
+        json!({"postStart": {"exec": {"command": ["sh", "-c", "sleep 5; consul kv put a b"]}}});
+    for (set, options, is_noted) in [
+        (&with_hook, Options::default(), true),
+        (&with_hook, init_container(), false),
+        (&server(""), Options::default(), false),
+    ] {
+        let report = try_inject(&set.to_string(), IMAGE, &options)
+            .unwrap()
+            .report;
+        assert_eq!(
+            report.concat().contains("postStart"),
+            is_noted,
+            "{report:?}"
+        );
+    }
+}
