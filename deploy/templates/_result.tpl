@@ -19,9 +19,7 @@ single value may be wrapped in a list.
 {{- $texts := list -}}
 {{- range $text := .Values.extraArgs -}}
   {{- range $.Values.extraEnvVars }}{{ if .value }}{{ $text = replace (printf "$(%s)" .name) (toString .value) $text }}{{ end }}{{ end -}}
-  {{- /* Removes the comments. Strings and heredocs stay, even if they contain a comment marker. */ -}}
-  {{- $text = regexReplaceAll `("(?:[^"\\\n]|\\.)*"|<<-?\w+\n(?:.*\n)*?[ \t]*\w+(?:\n|$))|(?:#|//).*|/\*(?s:.*?)\*/` $text "${1} " -}}
-  {{- $texts = append $texts $text -}}
+  {{- $texts = append $texts (include "convene.withoutComments" $text) -}}
 {{- end -}}
 {{- /* Consul applies flags first, so the fragments override them. */ -}}
 {{- range regexFindAll `(^| )--?[a-z-]+-port[= ]-?\d+` (join " " $texts) -1 | reverse -}}
@@ -72,6 +70,12 @@ keepsData: {{ has $volume.name $persistent }}
 verifiesCallers: {{ and $on.tls $verifiesCallers }}
 ports: {{ toJson $ports }}
 isApiClosed: {{ get $closed ($on.tls | ternary "https" "http") | default false }}
+userOpensHttp: {{ and (hasKey $closed "http") (not $closed.http) }}
+{{- end -}}
+
+{{- /* Removes HCL's comments. Strings and heredocs stay, even if they contain a comment marker. */ -}}
+{{- define "convene.withoutComments" -}}
+{{- regexReplaceAll `("(?:[^"\\\n]|\\.)*"|<<-?\w+\n(?:.*\n)*?[ \t]*\w+(?:\n|$))|(?:#|//).*|/\*(?s:.*?)\*/` . "${1} " -}}
 {{- end -}}
 
 {{- /*

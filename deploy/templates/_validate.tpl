@@ -94,7 +94,7 @@ secret_access_key=…".
     {{- fail "extraArgs: A flag contains a secret, which would be visible in the Pod spec. Store it in a Secret, mount that outside /consul/config with extraVolumeMounts, and load it with -config-dir in extraArgs: see docs/security.md#other-secret-settings." -}}
   {{- end -}}
   {{- /* The certificate and the upgrade checks read these settings from extraConfig. */ -}}
-  {{- if regexMatch `^-+(datacenter|domain)(=|$)|^(-+hcl=)?(.*[\s{,])?"?(datacenter|domain)"?\s*[=:]` . -}}
+  {{- if regexMatch `^-+(datacenter|domain)(=|$)|^(-+hcl=)?(.*[\s{,])?"?(datacenter|domain)"?\s*[=:]` (include "convene.withoutComments" .) -}}
     {{- fail "extraArgs: Set the datacenter or the domain with extraConfig.datacenter or extraConfig.domain, because other parts of the chart need them too." -}}
   {{- end -}}
   {{- with regexFind `^-+(data-dir|dev)(=|$)` . -}}

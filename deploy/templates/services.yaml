@@ -1,5 +1,6 @@
 {{- $on := include "convene.parts" . | fromYaml -}}
-{{- $ports := (include "convene.result" . | fromYaml).ports -}}
+{{- $result := include "convene.result" . | fromYaml -}}
+{{- $ports := $result.ports -}}
 # The Service for applications and the UI. It routes only to ready servers.
 apiVersion: v1
 kind: Service
@@ -36,7 +37,8 @@ spec:
     - {name: dns-tcp, {{ include "convene.port" (list 8600 $ports.dns) }}}
     - {name: dns-udp, {{ include "convene.port" (list 8600 $ports.dns) }}, protocol: UDP}
     {{- end }}
-    {{- if $on.anyStep }}
+    {{- /* An HTTP port that the user has opened beside TLS stays inside the cluster. */}}
+    {{- if or $on.anyStep (and $on.tls $result.userOpensHttp (eq $type "ClusterIP")) }}
     - {name: http, {{ include "convene.port" (list 8500 $ports.http) }}}
     {{- end }}
 {{- if eq $type "LoadBalancer" }}

@@ -8,6 +8,34 @@ cases:
     object: StatefulSet consul-server
     field: /spec/template/spec/containers/0/env/0
     expected: {name: CONVENE_EXPECT, value: "5"}
+  - values: {extraConfig: {ports: {http: 8500}}}
+    object: Service consul
+    field: /spec/ports/3
+    expected: {name: http, port: 8500}
+  - values: {extraArgs: [-http-port=9500]}
+    object: Service consul
+    field: /spec/ports/3
+    expected: {name: http, port: 8500, targetPort: 9500}
+  - values: {extraArgs: [-http-port=9500], extraConfig: {ports: {http: -1}}}
+    object: Service consul
+    field: /spec/ports/3
+    expected: null
+  - values: {extraConfig: {ports: {http: 8500}}, service: {type: NodePort}}
+    object: Service consul
+    field: /spec/ports/3
+    expected: null
+  - values: {extraConfig: {ports: {http: 8500}}, secure: false}
+    object: Service consul
+    field: /spec/ports/3
+    expected: null
+  - values: {extraConfig: {ports: {http: 8500}}, components: [secure/step-1]}
+    object: Service consul
+    field: /spec/ports/4
+    expected: null
+  - values: {extraArgs: ['-hcl=# datacenter = "a"']}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/args/5
+    expected: '-hcl=# datacenter = "a"'
   - values: {priorityClassName: high}
     object: StatefulSet consul-server
     field: /spec/template/spec/priorityClassName
