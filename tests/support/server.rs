@@ -289,6 +289,11 @@ impl LocalServer {
         json_lines(&self.read_log("stderr", 0))
     }
 
+    /// Like [`Self::log`], but omits the lines of this server's earlier processes.
+    pub fn log_since_start(&self) -> Vec<Value> {
+        json_lines(&self.read_log("stderr", self.log_offsets[1]))
+    }
+
     /// Returns the first log line with this reason.
     pub fn logged(&self, reason: &str) -> Option<Value> {
         self.log().into_iter().find(|line| line["reason"] == reason)
@@ -300,7 +305,8 @@ impl LocalServer {
     pub fn until_logged(&self, reason: &str) -> Value {
         self.until(reason, || {
             let was_running = self.is_running();
-            let line = json_lines(&self.read_log("stderr", self.log_offsets[1]))
+            let line = self
+                .log_since_start()
                 .into_iter()
                 .find(|line| line["reason"] == reason);
             assert!(

@@ -116,6 +116,9 @@ reasons! {
     /// answers from this server for up to 10 s. To do: Remove the cause that the message names, or
     /// [turn the flag off](../limits.md#wrong-answers-from-a-restarted-server).
     ReadLimitSkipped => Success,
+    /// The server accepts reads from its start despite `--refuse-reads-until-ready`, because no
+    /// other server responded as the leader in time. This is normal if all servers start together.
+    ReadLimitNotSet => Success,
     /// The ServiceAccount lacks the RBAC permission named in the message. convene continues without
     /// the feature that needs it. If that feature is discovery by label selector, convene cannot
     /// find the servers that way. To do: Unless you omitted the permission on purpose, apply

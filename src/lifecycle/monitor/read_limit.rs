@@ -35,6 +35,14 @@ pub async fn set(monitor: &Monitor, facts: ReadLimitFacts) -> Option<OsString> {
     match plan(facts) {
         ReadLimitPlan::Set => {}
         ReadLimitPlan::NotNeeded => return None,
+        ReadLimitPlan::NoLeader => {
+            info!(
+                reason = %Reason::ReadLimitNotSet,
+                "starting without the read limit of --refuse-reads-until-ready, because no other \
+                 server responded as the leader"
+            );
+            return None;
+        }
         ReadLimitPlan::Skip(obstacle) => {
             warn_skipped(obstacle);
             return None;

@@ -14,6 +14,7 @@ use support::local_cluster::{
 };
 use support::server::LocalServer;
 use support::subcommands::init;
+use support::wait::until;
 
 const LIMIT_FILE: &str = "convene/read-limit/limit.json";
 const TOKEN: &str = "11111111-2222-3333-4444-555555555555";
@@ -58,6 +59,24 @@ impl Cluster {
         self.servers[number].run(&self.options.each_ref().map(String::as_str), &command);
     }
 
+    /// Starts a server that has found the leader. On a busy machine, the leader can respond too
+    /// late, and the server then rightly starts without the limit, so that start is repeated.
+    fn start_behind_leader(&mut self, number: usize) {
+        until("a start that finds the leader", || {
+            self.servers[number].kill();
+            self.start(number);
+            let server = &self.servers[number];
+            let decision = server.until("a decision on the limit", || {
+                server.log_since_start().into_iter().find(|line| {
+                    line["read_limit"] == "set"
+                        || line["reason"] == "ReadLimitSkipped"
+                        || line["reason"] == "ReadLimitNotSet"
+                })
+            });
+            (decision["reason"] != "ReadLimitNotSet").then_some(())
+        });
+    }
+
     /// Restarts a server with ACLs. While the leader has none, the server cannot verify convene's
     /// token, so it does not become ready with the limit.
     fn restart_with_acls(&mut self, number: usize, management_token: &str) {
@@ -65,7 +84,7 @@ impl Cluster {
         self.servers[number].set("CONSUL_HTTP_TOKEN", TOKEN);
         let tokens = json!({"initial_management": management_token});
         self.configure(number, &json!({"acl": {"enabled": true, "tokens": tokens}}));
-        self.start(number);
+        self.start_behind_leader(number);
     }
 
     /// Restarts the second server, and returns once it follows the leader and refuses reads.
@@ -121,7 +140,7 @@ fn triggers(server: &LocalServer) -> Vec<String> {
 fn restarted_server_never_denies_an_old_entry_and_accepts_reads_once_ready() {
     let mut cluster = Cluster::form();
     cluster.servers[1].stop();
-    cluster.start(1);
+    cluster.start_behind_leader(1);
     let server = &cluster.servers[1];
     server.until("readiness", || {
         let is_ready = probe(server, "/ready").is_some_and(|(status, _)| status == 200);
@@ -254,6 +273,7 @@ fn limit_is_not_set_if_it_could_do_harm() {
     }
     // No other server led while the cluster formed, so no start has had the limit.
     assert_eq!(logged_values(&cluster.servers[1], "read_limit"), [""; 0]);
+    assert_eq!(cluster.servers[1].count("ReadLimitNotSet"), 1);
 }
 
 #[test]
@@ -262,7 +282,7 @@ fn server_starts_without_the_limit_if_its_file_cannot_be_written() {
     let mut cluster = Cluster::form();
     cluster.servers[1].stop();
     fs::write(cluster.servers[1].data.join("convene/read-limit"), "").unwrap();
-    cluster.start(1);
+    cluster.start_behind_leader(1);
     cluster.servers[1].until_logged("Ready");
     assert_eq!(cluster.servers[1].count("ReadLimitSkipped"), 1);
     until_read_status(&cluster.servers[1], 200);

@@ -22,8 +22,10 @@ pub struct ReadLimitFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadLimitPlan {
     Set,
-    /// The limit would not help, and the user has nothing to change.
+    /// A client serves no reads from a state of its own.
     NotNeeded,
+    /// This server may be elected, and no other server is known to have better answers.
+    NoLeader,
     Skip(Obstacle),
 }
 
@@ -61,14 +63,13 @@ pub fn plan(facts: ReadLimitFacts) -> ReadLimitPlan {
     match obstacles.into_iter().find(|(_, applies)| *applies) {
         Some((obstacle, _)) => ReadLimitPlan::Skip(obstacle),
         None if facts.has_other_leader => ReadLimitPlan::Set,
-        // This server may be elected, and no other server is known to have better answers.
-        None => ReadLimitPlan::NotNeeded,
+        None => ReadLimitPlan::NoLeader,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::ReadLimitPlan::{NotNeeded, Set, Skip};
+    use super::ReadLimitPlan::{NoLeader, NotNeeded, Set, Skip};
     use super::*;
 
     type Change = fn(&mut ReadLimitFacts);
@@ -82,7 +83,7 @@ mod tests {
                 |it| (it.is_client, it.has_probe_port) = (true, false),
                 NotNeeded,
             ),
-            (|it| it.has_other_leader = false, NotNeeded),
+            (|it| it.has_other_leader = false, NoLeader),
             (|it| it.has_probe_port = false, Skip(Obstacle::NoProbePort)),
             (|it| it.has_wrapper = true, Skip(Obstacle::Wrapper)),
             (
