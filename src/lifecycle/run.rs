@@ -3,6 +3,7 @@
 //! Anything that touches the volume runs on a separate thread: see [`VolumeWorker`].
 
 mod http;
+mod open_query;
 pub mod probes;
 pub mod process;
 pub mod recovery_agent;
@@ -249,7 +250,7 @@ async fn run_once(
     // The monitor's future is dropped at the end of this statement. That must happen before
     // the shutdown starts, because the two share a worker.
     let outcome = supervisor
-        .supervise(pin!(restart_on_panic("monitor", || monitor.run())))
+        .supervise(pin!(until_restart_is_due(monitor)))
         .await;
     match outcome {
         SuperviseOutcome::Done(cause) => {
@@ -262,6 +263,16 @@ async fn run_once(
         SuperviseOutcome::Signaled(signal) => supervisor.shut_down_on_signal(signal, &argv).await?,
     }
     Ok(AfterRun::Exit(ExitCode::SUCCESS))
+}
+
+/// Runs the monitor and, on a client, the [open query](open_query).
+async fn until_restart_is_due(monitor: &Monitor) -> RestartCause {
+    let context = &monitor.context;
+    let is_client = context.config.is_client();
+    tokio::select! {
+        cause = restart_on_panic("monitor", || monitor.run()) => cause,
+        never = open_query::keep_open(&context.consul), if is_client => match never {},
+    }
 }
 
 fn read_limit_facts(

@@ -6,6 +6,7 @@ mod failover;
 pub mod kubernetes;
 mod manifests;
 mod missing_server_flag;
+mod open_query;
 mod stand_in;
 mod stateful_sets;
 

@@ -17,6 +17,8 @@ pub struct MockRequest {
     /// The path without the query.
     pub path: String,
     pub query: String,
+    /// The value of `X-Consul-Token`, in lowercase.
+    pub token: Option<String>,
     pub body: String,
 }
 
@@ -77,12 +79,15 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
     let mut reader = BufReader::new(stream);
     let mut request_line = String::new();
     reader.read_line(&mut request_line)?;
-    let mut content_length = 0;
+    let (mut content_length, mut token) = (0, None);
     loop {
         let mut line = String::new();
         // An empty line (just CRLF) terminates the headers.
         if reader.read_line(&mut line)? <= 2 {
             break;
+        }
+        if let Some(value) = line.to_lowercase().strip_prefix("x-consul-token:") {
+            token = Some(value.trim().to_owned());
         }
         if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
             content_length = value.trim().parse().unwrap_or(0);
@@ -100,6 +105,7 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
         method,
         path: path.to_owned(),
         query: query.to_owned(),
+        token,
         body: String::from_utf8_lossy(&body).into_owned(),
     })
 }

@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::fake_agent::{SINGLE_SERVER, until_printed};
-use support::local_cluster::start;
+use support::local_cluster::{start, start_with};
 use support::server::LocalServer;
 
 /// Serf's status of a member that is alive.
@@ -76,5 +76,42 @@ fn client_rejoins_after_its_predecessor_failed_to_leave() {
     new.until_logged("AgentRestarted");
     server.until("the new client", || {
         (status(&server) == Some(ALIVE)).then_some(())
+    });
+}
+
+/// A failed query would move the client to another server.
+#[test]
+#[ignore = "needs consul"]
+fn open_query_needs_no_valid_token() {
+    const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny",
+        tokens { initial_management = "root", agent = "root", default = "invalid" } }"#;
+    let consul = consul_binary();
+    let mut server = LocalServer::new("consul-server-0");
+    server.token = "root";
+    start_with(
+        &mut server,
+        &consul,
+        &SINGLE_SERVER.map(str::to_owned),
+        &[ACLS],
+    );
+    server.put("key", "x");
+    let mut client = LocalServer::new("client");
+    client.set("CONSUL_HTTP_TOKEN", "invalid");
+    let command = client.consul(
+        &consul,
+        &[
+            &format!("-retry-join={}", server.ip),
+            ACLS,
+            "-log-level=debug",
+        ],
+    );
+    client.run(&[], &command);
+    client.until("a query that has succeeded", || {
+        let output = client.output();
+        let count = |text: &str| {
+            let lines = output.lines().filter(|line| line.contains("/v1/query"));
+            lines.filter(|line| line.contains(text)).count()
+        };
+        (count("Request finished") > count("Request error")).then_some(())
     });
 }

@@ -1,7 +1,7 @@
 //! The status and agent endpoints: what an agent knows about its cluster, and joining and leaving.
 
 use super::AgentClient;
-use crate::credentials::load_token;
+use crate::credentials::{Secret, TokenSource, load_token};
 use crate::responses::{Leader, Peers};
 use crate::{AgentSelf, Error, Health, Member, percent_encoded};
 use reqwest::Method;
@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The timeout for a join, which must exceed Serf's 10 s TCP timeout.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
+/// An index that Raft never reaches, so that a blocking query always waits.
+const UNREACHABLE_INDEX: u64 = 1 << 62;
 
 impl AgentClient {
     /// Returns the leader's address, or `None` if the agent reports no leader. Requires no token.
@@ -30,6 +32,19 @@ impl AgentClient {
     ) -> Result<Option<SocketAddr>, Error> {
         let Leader(leader) = self.get_with_timeout("/v1/status/leader", timeout).await?;
         Ok(leader)
+    }
+
+    /// Sends a read that blocks on the agent's current server for `wait`. Requires no token.
+    pub async fn block_on_server(&self, wait: Duration) -> Result<(), Error> {
+        // A client changes its server after any error. So this uses neither convene's token nor the
+        // agent's default token, which may be invalid.
+        let anonymous = Self {
+            token: Some(TokenSource::Inline(Secret("anonymous".to_owned()))),
+            ..self.clone()
+        };
+        let seconds = wait.as_secs();
+        let path = format!("/v1/query?stale&wait={seconds}s&index={UNREACHABLE_INDEX}");
+        anonymous.call(Method::GET, &path, 2 * wait).await.map(drop)
     }
 
     /// Checks that the local server can forward a request to the leader. Requires no token.
