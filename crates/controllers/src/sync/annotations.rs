@@ -22,8 +22,9 @@ const PREFIXES: [(&str, &str); 2] = [
     ("convene.dev", "convene"),
     ("katalog-sync.wish.com", "katalog-sync"),
 ];
-/// The default check TTL, which is long enough to survive a restart of `sync`.
-const DEFAULT_TTL: Duration = Duration::from_secs(60);
+/// The default check TTL. It outlasts an outage of Consul's leader or of the Kubernetes API, during
+/// which `sync` may be unable to refresh the checks of healthy Pods.
+const DEFAULT_TTL: Duration = Duration::from_mins(10);
 /// The minimum check TTL. A shorter one could expire between two updates.
 const MIN_TTL: Duration = Duration::from_secs(15);
 
@@ -108,9 +109,9 @@ pub fn parse_services(pod: &Pod) -> PodServices {
         if name.len() > 63
             || !name
                 .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
         {
-            let allowed = "at most 63 letters, digits and dashes";
+            let allowed = "at most 63 letters, digits, dashes and underscores";
             parsed.errors.insert(format!(
                 "Consul's DNS cannot resolve the service name {name:?}: use {allowed}"
             ));
@@ -356,7 +357,8 @@ mod tests {
                 vec!["api:8080 b", "web:8080 a"],
                 0,
             ),
-            (json!({"names": "my_web"}), vec!["my_web:8080 "], 1),
+            (json!({"names": "my_web"}), vec!["my_web:8080 "], 0),
+            (json!({"names": "my.web"}), vec!["my.web:8080 "], 1),
             (
                 json!({"names": "web,api", "meta": "a", "health": "good", "check-ttl": "soon"}),
                 vec!["api:8080 ", "web:8080 "],
@@ -505,5 +507,11 @@ mod tests {
             pod["status"]["conditions"] = json!([{"type": gate, "status": "True"}]);
             assert!(closed_gates(&serde_json::from_value(pod.clone()).unwrap()).is_empty());
         }
+    }
+
+    #[test]
+    fn default_ttl_outlasts_an_outage() {
+        let pod = pod(json!({"convene.dev/service-names": "web"}));
+        assert_eq!(parse_json(&pod).services[0].ttl.as_secs(), 600);
     }
 }

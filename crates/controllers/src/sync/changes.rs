@@ -8,6 +8,9 @@ use tokio::time::Instant;
 
 /// The maximum backoff before a rejected change is retried.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// How often to send a status again, however long its TTL is. The agent can have a wrong status,
+/// for example if it completes a request after `sync` has given up on it.
+const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The last definition that the agent accepted for each service ID, and when it was sent.
 pub type AcceptedServices = BTreeMap<String, (Service, Instant)>;
@@ -71,7 +74,8 @@ pub fn changes<'a>(
             // Refresh after a third of the TTL, so that a failed update can be retried before the
             // check expires.
             Some((last_sent, sent_at))
-                if last_sent.health != service.health || now - *sent_at >= service.ttl / 3 =>
+                if last_sent.health != service.health
+                    || now - *sent_at >= MAX_REFRESH_INTERVAL.min(service.ttl / 3) =>
             {
                 Some(ServiceChange::Update(service))
             }
@@ -107,7 +111,7 @@ mod tests {
     use convene_consul::Health;
     use std::time::Duration;
 
-    const TTL: Duration = Duration::from_secs(60);
+    const TTL: Duration = Duration::from_secs(600);
 
     fn service(health: Health, port: u16) -> Service {
         let (id, name, address) = ("web".to_owned(), "web".to_owned(), [10, 0, 0, 1].into());
@@ -138,7 +142,7 @@ mod tests {
     fn sends_only_the_difference() {
         let now = Instant::now() + TTL;
         let desired = service(Health::Passing, 1);
-        let (recent, due_for_refresh) = (Duration::from_secs(1), TTL / 3);
+        let (recent, due_for_refresh) = (Duration::from_secs(19), Duration::from_secs(20));
         let sent = |health, port, age| Some((service(health, port), age));
         let (register, update) = (
             Some(ServiceChange::Register(&desired)),
@@ -163,6 +167,23 @@ mod tests {
             let sent = sent.into_iter().collect();
             let changes = changes(&desired, &registered, &sent, &Rejections::new(), now);
             assert_eq!(changes, expected.into_iter().collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn short_ttl_is_refreshed_after_a_third() {
+        let service = Service {
+            ttl: Duration::from_secs(15),
+            ..service(Health::Passing, 1)
+        };
+        let sent_at = Instant::now();
+        let desired = BTreeMap::from([("web".to_owned(), service.clone())]);
+        let registered = BTreeMap::from([("web".to_owned(), registration(1))]);
+        let sent = BTreeMap::from([("web".to_owned(), (service, sent_at))]);
+        for (seconds, expected) in [(4, 0), (5, 1)] {
+            let now = sent_at + Duration::from_secs(seconds);
+            let changes = changes(&desired, &registered, &sent, &Rejections::new(), now);
+            assert_eq!(changes.len(), expected);
         }
     }
 
