@@ -1,14 +1,50 @@
 //! Checks of the applications that `convene sync` registers.
 
 use super::check::Finding;
+use super::commands;
 use crate::cluster::View;
 use crate::cluster::other_pods::{has_service_annotation, runs_sync};
-use convene_kubernetes::pod::has_terminated;
+use convene_kubernetes::pod::{has_terminated, is_ready};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
 
-/// Finds Pods with Consul service annotations on nodes that run neither `sync` nor katalog-sync.
+/// How long a client's Pod may take to stop, and its replacement to become Ready.
+const REPLACEMENT_TIME: SignedDuration = SignedDuration::from_secs(60);
+
+/// Whether a Pod has just been deleted or created, and none of its containers has failed to start.
+fn is_being_replaced(view: &View, pod: &Pod) -> bool {
+    let metadata = &pod.metadata;
+    let is_recent = [&metadata.deletion_timestamp, &metadata.creation_timestamp]
+        .into_iter()
+        .flatten()
+        .any(|time| view.is_within(REPLACEMENT_TIME, time.0));
+    let has_failed = pod
+        .status
+        .iter()
+        .flat_map(|status| {
+            status
+                .init_container_statuses
+                .iter()
+                .chain(&status.container_statuses)
+        })
+        .flatten()
+        .filter_map(|container| {
+            container
+                .state
+                .as_ref()?
+                .waiting
+                .as_ref()?
+                .reason
+                .as_deref()
+        })
+        .any(|reason| !matches!(reason, "ContainerCreating" | "PodInitializing"));
+    is_recent && !has_failed
+}
+
+/// Finds Pods with Consul service annotations on nodes that have no Ready Pod of `sync` or
+/// katalog-sync.
 pub fn not_synced(view: &View) -> Option<Finding> {
     let node_of = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
     let active_pods = || {
@@ -19,7 +55,7 @@ pub fn not_synced(view: &View) -> Option<Finding> {
             .filter(|pod| !has_terminated(pod))
     };
     let nodes_with_sync: BTreeSet<_> = active_pods()
-        .filter(|pod| runs_sync(pod))
+        .filter(|pod| runs_sync(pod) && (is_ready(pod) || is_being_replaced(view, pod)))
         .filter_map(node_of)
         .collect();
     let unsynced_pods: Vec<_> = active_pods()
@@ -40,8 +76,15 @@ pub fn not_synced(view: &View) -> Option<Finding> {
     );
     let details =
         format!("{count} Pods may not be registered in Consul, such as {namespace}/{name}");
-    let fix = "run clients with deploy/components/sync on these nodes. If the nodes are tainted, \
-               add a toleration to the client DaemonSet";
+    let fix = match active_pods().find(|pod| runs_sync(pod) && node_of(pod) == node_of(example)) {
+        Some(pod) => format!(
+            "# find out why the Pod that registers them is not Ready\n{}",
+            commands::describe_client(view, &pod.namespace().unwrap_or_default(), &pod.name_any())
+        ),
+        None => "run clients with deploy/components/sync on these nodes. If the nodes are \
+                 tainted or full, give the client DaemonSet a toleration or a PriorityClass"
+            .to_owned(),
+    };
     Some(Finding::new(Vec::from_iter(nodes).join(" "), details, fix))
 }
 
@@ -50,18 +93,45 @@ pub(super) mod tests {
     use crate::checks::fixtures::*;
     use k8s_openapi::api::core::v1::Pod;
 
-    pub const CASES: &[CheckCase] = &[(
-        "NotSynced",
-        |view| set_application_pods(view, "node2"),
-        |view| set_application_pods(view, "node1"),
-    )];
+    pub const CASES: &[CheckCase] = &[
+        (
+            "NotSynced",
+            |view| set_application_pods(view, "node2"),
+            |view| set_application_pods(view, "node1"),
+        ),
+        (
+            "NotSynced",
+            |view| set_unready_client(view, LONG_AGO, "PodInitializing"),
+            |view| set_unready_client(view, JUST_NOW, "PodInitializing"),
+        ),
+        (
+            "NotSynced",
+            |view| set_unready_client(view, JUST_NOW, "ImagePullBackOff"),
+            |view| {
+                set_unready_client(view, LONG_AGO, "PodInitializing");
+                let deletion = json!({"metadata": {"deletionTimestamp": JUST_NOW}});
+                merge(&mut known(&mut view.objects.all_pods)[0], &deletion);
+            },
+        ),
+    ];
+
+    fn set_unready_client(view: &mut View, created: &str, reason: &str) {
+        set_application_pods(view, "node1");
+        let container = json!({"name": "sync", "state": {"waiting": {"reason": reason}}});
+        let change = json!({
+            "metadata": {"creationTimestamp": created},
+            "status": {"conditions": [], "containerStatuses": [container]},
+        });
+        merge(&mut known(&mut view.objects.all_pods)[0], &change);
+    }
 
     /// Sets up two Pods with annotations for Consul, `web-1` on node1 and `web-2` on `other_node`.
     /// `convene sync` runs only on node1.
     fn set_application_pods(view: &mut View, other_node: &str) {
         let pod = |name: &str, node: &str, change: Value| {
             let mut pod = typed::<Pod>(json!({
-                "metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": node, "containers": []}
+                "metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": node, "containers": []},
+                "status": {"conditions": [{"type": "Ready", "status": "True"}]},
             }));
             merge(&mut pod, &change);
             pod

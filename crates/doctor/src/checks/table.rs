@@ -289,8 +289,8 @@ checks! {
         "A load balancer exposes Consul's API, without an ACL token, to some networks outside \
          the Kubernetes cluster.";
     NotSynced Warning NotUrgent [AllPods] applications::not_synced,
-        "Pods with Consul service annotations run on nodes without `convene sync`, so their \
-         services may not be registered.";
+        "Pods with Consul service annotations run on nodes without a Ready `convene sync`, so \
+         their services may not be registered.";
     CpuLimit Warning NotUrgent [] manifests::cpu_limit,
         "A low CPU limit can throttle the leader until it loses leadership.";
 }

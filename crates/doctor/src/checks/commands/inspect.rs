@@ -50,6 +50,10 @@ pub fn logged_reasons(view: &View, server: &str, reasons: &[Reason]) -> String {
     )
 }
 
+pub fn describe_client(view: &View, namespace: &str, pod: &str) -> String {
+    format!("{} -n {namespace} describe pod {pod}", plain_kubectl(view))
+}
+
 pub fn client_logs(view: &View, namespace: &str, pod: &str, container: &str) -> String {
     let kubectl = plain_kubectl(view);
     format!("{kubectl} -n {namespace} logs {pod} -c {container} --tail=20")
