@@ -156,8 +156,22 @@ monitoring:
 client:
   # Runs a Consul client on each node, and makes a restarted server refuse reads until it is ready. The namespace needs the `privileged` Pod Security level.
   enabled: false
+  # Consul client configuration, like `extraConfig`. It cannot contain secrets, `datacenter`, `domain`, `data_dir` or `ports`.
+  extraConfig: {}
+  # The resources of each client. The requests default to 50m of CPU and 64Mi of memory.
+  resources: {}
+  # The clients' node selector. Applications on other nodes have no client.
+  nodeSelector: {}
+  # The clients' tolerations.
+  tolerations: [{operator: Exists}]
+  # The clients' PriorityClass. Without a high priority, a client stays Pending on a full node.
+  priorityClassName: ""
+  # The DaemonSet's update strategy. With `{type: OnDelete}`, a client is replaced only when you delete its Pod.
+  updateStrategy: {}
 sync:
   # Registers Pods that have convene's annotations in Consul. Requires `client.enabled`.
   enabled: false
+  # The resources of `convene sync` on each node. The requests default to 20m of CPU and 48Mi of memory.
+  resources: {}
 # Extra components from `deploy/components`: `acls`, `external`, `gossip-encryption`, `locks`, `no-kubernetes-api`, `node-address`, `openshift`, `pod-ip`, `secure/step-1`, `secure/step-2` or `tls`. Each is described in its `kustomization.yaml`.
 components: []

@@ -100,8 +100,8 @@ tolerations:
 {{- end -}}
 
 {{- /*
-Returns the fields common to all containers. Arguments: `(list . IMAGE RESOURCES)`. A fourth item
-marks RESOURCES as coming from the values.
+Returns the fields common to all containers. Arguments: `(list . IMAGE RESOURCES)`. If RESOURCES come
+from the values, a fourth item is the name of that value.
 */ -}}
 {{- define "convene.container" -}}
 {{- $values := (first .).Values -}}
@@ -117,25 +117,38 @@ image: {{ printf "%s%s%s" $repository (ternary "@" ":" (hasPrefix "sha256:" $ima
 {{- with $image.pullPolicy | default $values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}
-{{- $resources := deepCopy (index . 2 | default dict) }}
+{{- $resources := index . 2 | default dict }}
+{{- $source := "resources" }}
 {{- if lt (len .) 4 }}
-  {{- /* These requests are not configurable, so cap them at the limits. */ -}}
-  {{- range $name, $limit := $values.limits -}}
-    {{- if lt (include "convene.number" $limit | float64) (get $resources.requests $name | default 0 | include "convene.number" | float64) -}}
-      {{- $_ := set $resources.requests $name $limit -}}
-    {{- end -}}
-  {{- end -}}
+  {{- $resources = include "convene.withDefaultRequests" (list (first .) dict $resources.requests) | fromYaml | merge (omit $resources "requests") }}
+{{- else }}
+  {{- $source = last . }}
 {{- end }}
 resources:
-  {{- include "convene.resources" (list (first .) $resources) | nindent 2 }}
+  {{- include "convene.resources" (list (first .) $source $resources) | nindent 2 }}
 securityContext:
   {{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
   {{- include "convene.merge" (list $context $values.containerSecurityContext) | nindent 2 }}
 {{- end -}}
 
 {{- /*
+Adds the requests that RESOURCES lack. The user has not chosen them, so they are capped at the
+limits. Arguments: `(list . RESOURCES REQUESTS)`.
+*/ -}}
+{{- define "convene.withDefaultRequests" -}}
+{{- $resources := deepCopy (index . 1 | default dict) -}}
+{{- $requests := deepCopy (last .) -}}
+{{- range $name, $limit := include "convene.merge" (list (first .).Values.limits $resources.limits) | fromYaml -}}
+  {{- if lt (include "convene.number" $limit | float64) (get $requests $name | default 0 | include "convene.number" | float64) -}}
+    {{- $_ := set $requests $name $limit -}}
+  {{- end -}}
+{{- end -}}
+{{- include "convene.merge" (list $requests $resources.requests) | fromYaml | set $resources "requests" | toYaml -}}
+{{- end -}}
+
+{{- /*
 Returns a container's resources with the minimum requests and default limits applied. Arguments:
-`(list . RESOURCES)`.
+`(list . VALUE_NAME RESOURCES)`.
 */ -}}
 {{- define "convene.resources" -}}
 {{- $resources := deepCopy (last . | default dict) -}}
@@ -152,7 +165,7 @@ Returns a container's resources with the minimum requests and default limits app
 {{- range $name, $limit := $resources.limits -}}
   {{- with get ($resources.requests | default dict) $name -}}
     {{- if lt (include "convene.number" $limit | float64) (include "convene.number" . | float64) -}}
-      {{- $value := hasKey $own $name | ternary "resources.limits" "limits" -}}
+      {{- $value := hasKey $own $name | ternary (printf "%s.limits" (index $ 1)) "limits" -}}
       {{- fail (printf "%s.%s: A container requests %s, so the limit must not be lower." $value $name (toJson . | trimAll "\"")) -}}
     {{- end -}}
   {{- end -}}
@@ -166,7 +179,7 @@ Returns a user-supplied container with the `requests` and `limits` values applie
 */ -}}
 {{- define "convene.extraContainer" -}}
 {{- $container := deepCopy (last .) -}}
-{{- if or (first .).Values.limits (first .).Values.requests }}{{ $_ := set $container "resources" (include "convene.resources" (list (first .) $container.resources) | fromYaml) }}{{ end -}}
+{{- if or (first .).Values.limits (first .).Values.requests }}{{ $_ := set $container "resources" (include "convene.resources" (list (first .) "resources" $container.resources) | fromYaml) }}{{ end -}}
 {{- toYaml $container -}}
 {{- end -}}
 
@@ -202,6 +215,13 @@ does not expand it.
 {{- $config := deepCopy (.Values.extraConfig | default dict) -}}
 {{- include "convene.removeNulls" $config -}}
 {{- if not .Values.ui.enabled }}{{ $_ := set $config "ui_config" (dict "enabled" false) }}{{ end -}}
+{{- toRawJson $config -}}
+{{- end -}}
+
+{{- /* Like convene.extraConfig, for the clients. */ -}}
+{{- define "convene.clientConfig" -}}
+{{- $config := deepCopy (.Values.client.extraConfig | default dict) -}}
+{{- include "convene.removeNulls" $config -}}
 {{- toRawJson $config -}}
 {{- end -}}
 

@@ -28,9 +28,14 @@ modified. The lookups here must never affect the rendered output, because they r
       {{- fail (printf "secure: The running servers use %s, and cannot communicate with servers that use %s. To keep the current setting, add --set '%s'. To change it, upgrade through these steps one at a time (see docs/security.md#turn-on-security): %s." $from $to $from $steps) -}}
     {{- else if and $hasOnlyKey (ne (toString (.Values.extraConfig).encrypt_verify_outgoing) "true") -}}
       {{- fail "secure: The running servers accept only encrypted gossip, but this step would make restarted servers send it unencrypted. Add extraConfig.encrypt_verify_outgoing=true." -}}
+    {{- else if and $clients (eq (toString (.Values.client.updateStrategy).type) "OnDelete") -}}
+      {{- fail "client.updateStrategy: Each security step must replace the clients, which OnDelete prevents. Set client.updateStrategy.type=RollingUpdate until the last step has rolled out." -}}
     {{- else if not $old.isUpdated -}}
       {{- fail (printf "secure: The rollout of %s has not reached all servers yet. Wait for it to finish: %s wait statefulset consul-server --for=jsonpath='{.status.updatedReplicas}'=%v --timeout=10m" $from $kubectl $old.count) -}}
     {{- else if lt (dig "status" "updatedNumberScheduled" 0 $clients | int) (dig "status" "desiredNumberScheduled" 0 $clients | int) -}}
+      {{- if eq (dig "spec" "updateStrategy" "type" "" $clients) "OnDelete" -}}
+        {{- fail (printf "secure: Some clients are outdated, and OnDelete does not replace them. First upgrade with client.updateStrategy.type=RollingUpdate, while keeping %s." $from) -}}
+      {{- end -}}
       {{- fail (printf "secure: The rollout of %s has not reached all clients yet. Wait for it to finish: %s rollout status daemonset consul-client" $from $kubectl) -}}
     {{- else if $on.external -}}
       {{- fail "external: Until all servers have restarted, anyone outside the Kubernetes cluster could change Consul's data. Enable external after this security step has rolled out." -}}

@@ -85,8 +85,24 @@ A secret can be a setting's whole value, or part of a string such as "provider=a
 secret_access_key=…".
 */ -}}
 {{- $secret := "[a-z_]*(token|secret|secret_id|password|(access|api|private|secret)_key)" -}}
-{{- with regexFind (printf `(?i)"(encrypt|tokens|%s)":[\[{]?"[^"]|%s=[^ "]` $secret $secret) (include "convene.extraConfig" . | fromJson | toJson) -}}
+{{- $secretInJson := printf `(?i)"(encrypt|tokens|%s)":[\[{]?"[^"]|%s=[^ "]` $secret $secret -}}
+{{- with regexFind $secretInJson (include "convene.extraConfig" . | fromJson | toJson) -}}
   {{- fail (printf "extraConfig: The value of %s would be visible in the Pod spec. Store it in a Secret, mount that outside /consul/config with extraVolumeMounts, and load it with -config-dir in extraArgs: see docs/security.md#other-secret-settings." (regexFind "[A-Za-z_]+" .)) -}}
+{{- end -}}
+
+{{- $clientConfig := include "convene.clientConfig" . | fromJson -}}
+{{- with regexFind $secretInJson (toJson $clientConfig) -}}
+  {{- fail (printf "client.extraConfig: The value of %s would be visible in the Pod spec. Remove it. With secure=true, the clients get their token and the gossip key from Secrets: see docs/security.md#secrets." (regexFind "[A-Za-z_]+" .)) -}}
+{{- end -}}
+{{- range $name, $_ := $clientConfig -}}
+  {{- if has (lower $name) (list "datacenter" "domain") -}}
+    {{- fail (printf "client.extraConfig.%s: This setting must be the same on all agents. Set extraConfig.%s, which also applies to the clients." $name (lower $name)) -}}
+  {{- else if has (lower $name) (list "data_dir" "ports") -}}
+    {{- fail (printf "client.extraConfig.%s: The clients' volumes and host ports depend on the default. Remove this setting." $name) -}}
+  {{- end -}}
+{{- end -}}
+{{- if ((.Values.client.updateStrategy).rollingUpdate).maxSurge | default 0 | toString | regexMatch "[1-9]" -}}
+  {{- fail "client.updateStrategy.rollingUpdate.maxSurge: A new client cannot start while the old one holds the node's host port, so the rollout would never finish. Use maxUnavailable instead." -}}
 {{- end -}}
 
 {{- range .Values.extraArgs -}}

@@ -11,6 +11,10 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: client}
+  {{- with .Values.client.updateStrategy }}
+  updateStrategy:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
   template:
     metadata:
       {{- $annotations := dict
@@ -31,8 +35,16 @@ spec:
       {{- end }}
       {{- include "convene.pod" . | nindent 6 }}
       # A Pod cannot start on a Windows node, which would block rollouts.
-      nodeSelector: {kubernetes.io/os: linux}
-      tolerations: [{operator: Exists}]
+      nodeSelector:
+        {{- include "convene.strings" (list (dict "kubernetes.io/os" "linux") .Values.client.nodeSelector) | nindent 8 }}
+      {{- /* An empty list removes the default. */}}
+      {{- with dig "tolerations" (list (dict "operator" "Exists")) .Values.client }}
+      tolerations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.client.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       initContainers:
         - name: convene
           args: [install, /shared]
@@ -45,7 +57,8 @@ spec:
             - {name: convene, mountPath: /shared}
       containers:
         - name: consul
-          {{- include "convene.container" (list . .Values.image (dict "requests" (dict "cpu" "50m" "memory" "64Mi"))) | nindent 10 }}
+          {{- $resources := include "convene.withDefaultRequests" (list . .Values.client.resources (dict "cpu" "50m" "memory" "64Mi")) | fromYaml }}
+          {{- include "convene.container" (list . .Values.image $resources "client.resources") | nindent 10 }}
           command: [/convene/convene, run, --]
           args:
             - consul
@@ -68,6 +81,9 @@ spec:
             {{- /* Agents that already have a gossip key keep encrypting with it. */}}
             {{- if and $on.firstStep (eq (toString $config.encrypt_verify_outgoing) "true") }}
             - -hcl=encrypt_verify_outgoing=true
+            {{- end }}
+            {{- with include "convene.clientConfig" . | fromJson }}
+            - {{ include "convene.argument" . }}
             {{- end }}
           env:
             {{- if $on.nodeAddress }}
@@ -113,7 +129,8 @@ spec:
             - {name: data, mountPath: /consul/data}
         {{- if .Values.sync.enabled }}
         - name: sync
-          {{- include "convene.container" (list . .Values.conveneImage (dict "requests" (dict "cpu" "20m" "memory" "48Mi"))) | nindent 10 }}
+          {{- $resources := include "convene.withDefaultRequests" (list . .Values.sync.resources (dict "cpu" "20m" "memory" "48Mi")) | fromYaml }}
+          {{- include "convene.container" (list . .Values.conveneImage $resources "sync.resources") | nindent 10 }}
           args: [sync]
           env:
             # Only clusters with ACLs have this token.

@@ -94,7 +94,7 @@ spec:
       containers:
         - name: consul
           # Avoid a CPU limit, since a throttled leader loses its leadership.
-          {{- include "convene.container" (list . .Values.image .Values.resources "given") | nindent 10 }}
+          {{- include "convene.container" (list . .Values.image .Values.resources "resources") | nindent 10 }}
           command: [/convene/convene, run, --]
           args:
             - consul

@@ -298,6 +298,29 @@ fn invalid_values_are_rejected_by_name() {
             "extraVolumes[0].name=a,extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/consul/config/a",
             "-config-dir",
         ),
+        (
+            "client.extraConfig.acl.tokens.agent=a",
+            "client.extraConfig: ",
+        ),
+        ("client.extraConfig.Datacenter=a", "extraConfig.datacenter"),
+        ("client.extraConfig.domain=a", "client.extraConfig.domain"),
+        (
+            "client.extraConfig.data_dir=/a",
+            "client.extraConfig.data_dir",
+        ),
+        (
+            "client.extraConfig.ports.http=1",
+            "client.extraConfig.ports",
+        ),
+        ("client.updateStrategy.rollingUpdate.maxSurge=1", "maxSurge"),
+        (
+            "client.updateStrategy.rollingUpdate.maxSurge=10%",
+            "maxSurge",
+        ),
+        (
+            "client.enabled=true,client.resources.requests.cpu=2,client.resources.limits.cpu=1",
+            "client.resources.limits.cpu",
+        ),
         ("extraConfig.encrypt=a", "encrypt"),
         ("extraConfig.acl.tokens.agent=a", "tokens"),
         ("extraConfig.acl_master_token=a", "acl_master_token"),

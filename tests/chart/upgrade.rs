@@ -189,6 +189,24 @@ fn security_step_requires_a_finished_rollout() {
     assert!(refused.contains("daemonset consul-client"), "{refused}");
 }
 
+#[test]
+#[ignore = "needs helm"]
+fn security_step_requires_clients_that_are_replaced() {
+    let on_delete = "client.enabled=true,client.updateStrategy.type=OnDelete";
+    let insecure = format!("{on_delete},secure=false");
+    let step = "client.enabled=true,components={secure/step-1}";
+    upgrade(release(&insecure), &insecure).unwrap();
+    upgrade(release(&insecure), step).unwrap();
+    let refused = upgrade(release(&insecure), &format!("{on_delete},{step}")).unwrap_err();
+    assert!(refused.contains("client.updateStrategy: "), "{refused}");
+
+    let mut outdated = release(&insecure);
+    outdated.get_mut(CLIENTS).unwrap()["status"]["updatedNumberScheduled"] = json!(2);
+    let refused = upgrade(outdated, step).unwrap_err();
+    assert!(refused.contains("type=RollingUpdate"), "{refused}");
+    assert!(!refused.contains("rollout status"), "{refused}");
+}
+
 /// To resize the volumes, operators delete the StatefulSet and orphan its Pods. The chart then
 /// reads the servers' config from the Pods.
 #[test]

@@ -64,6 +64,46 @@ cases:
     object: DaemonSet consul-client
     field: /spec/template/spec/containers/0/args/5
     expected: '-hcl={"datacenter":"a"}'
+  - values: {client: {enabled: true, extraConfig: {log_level: debug, recursors: null}}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/args/5
+    expected: '-hcl={"log_level":"debug"}'
+  - values: {client: {enabled: true, resources: {requests: {cpu: 200m}, limits: {memory: 48Mi}}}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/resources
+    expected: {requests: {cpu: 200m, memory: 48Mi}, limits: {memory: 48Mi}}
+  - values: {client: {enabled: true}, limits: {cpu: 30m}, resources: {requests: {cpu: 30m}}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/resources
+    expected: {requests: {cpu: 30m, memory: 64Mi}, limits: {cpu: 30m}}
+  - values: {client: {enabled: true}, sync: {enabled: true, resources: {requests: {memory: 1Gi}}}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/1/resources
+    expected: {requests: {cpu: 20m, memory: 1Gi}}
+  - values: {client: {enabled: true, nodeSelector: {pool: a}}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/nodeSelector
+    expected: {kubernetes.io/os: linux, pool: a}
+  - values: {client: {enabled: true, tolerations: []}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/tolerations
+    expected: null
+  - values: {client: {enabled: true, tolerations: null}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/tolerations
+    expected: [{operator: Exists}]
+  - values: {client: {enabled: true, priorityClassName: high}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/priorityClassName
+    expected: high
+  - values: {client: {enabled: true, updateStrategy: {type: OnDelete}}}
+    object: DaemonSet consul-client
+    field: /spec/updateStrategy
+    expected: {type: OnDelete}
+  - values: {client: {enabled: true, updateStrategy: {rollingUpdate: {maxUnavailable: 10%, maxSurge: 0}}}}
+    object: DaemonSet consul-client
+    field: /spec/updateStrategy/rollingUpdate
+    expected: {maxUnavailable: 10%, maxSurge: 0}
   - values: {extraConfig: {domain: a}}
     object: Deployment consul-secure
     field: /spec/template/spec/containers/0/env/3
