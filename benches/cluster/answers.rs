@@ -4,7 +4,7 @@
 use reqwest::{Client, StatusCode};
 use std::net::SocketAddr;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use support::agent::AgentApi;
 use support::namespace::TestNamespace;
 use support::wait::{repeat_during, runtime, until};
@@ -34,6 +34,8 @@ pub struct WrongAnswers {
 pub struct ClientReads {
     pub wrong: usize,
     pub failed: usize,
+    /// The longest time between two answers. A read that hangs counts as only one failure.
+    pub longest_stall: Duration,
 }
 
 /// Reads through `service`, through `client_agent` and at each server, until shortly after
@@ -98,10 +100,15 @@ fn read_through_client<T>(agent: &AgentApi, work: impl FnOnce() -> T) -> (T, Cli
     };
     until("the client agent", || agent.has(KEY).then_some(()));
     let mut reads = ClientReads::default();
-    let read = || match agent.status(&format!("/v1/kv/{KEY}?stale")) {
-        Some(200) => {}
-        Some(404) => reads.wrong += 1,
-        _ => reads.failed += 1,
+    let mut last_answer = Instant::now();
+    let read = || {
+        let status = agent.status(&format!("/v1/kv/{KEY}?stale"));
+        reads.longest_stall = reads.longest_stall.max(last_answer.elapsed());
+        match status {
+            Some(200 | 404) => last_answer = Instant::now(),
+            _ => reads.failed += 1,
+        }
+        reads.wrong += usize::from(status == Some(404));
     };
     let move_on = || _ = agent.status("/v1/catalog/nodes?dc=nowhere");
     let result = repeat_during(MOVE_INTERVAL, move_on, || {

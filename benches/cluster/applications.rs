@@ -1,6 +1,7 @@
 //! The applications that use Consul during a measurement: a keep-alive client and Vault, once
 //! through a Service and once through a client agent.
 
+use crate::agents::{ClientForm, start_client_agent};
 use crate::client::{Requests, send_during};
 use crate::vault::{self, Vault, VaultImpact};
 use serde_json::json;
@@ -45,7 +46,7 @@ impl Applications {
     pub fn start(servers: &TestNamespace, route: Route) -> Self {
         let agent = servers.agent(match route {
             Route::Service => create_service(servers),
-            Route::ClientAgent => start_client_agent(servers, "client"),
+            Route::ClientAgent => start_client_agent(servers, "client", ClientForm::Plain),
         });
         servers.wait_for("a first write", || agent.put("application", "x"));
         Self {
@@ -88,24 +89,4 @@ fn create_service(servers: &TestNamespace) -> IpAddr {
     });
     servers.apply_manifest(&service.to_string());
     address(&servers.get("service applications")[0]).unwrap()
-}
-
-/// Starts a plain client agent in a Pod.
-pub fn start_client_agent(servers: &TestNamespace, name: &str) -> IpAddr {
-    let join = format!(
-        "-retry-join={}",
-        SocketAddr::new(servers.addresses()[0], 8301)
-    );
-    let pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
-        "spec": {"terminationGracePeriodSeconds": 1, "containers": [{
-            "name": "consul", "image": "CONSUL_IMAGE",
-            "args": ["agent", "-client=0.0.0.0", "-hcl=disable_update_check=true", join],
-            "resources": {"requests": {"cpu": "100m"}},
-        }]},
-    });
-    servers.apply_manifest(&pod.to_string());
-    servers.until("the client's address", || {
-        address(&servers.get(&format!("pod {name}"))[0])
-    })
 }

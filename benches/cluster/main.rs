@@ -13,6 +13,7 @@
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
+mod agents;
 mod answers;
 mod applications;
 mod client;
@@ -20,7 +21,8 @@ mod report;
 mod scenario;
 mod vault;
 
-use applications::{Applications, Route, start_client_agent};
+use agents::{ClientForm, OtherClients, count_failed_writes};
+use applications::{Applications, Route};
 use report::{ClusterRun, Impact, LOCKS, SETUPS, missed_targets, print_tables};
 use scenario::{ClusterScenario, ROWS, SERVERS, disturb};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +30,6 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::agent::AgentApi;
 use support::bench::setups::{self, BenchSetup};
 use support::bench::{env_or, env_subset, finish_report, locks};
 use support::namespace::TestNamespace;
@@ -84,7 +85,12 @@ fn measure_cluster(setup: &BenchSetup, rows: &[ClusterScenario]) -> Vec<ClusterR
     } else {
         &Route::ALL
     };
-    let (mut applications, mut moving_client) = (Vec::new(), None);
+    let quiet_form = if setup.has_convene() {
+        ClientForm::ConveneRun
+    } else {
+        ClientForm::Plain
+    };
+    let (mut applications, mut clients) = (Vec::new(), OtherClients::default());
     for row in rows.iter().copied() {
         // Other setups need an operator to remove a dead voter, or leave that to autopilot.
         if row.removes_a_server() && !setup.reads_stateful_set() {
@@ -96,18 +102,11 @@ fn measure_cluster(setup: &BenchSetup, rows: &[ClusterScenario]) -> Vec<ClusterR
                     .iter()
                     .map(|route| Applications::start(&servers, *route))
                     .collect();
-                // The reader has a client of its own, so that it does not move the applications'.
                 if routes.contains(&Route::ClientAgent) {
-                    moving_client = Some(servers.agent(start_client_agent(&servers, "reader")));
+                    clients = OtherClients::start(&servers, quiet_form);
                 }
             }
-            measure(
-                &servers,
-                &manifest,
-                row,
-                &applications,
-                moving_client.as_ref(),
-            )
+            measure(&servers, &manifest, row, &applications, &clients)
         }));
         let (seconds, impact) = measured.unwrap_or((f64::INFINITY, None));
         let pause = impact.as_ref().map(|impact| impact.writes.longest_pause());
@@ -138,7 +137,7 @@ fn measure(
     manifest: &str,
     row: ClusterScenario,
     applications: &[Applications],
-    moving_client: Option<&AgentApi>,
+    clients: &OtherClients,
 ) -> (f64, Option<Impact>) {
     match row {
         ClusterScenario::FormationAgain => {
@@ -156,16 +155,26 @@ fn measure(
         servers.wait_for_cluster(SERVERS);
         return (started.elapsed().as_secs_f64(), None);
     }
-    let mut result = None;
+    let (mut result, mut observed) = (None, None);
     let service = applications.iter().find(|it| it.route == Route::Service);
-    let (routes, wrong_answers) =
-        answers::count_during(servers, service.unwrap().consul, moving_client, || {
-            applications::observe(applications, &mut || {
-                result = Some(locks::hold_during(servers, || {
-                    servers.disturb(SERVERS, || disturb(servers, manifest, row))
-                }));
-            })
-        });
+    let (service, moving_client) = (service.unwrap().consul, clients.moving.as_ref());
+    // The quiet clients also write during the reader's aftermath, because a dead connection can
+    // outlast the disturbance.
+    let quiet_failures = count_failed_writes(&clients.quiet, &mut || {
+        observed = Some(answers::count_during(
+            servers,
+            service,
+            moving_client,
+            || {
+                applications::observe(applications, &mut || {
+                    result = Some(locks::hold_during(servers, || {
+                        servers.disturb(SERVERS, || disturb(servers, manifest, row))
+                    }));
+                })
+            },
+        ));
+    });
+    let (routes, wrong_answers) = observed.unwrap();
     let ((writes, _), locks) = result.unwrap();
     (
         writes.seconds(),
@@ -173,6 +182,7 @@ fn measure(
             writes,
             locks,
             routes,
+            quiet_failures: (!clients.quiet.is_empty()).then_some(quiet_failures),
             wrong_answers,
         }),
     )

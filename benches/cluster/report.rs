@@ -59,7 +59,7 @@ pub enum Pace {
 type Figure = fn(&Summary) -> Option<String>;
 
 /// The tables to print, by title.
-const TABLES: [(&str, Figure); 11] = [
+const TABLES: [(&str, Figure); 14] = [
     ("seconds until all are Ready voters", |summary| {
         Some(summary.seconds.to_string())
     }),
@@ -83,6 +83,19 @@ const TABLES: [(&str, Figure); 11] = [
     }),
     ("failed reads through that client agent", |summary| {
         summary.wrong_answers(|it| Some(it.through_client?.failed))
+    }),
+    ("longest stall of those reads in seconds", |summary| {
+        let reads = summary
+            .wrong_answers
+            .iter()
+            .filter_map(|it| it.through_client);
+        Some(Spread::of(reads.map(|it| it.longest_stall.as_secs_f64()))?.to_string())
+    }),
+    ("failed requests through the quiet clients", |summary| {
+        Some(format!("{:.0}", summary.quiet_failures?))
+    }),
+    ("failed requests through all writing clients", |summary| {
+        Some(format!("{:.0}", summary.client_failures?))
     }),
     ("wrong answers at the servers", |summary| {
         summary.wrong_answers(|it| Some(it.at_servers))
@@ -132,7 +145,16 @@ pub struct Impact {
     /// Ordinary locks, and locks without a node check.
     pub locks: [LostSessions; 2],
     pub routes: BTreeMap<Route, RouteImpact>,
+    /// The failed writes of all quiet clients. `None` if the setup has no client agents.
+    pub quiet_failures: Option<usize>,
     pub wrong_answers: WrongAnswers,
+}
+
+impl Impact {
+    /// The failed writes through the applications' client agent and the quiet ones.
+    fn client_failures(&self) -> Option<usize> {
+        Some(self.routes.get(&Route::ClientAgent)?.requests.failed + self.quiet_failures?)
+    }
 }
 
 /// The summary of all runs of one measurement and setup.
@@ -144,6 +166,8 @@ struct Summary {
     /// Seconds until the start of the last write that a server did not accept.
     all_accept: Option<Spread>,
     lost_writes: usize,
+    quiet_failures: Option<Spread>,
+    client_failures: Option<Spread>,
     wrong_answers: Vec<WrongAnswers>,
     routes: Vec<(Route, RouteImpact)>,
     locks: [LostSessions; 2],
@@ -257,6 +281,10 @@ impl Summary {
             ),
             routes: impact().flat_map(|impact| impact.routes.clone()).collect(),
             lost_writes: impact().map(|impact| impact.writes.lost.len()).sum(),
+            quiet_failures: Spread::of(impact().filter_map(|it| Some(it.quiet_failures? as f64))),
+            client_failures: Spread::of(
+                impact().filter_map(|it| Some(it.client_failures()? as f64)),
+            ),
             wrong_answers: impact().map(|impact| impact.wrong_answers).collect(),
             locks: [0, 1].map(|kind| impact().map(|impact| impact.locks[kind]).sum()),
         })

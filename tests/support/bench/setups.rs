@@ -76,9 +76,13 @@ impl BenchSetup {
         self.resource == "deploy/server" || self.is_injected
     }
 
+    pub fn has_convene(&self) -> bool {
+        self.resource.starts_with("deploy/")
+    }
+
     /// Whether `convene run` supervises the agents.
     pub fn has_convene_run(&self) -> bool {
-        self.resource.starts_with("deploy/") && !self.name.starts_with("init-container")
+        self.has_convene() && !self.name.starts_with("init-container")
     }
 
     /// Creates an empty namespace for this setup.
