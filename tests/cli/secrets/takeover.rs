@@ -170,3 +170,21 @@ fn ca_with_name_constraints_still_signs() {
     cluster.until_value(SERVER_TLS_SECRET, "tls.crt");
     assert!(is_valid(&cluster, &NAMES, 0));
 }
+
+#[test]
+fn bundle_of_an_existing_ca_ends_with_a_newline() {
+    let mut cluster = SecretsHarness::new();
+    let objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
+    cluster
+        .kubernetes
+        .apply(CA_SECRET, objects[CA_SECRET].clone());
+    cluster.start_secrets();
+    let bundle = until("the ConfigMap", || {
+        Some(
+            cluster.kubernetes.get(CA_BUNDLE)["data"]["ca.pem"]
+                .as_str()?
+                .to_owned(),
+        )
+    });
+    assert!(bundle.ends_with("-----END CERTIFICATE-----\n"), "{bundle}");
+}

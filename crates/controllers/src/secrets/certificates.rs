@@ -58,7 +58,9 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
     let ca_bundle = match ca_config_map {
         Some(map) => map.text(CA_BUNDLE_KEY).unwrap_or_default().to_owned(),
         None => {
-            let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), ca_pair.certificate.clone())]);
+            // Without the final newline, appending another certificate would corrupt both.
+            let bundle = format!("{}\n", ca_pair.certificate.trim_end());
+            let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), bundle)]);
             objects.create_config_map(CA_CONFIG_MAP, &data).await?;
             ca_pair.certificate
         }
