@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tracing::info;
+use tracing::{info, warn};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -65,6 +65,22 @@ pub fn encryption(context: &Context) -> Option<Encryption> {
         sends_plain: agent_config.boolean("encrypt_verify_outgoing") == Some(false),
         accepts_plain: agent_config.boolean("encrypt_verify_incoming") == Some(false),
     })
+}
+
+/// Warns if the keyring on the volume, which takes precedence, lacks the configured key. A failed
+/// join would not show this with ACLs, since an agent outside the cluster denies every token.
+pub fn warn_if_keyring_lacks_configured_key(context: &Context) {
+    if let Some(configured) = context.config.agent().text("encrypt")
+        && let Ok(ByteString(key)) = serde_json::from_value(json!(configured))
+        && encryption(context).is_some_and(|encryption| !encryption.keys.contains(&key))
+    {
+        warn!(
+            reason = %Reason::GossipKeyDiffers,
+            "{KEYRING} lacks the configured gossip key, so Consul ignores that key. If this \
+             server was not running while the key was rotated, move its keyring aside: see \
+             docs/recovery.md#a-server-missed-a-gossip-key-rotation"
+        );
+    }
 }
 
 /// Ends the gossip suspicion of the member `name`, whose Raft peer is about to be removed, by

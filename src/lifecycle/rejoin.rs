@@ -65,8 +65,9 @@ pub async fn join(agent: &AgentClient, address: &str) -> Option<Result<(), Error
         ),
         Err(error) if error.is_gossip_key_mismatch() => warn!(
             reason = %Reason::GossipKeyDiffers, address, %error,
-            "could not join a server, because the two agents have different gossip keys: install \
-             this agent's key on that server with `consul keyring -install`"
+            "could not join a server, because the two agents have different gossip keys. If this \
+             agent was not running while the key was rotated, move its keyring aside: see \
+             docs/recovery.md#a-server-missed-a-gossip-key-rotation"
         ),
         Err(error) => info!(address, %error, "could not join a server"),
     }

@@ -34,7 +34,7 @@ use crate::lifecycle::cluster::remove::remove_predecessor;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::promotion;
 use crate::lifecycle::peers::find_for_client;
-use crate::lifecycle::wiring;
+use crate::lifecycle::{gossip, wiring};
 use crate::settings::{Config, Container};
 use crate::volume::{READ_LIMIT, START_NOW};
 use advertise::Advertised;
@@ -112,6 +112,7 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
 async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepared, Failure> {
     context.add_to_service().await;
     warn_if_token_missing(context);
+    gossip::warn_if_keyring_lacks_configured_key(context);
     warn_if_shutdown_is_bypassed(&context.config);
     let address = wait_for_address(context).await?;
     let mut own_ips = context.config.own_addresses();

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use support::namespace::TestNamespace;
+use support::namespace::doc_commands::block;
 
 #[test]
 fn replaced_secrets_stay_replaced() {
@@ -37,6 +38,13 @@ fn replaced_secrets_stay_replaced() {
 
     let old = value("consul-gossip", "gossip.json");
     // A keyring change succeeds only if every agent responds within 3 s.
+    servers.retry("a first run of step 1", || {
+        servers.run_script(
+            &block("security.md", "A new gossip key", "keyring -install"),
+            &[],
+        )
+    });
+    let abandoned = value("consul-gossip", "gossip.json");
     servers.retry("a new gossip key", || {
         servers.run_commands("security.md", "A new gossip key")
     });
@@ -47,6 +55,7 @@ fn replaced_secrets_stay_replaced() {
     let keys = servers.retry("the keys of all agents", || servers.try_kubectl(&list));
     let key = |text: &str| text.split('"').nth(3).unwrap().to_owned();
     assert!(keys.contains(&key(&new)) && !keys.contains(&key(&old)));
+    assert!(!keys.contains(&key(&abandoned)));
     let members = servers.kubectl("exec daemonset/consul-client -c consul -- consul members");
     assert!(
         members.contains("server") && members.contains("client"),

@@ -44,7 +44,7 @@ pub use check::{Check, CheckOutcome, Finding, OutageRelevance, Severity};
 pub use commands::rescue as rescue_command;
 pub use crashes::known_cause;
 pub use disks::servers_with_sealed_log;
-pub use gossip_keys::KeySplit;
+pub use gossip_keys::{KeySplit, servers_that_missed_key_rotation};
 pub use log_search::last_errors;
 pub use mesh::MESHES;
 pub use problem::Problem;

@@ -229,10 +229,12 @@ reasons! {
     /// restarts the agent. If that does not help, make sure that the servers can reach the client's
     /// gossip port 8301, and that no other agent has the same name.
     NotAMember => Negative,
-    /// The agent could not join a server, because their gossip keys differ. To do: Follow the steps
-    /// for [a new gossip key](../security.md#a-new-gossip-key), because updating the Secret alone
-    /// does not change an agent's key. If only one of the two agents has a key, see [a gossip key
-    /// on some servers](../recovery.md#a-gossip-key-on-some-servers).
+    /// The agent's gossip key differs from another server's or from the configured one. To do: If
+    /// this server [missed a rotation](../recovery.md#a-server-missed-a-gossip-key-rotation), move
+    /// its keyring aside. Otherwise follow the steps for [a new gossip
+    /// key](../security.md#a-new-gossip-key), because updating the Secret alone does not change an
+    /// agent's key. If only one of two agents has a key, see [a gossip key on some
+    /// servers](../recovery.md#a-gossip-key-on-some-servers).
     GossipKeyDiffers => TryAgain,
     /// The agent accepts connections, but does not respond. To do: If the container has a liveness
     /// probe, as in the Helm chart, Kubernetes restarts it. Otherwise delete the Pod.

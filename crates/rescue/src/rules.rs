@@ -36,7 +36,7 @@ use situation::{RuleResult, Situation};
 
 /// Ordered from least to most invasive, except that a split cluster must be resolved before
 /// anything else.
-const RULES: [fn(&Situation) -> RuleResult; 23] = [
+const RULES: [fn(&Situation) -> RuleResult; 24] = [
     reverted::block_on_reverted_change,
     merge_split::merge_split,
     full_disk::block_on_full_disk,
@@ -46,6 +46,7 @@ const RULES: [fn(&Situation) -> RuleResult; 23] = [
     start::bind_pods,
     start::scale,
     join::move_leftover_key_aside,
+    join::move_retired_key_aside,
     join::join,
     replay::report_crashed_recovery,
     rollout::roll_back,

@@ -2,7 +2,7 @@
 
 use std::fs;
 use support::fake_agent::{
-    SINGLE_SERVER, agent, agent_with, fake, trapping, until_printed, until_up,
+    SINGLE_SERVER, agent, agent_with, fake, trapping, until_printed, until_up, write_file,
 };
 use support::server::LocalServer;
 use support::stateful_set::single_server;
@@ -234,5 +234,23 @@ fn final_separator_is_dropped_unless_it_is_the_value_of_a_flag() {
         let command = agent_with(&server, &flags);
         assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 0);
         assert!(server.output().contains(expected), "{flags:?}");
+    }
+}
+
+#[test]
+fn keyring_that_lacks_the_configured_key_is_reported_and_kept() {
+    const KEYRING: &str = "serf/local.keyring";
+    for (flag, keys, warnings) in [
+        ("-encrypt=bmV3", r#"["b2xk"]"#, 1),
+        ("-encrypt=bmV3", r#"["b2xk", "bmV3"]"#, 0),
+        ("-encrypt=", r#"["b2xk"]"#, 0),
+        ("-ui", r#"["b2xk"]"#, 0),
+    ] {
+        let mut server = fake("true");
+        write_file(&server, KEYRING, keys);
+        let command = agent_with(&server, &[flag]);
+        assert_eq!(server.run_to_exit(&SINGLE_SERVER, &command), 0);
+        assert_eq!(server.count("GossipKeyDiffers"), warnings, "{keys}");
+        assert_eq!(fs::read_to_string(server.data.join(KEYRING)).unwrap(), keys);
     }
 }

@@ -1,8 +1,32 @@
-//! Detects clusters in which only some servers have a gossip key. No Consul command can reconnect
-//! the two groups.
+//! Detects the differences between gossip keys that no Consul command can repair: a key that only
+//! some servers have, and a rotation that a server has missed.
 
 use crate::cluster::{Server, View, names};
 use convene_consul::quorum::is_majority;
+
+/// Returns the servers whose configured key is the leader's primary key, but whose keyring lacks
+/// it. Without that keyring, they would start with the right key.
+///
+/// A server is not included if the leader or either keyring is unknown, if the leader has not
+/// switched to the configured key yet, or if the server can already decrypt with that key.
+pub fn servers_that_missed_key_rotation(view: &View) -> Vec<&Server> {
+    let Some(primary_key) = view
+        .leader()
+        .and_then(|leader| leader.disk.get()?.keyring.first())
+    else {
+        return Vec::new();
+    };
+    view.servers
+        .iter()
+        .filter(|server| server.settings.gossip_key == Some(*primary_key))
+        .filter(|server| {
+            server
+                .disk
+                .get()
+                .is_some_and(|disk| !disk.keyring.is_empty() && !disk.keyring.contains(primary_key))
+        })
+        .collect()
+}
 
 /// The responding servers, split into those with a gossip key and those without one.
 pub struct KeySplit<'a> {

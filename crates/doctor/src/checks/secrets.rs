@@ -2,6 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
+use super::gossip_keys::servers_that_missed_key_rotation;
 use crate::cluster::{Server, View, names};
 use convene_kubernetes::pod::is_ready;
 use convene_report::Reason;
@@ -65,19 +66,34 @@ pub fn gossip_not_encrypted(view: &View) -> Option<Finding> {
 /// Finds a configured gossip key that the servers ignore, because their volumes hold a different
 /// one. If that already keeps a server from joining, [`stale_key_blocks_join`] reports it instead.
 pub fn configured_key_ignored(view: &View) -> Option<Finding> {
-    if is_any_server_locked_out(view) {
+    if stale_key_blocks_join(view).is_some() {
         return None;
     }
     stale_key_finding(view)
 }
 
-/// Finds a server that cannot join because its new volume uses the configured gossip key, while
-/// other servers still use a different key from their volumes.
+/// Finds a server that cannot join, because a volume holds a stale gossip key: either its own, or
+/// those of the other servers while its new volume uses the configured key.
 pub fn stale_key_blocks_join(view: &View) -> Option<Finding> {
+    if let Some(finding) = missed_rotation(view) {
+        return Some(finding);
+    }
     if !is_any_server_locked_out(view) {
         return None;
     }
     stale_key_finding(view)
+}
+
+fn missed_rotation(view: &View) -> Option<Finding> {
+    let servers = servers_that_missed_key_rotation(view);
+    servers.first()?;
+    let mut fix = vec!["# without its keyring, a server starts with the configured key".to_owned()];
+    for server in &servers {
+        fix.push(commands::move_keyring_aside(view, server));
+        fix.push(commands::delete_pods(view, &[server]));
+    }
+    let details = format!("{} missed the rotation of the gossip key", names(servers));
+    Some(Finding::for_stateful_set(view, details, fix.join("\n")))
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.
@@ -163,6 +179,24 @@ pub(super) mod tests {
         // The rollout that adds the Secret has not reached this server.
         patch_pod(&mut view, 0, json!({"spec": {"volumes": []}}));
         assert_eq!(reported_checks(&view), [""; 0]);
+    }
+
+    #[test]
+    fn keyring_is_moved_aside_on_a_server_that_missed_a_rotation() {
+        // Raft needs no gossip, so that server may still follow the leader.
+        for follows_leader in [true, false] {
+            let mut view = cluster_with_keyrings([&["new"], &["new"], &["old"]]);
+            if !follows_leader {
+                agent(&mut view, 2).leader = None;
+            }
+            assert_eq!(reported_checks(&view), ["GossipKeyDiffers"]);
+            let fix = findings(&view).remove(0).1.fix;
+            assert_eq!(fix.matches("serf/*.keyring").count(), 1, "{fix}");
+            assert!(
+                fix.contains(&format!("delete pod {}", view.servers[2].name)),
+                "{fix}"
+            );
+        }
     }
 
     #[test]

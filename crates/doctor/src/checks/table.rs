@@ -113,9 +113,9 @@ checks! {
         "The servers are running, but have never bootstrapped a cluster.";
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
         "The servers are configured for different datacenters, so they cannot join each other.";
-    GossipKeyDiffers Error Cause [ContainerFiles] secrets::stale_key_blocks_join,
-        "The servers use a stale gossip key from their volumes. A server with a new volume uses \
-         the configured key, so it cannot join.";
+    GossipKeyDiffers Error Cause [ContainerFiles, Agents] secrets::stale_key_blocks_join,
+        "Some servers use a stale gossip key from their volumes, and others the configured key, so \
+         they cannot join each other.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
         "The servers have different gossip keys, or only some have one, so they cannot join each \
          other.";

@@ -5,7 +5,7 @@ use super::start::can_restart;
 use crate::action::{Action, Blocker, Loss};
 use crate::history::ActionErrorKind;
 use convene_consul::quorum::is_majority;
-use convene_doctor::checks::{KeySplit, Problem, is_found};
+use convene_doctor::checks::{KeySplit, Problem, is_found, servers_that_missed_key_rotation};
 use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{Server, View, names};
 use std::cmp::Reverse;
@@ -23,6 +23,20 @@ pub fn move_leftover_key_aside(situation: &Situation) -> RuleResult {
         .map(|server| {
             Action::MoveKeyringAside(server.name.clone()).because(format!(
                 "{} still uses a gossip key that is no longer configured: move it aside",
+                server.name
+            ))
+        })
+        .collect())
+}
+
+/// Moves aside the keyring of each server that was not running while the gossip key was rotated.
+pub fn move_retired_key_aside(situation: &Situation) -> RuleResult {
+    Ok(servers_that_missed_key_rotation(situation.view)
+        .into_iter()
+        .filter(|server| can_restart(server) && may_join(situation, server))
+        .map(|server| {
+            Action::MoveKeyringAside(server.name.clone()).because(format!(
+                "{} missed the rotation of the gossip key: move its keyring aside",
                 server.name
             ))
         })
@@ -65,10 +79,13 @@ pub fn join(situation: &Situation) -> RuleResult {
     let Some((hub, _)) = view.most_current_server().or(view.agents().next()) else {
         return Ok(Vec::new());
     };
+    // Joining these servers would fail, and exchanging keys would reinstall the retired one.
+    let with_retired_key = server_names(servers_that_missed_key_rotation(view));
     let isolated: Vec<_> = view
         .servers
         .iter()
         .filter(|server| server.name != hub.name && may_join(situation, server))
+        .filter(|server| !with_retired_key.contains(&server.name))
         .filter(|server| {
             server.lists_as_alive(hub) == Some(false) || hub.lists_as_alive(server) == Some(false)
         })

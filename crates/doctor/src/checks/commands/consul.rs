@@ -193,6 +193,13 @@ pub fn recreate_server_token(view: &View) -> String {
     )
 }
 
+/// Renames a server's keyring files. Its next start creates new ones from the configured key.
+pub fn move_keyring_aside(view: &View, server: &Server) -> String {
+    let script = r#"for file in "$0"/serf/*.keyring; do mv "$file" "$file.old"; done"#;
+    let data_dir = quoted(&server.settings.data_dir);
+    exec(view, &server.name, &format!("sh -ec '{script}' {data_dir}"))
+}
+
 /// Makes all agents use the gossip key in a Secret, through the Pod of `consul-secure`.
 pub fn use_gossip_key(view: &View, secret: &str) -> String {
     let get = format!(r"get secret {secret} -o jsonpath='{{.data.gossip\.json}}'");

@@ -108,6 +108,7 @@ fn further_faults() -> Vec<View> {
             known(&mut view.objects.services).push(typed(json!({ "spec": spec })));
         }),
         cluster_with_keyrings([&["old"]; 3]),
+        cluster_with_keyrings([&["new"], &["new"], &["old"]]),
         changed(
             cluster_with_keyrings([&["old"], &["old"], &["new"]]),
             lose_leader,

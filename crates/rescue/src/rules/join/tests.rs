@@ -141,3 +141,63 @@ fn moves_aside_only_an_unconfigured_minority_gossip_key() {
         assert_eq!(rescue.outcome(), Err(Needs::Operator));
     }
 }
+
+/// The last server was not running while the gossip key was rotated.
+fn missed_rotation() -> View {
+    let mut view = changed(healthy(3), |view| isolate(view, &[2]));
+    for (number, key) in ["new", "new", "old"].into_iter().enumerate() {
+        view.servers[number].settings.gossip_key = Some(KeyId::of("new"));
+        disk(&mut view, number).keyring = vec![KeyId::of(key)];
+    }
+    view
+}
+
+#[test]
+fn retired_gossip_key_is_moved_aside_and_never_shared() {
+    let move_aside = Action::MoveKeyringAside(name(2));
+    let mut rescue = TestRescue::of(&missed_rotation());
+    assert_eq!(
+        rescue.outcome(),
+        Ok(vec![save(&[0, 1, 2]), move_aside.clone()])
+    );
+    for _ in 0..2 {
+        rescue.failed(move_aside.clone(), ActionErrorKind::Other);
+    }
+    rescue.failed(join(&[2], 0), ActionErrorKind::GossipKey);
+    assert_eq!(rescue.outcome(), Ok(vec![]));
+}
+
+#[test]
+fn keyring_stays_unless_a_restart_is_known_to_fix_it() {
+    type Change = fn(&mut View);
+    let cases: [(&str, Change); 7] = [
+        ("the old key is configured", |view| {
+            view.servers[2].settings.gossip_key = Some(KeyId::of("old"))
+        }),
+        ("no key is configured", |view| {
+            view.servers[2].settings.gossip_key = None
+        }),
+        ("the leader has not switched", |view| {
+            disk(view, 0).keyring.insert(0, KeyId::of("old"))
+        }),
+        ("the new key is installed", |view| {
+            disk(view, 2).keyring.push(KeyId::of("new"))
+        }),
+        ("the leader's keyring is unknown", |view| {
+            view.servers[0].disk = Known::default()
+        }),
+        ("a restart would lose the data", |view| {
+            view.servers[2].storage = Storage::Container
+        }),
+        ("a restart would apply peers.json", |view| {
+            disk(view, 2).has_peers_json = true
+        }),
+    ];
+    for (case, change) in cases {
+        let actions = outcome(&changed(missed_rotation(), change)).unwrap_or_default();
+        assert!(
+            !actions.contains(&Action::MoveKeyringAside(name(2))),
+            "{case}"
+        );
+    }
+}
