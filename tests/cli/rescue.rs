@@ -1,6 +1,8 @@
 //! End-to-end tests of `convene rescue` and `convene doctor` against a mock Kubernetes API, mock
 //! agents and a scripted `kubectl`. The rules have unit tests of their own.
 
+mod resume;
+
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -10,7 +12,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use support::command::{run, write_script};
 use support::deadline::BoundedOutput;
-use support::http::{MockRequest, serve};
+use support::http::{MockRequest, serve_bytes};
 use support::kubernetes::Kubernetes;
 use support::server::new_ip;
 use tempfile::TempDir;
@@ -126,18 +128,24 @@ impl MockCluster {
         fs::write(self.path(&name).join("node-id"), format!("id-{number}")).unwrap();
         let (led, candidate) = (self.path("led"), self.path("candidate"));
         let (deadlocked, overloaded) = (self.path("deadlocked"), self.path("overloaded"));
-        serve(SocketAddr::new(ips[number], 8500), move |request| {
+        let directory = self.path("");
+        serve_bytes(SocketAddr::new(ips[number], 8500), move |request| {
+            if request.path == "/v1/snapshot" {
+                return Some((200, resume::handle_snapshot(request, &directory)));
+            }
             if deadlocked.exists() && request.method == "DELETE" {
                 std::thread::sleep(support::wait::DEADLINE);
                 return None;
             }
-            if overloaded.exists() && request.path.starts_with("/v1/catalog/") {
-                return Some((500, json!("rpc error")));
-            }
-            if number == 0 && candidate.exists() && !led.exists() {
-                return Some(candidate_with_old_leader(request, ips));
-            }
-            Some(agent(request, ips, number == 0, led.exists()))
+            let (status, body) = if overloaded.exists() && request.path.starts_with("/v1/catalog/")
+            {
+                (500, json!("rpc error"))
+            } else if number == 0 && candidate.exists() && !led.exists() {
+                candidate_with_old_leader(request, ips)
+            } else {
+                agent(request, ips, number == 0, led.exists())
+            };
+            Some((status, body.to_string().into()))
         });
     }
 
@@ -410,7 +418,9 @@ fn concurrent_rescue_is_refused() {
         "statefulsets/consul",
         json!({"metadata": {"annotations": annotations}}),
     );
-    cluster.rescue(&["--yes"], 75);
+    let refusal = cluster.rescue(&["--yes"], 75);
+    let expiry = now + std::time::Duration::from_mins(10);
+    assert!(refusal.contains(&format!("{expiry:.0}")), "{refusal}");
     cluster.assert_untouched(&annotation);
 }
 

@@ -65,10 +65,20 @@ pub fn serve(
     address: SocketAddr,
     handler: impl Fn(&MockRequest) -> Option<(u16, Value)> + Send + Sync + 'static,
 ) {
+    serve_bytes(address, move |request| {
+        handler(request).map(|(status, body)| (status, body.to_string().into()))
+    });
+}
+
+/// Like [`serve`], for bodies that need not be JSON.
+pub fn serve_bytes(
+    address: SocketAddr,
+    handler: impl Fn(&MockRequest) -> Option<(u16, Vec<u8>)> + Send + Sync + 'static,
+) {
     accept(address, move |stream| {
         // The client may close the connection early, so errors are ignored.
         let _ = read(&stream).and_then(|request| match handler(&request) {
-            Some((status, body)) => respond(&stream, status, &body.to_string()),
+            Some((status, body)) => respond(&stream, status, &body),
             None => Ok(()),
         });
     });
@@ -110,12 +120,12 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
     })
 }
 
-fn respond(mut stream: &TcpStream, status: u16, body: &str) -> std::io::Result<()> {
+fn respond(mut stream: &TcpStream, status: u16, body: &[u8]) -> std::io::Result<()> {
     let length = body.len();
     let response = format!(
-        "HTTP/1.1 {status} -\r\nContent-Type: application/json\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+        "HTTP/1.1 {status} -\r\nContent-Type: application/json\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
     );
-    stream.write_all(response.as_bytes())
+    stream.write_all(&[response.as_bytes(), body].concat())
 }
 
 /// Sends a request and returns the status code and body, or `None` if there is no response.

@@ -7,8 +7,9 @@ use convene_doctor::collect::view_of;
 use convene_kubernetes::{Error, Kube};
 use convene_report::Failure;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::jiff::SignedDuration;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// How long another operator's annotation can go without an update before it counts as abandoned.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_secs(600);
@@ -16,17 +17,24 @@ const ABANDONED_AFTER: SignedDuration = SignedDuration::from_secs(600);
 /// StatefulSet.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Records on the StatefulSet `name` who is rescuing the cluster, and the milestone of the action
-/// about to run. If another operator's rescue is in progress, writes nothing and returns their
-/// name.
+/// Another operator's rescue that is in progress.
+pub struct OtherRescue {
+    pub operator: String,
+    /// When it counts as abandoned, unless it takes another step.
+    pub expiry: Timestamp,
+}
+
+/// Records on the StatefulSet `name` who is rescuing the cluster, the `emptied` servers, and the
+/// milestone of the action about to run. Writes nothing if it returns another operator's rescue.
 pub async fn write(
     kube: &Kube,
     name: &str,
     milestone: Option<Milestone>,
-) -> Result<Option<String>, Failure> {
+    emptied: &BTreeSet<String>,
+) -> Result<Option<OtherRescue>, Failure> {
     let mut attempts = 1;
     loop {
-        match try_write(kube, name, milestone).await {
+        match try_write(kube, name, milestone, emptied).await {
             Err(error) if attempts < MAX_ATTEMPTS && !error.is_forbidden() => attempts += 1,
             result => return Ok(result?),
         }
@@ -37,14 +45,21 @@ async fn try_write(
     kube: &Kube,
     name: &str,
     milestone: Option<Milestone>,
-) -> Result<Option<String>, Error> {
+    emptied: &BTreeSet<String>,
+) -> Result<Option<OtherRescue>, Error> {
     let missing_error = Error::Missing {
         name: name.to_owned(),
     };
     let view = view_of(kube.get(name).await?.ok_or(missing_error)?);
     let mut record = view.rescue_record.clone().unwrap_or_default();
     if record.by != current_operator() && view.is_within(ABANDONED_AFTER, record.at) {
-        return Ok(Some(record.by));
+        return Ok(Some(OtherRescue {
+            operator: record.by,
+            expiry: record
+                .at
+                .saturating_add(ABANDONED_AFTER)
+                .unwrap_or(record.at),
+        }));
     }
     // Refresh the recorded update strategy, which the rescue restores when it resumes rollouts. The
     // strategy may have changed since an earlier run. While a rescue has paused rollouts, keep the
@@ -54,6 +69,7 @@ async fn try_write(
     }
     (record.by, record.at) = (current_operator(), view.now);
     record.done.extend(milestone.map(Milestone::stored_name));
+    record.emptied.clone_from(emptied);
     let version = &view.objects.metadata.resource_version;
     // Annotation values are strings, so the record is stored as JSON text.
     patch(
@@ -66,19 +82,36 @@ async fn try_write(
     Ok(None)
 }
 
+/// Updates the `emptied` servers between two steps, if the annotation is this operator's.
+pub async fn update_emptied(
+    kube: &Kube,
+    name: &str,
+    emptied: &BTreeSet<String>,
+) -> Result<(), Error> {
+    let Some((view, mut record)) = read_own(kube, name).await? else {
+        return Ok(());
+    };
+    record.emptied.clone_from(emptied);
+    patch(kube, &view, &json!(json!(record).to_string()), None).await
+}
+
+/// Reads the StatefulSet and its annotation. `None` unless the annotation is this operator's.
+async fn read_own(kube: &Kube, name: &str) -> Result<Option<(View, RescueRecord)>, Error> {
+    let Some(view) = kube.get(name).await?.map(view_of) else {
+        return Ok(None);
+    };
+    let record = view.rescue_record.clone();
+    Ok(record
+        .filter(|record| record.by == current_operator())
+        .map(|record| (view, record)))
+}
+
 /// Restores the annotation to its `earlier` value, or removes it if `earlier` is `None`. Does
 /// nothing if the current annotation belongs to another operator.
 pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> Result<(), Error> {
-    let Some(view) = kube.get(name).await?.map(view_of) else {
+    let Some((view, _)) = read_own(kube, name).await? else {
         return Ok(());
     };
-    if view
-        .rescue_record
-        .as_ref()
-        .is_none_or(|record| record.by != current_operator())
-    {
-        return Ok(());
-    }
     let earlier_json = earlier.map(|record| json!(record).to_string());
     patch(kube, &view, &json!(earlier_json), None).await
 }

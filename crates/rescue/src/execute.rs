@@ -100,7 +100,11 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         StepCommand::Restore { server, file } => {
             api(collector, server)?
                 .send(Method::PUT, "/v1/snapshot", fs::read(file)?, DATA_TIMEOUT)
-                .await?;
+                .await
+                .map_err(|error| ActionError {
+                    kind: ActionErrorKind::RestoreSent,
+                    ..error.into()
+                })?;
         }
         StepCommand::CopyKeys { from, to } => {
             api(collector, from)?

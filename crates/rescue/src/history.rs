@@ -42,6 +42,8 @@ pub enum ActionErrorKind {
     /// A temporary agent, needed to snapshot a copy of the Raft log, cannot start in the server's
     /// container. That agent has no data, so the log is not the cause.
     NoSecondAgent,
+    /// The request that sends a snapshot to the leader failed.
+    RestoreSent,
     Other,
 }
 
@@ -64,8 +66,8 @@ pub struct RescueHistory {
     pub(super) allowed: BTreeSet<Consent>,
     /// The losses shown in the initial plan, which `--yes` accepts.
     pub(super) shown_losses: Vec<Loss>,
-    /// The servers that were seen empty or had their data replaced. `--lost` does not apply to data
-    /// that they received afterwards.
+    /// The servers that were seen empty or had their data replaced, by this run or by one that it
+    /// resumes. `--lost` does not apply to data that they received afterwards.
     pub(super) emptied: BTreeSet<String>,
     /// The voters in the last two leaderless views. The last view alone may lack some, because a
     /// leader that is elected while the view is being collected immediately removes dead voters.
@@ -202,6 +204,16 @@ impl RescueHistory {
             .iter()
             .filter(|attempt| attempt.error.is_none())
             .map(|attempt| &attempt.action)
+    }
+
+    /// Whether this run has restored its snapshot.
+    pub(super) fn has_restored(&self) -> bool {
+        self.successes().any(|action| *action == Action::Restore)
+    }
+
+    /// Whether a server was empty, and may have received new data since.
+    pub(super) fn may_have_new_data(&self, server: &Server) -> bool {
+        self.emptied.contains(&server.name) && !server.is_empty()
     }
 
     /// How many times a server's data has been saved.

@@ -32,6 +32,7 @@ pub fn begin(view: &View, request: &RescueRequest) -> RescueHistory {
             .iter()
             .flat_map(|record| record.done.clone())
             .collect(),
+        emptied: view.emptied_by_rescue(),
         allowed: request.allowed.clone(),
         leader_seen_at: view.now,
         last_action_at: view.now,

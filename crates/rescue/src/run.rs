@@ -1,7 +1,7 @@
 //! The main loop: collect a view of the cluster, do what [`next`] returns, repeat. This module only
 //! carries out the decisions.
 
-use super::action::{Blocker, Loss, Milestone, RescueStep};
+use super::action::{Action, Blocker, Loss, Milestone, RescueStep};
 use super::archive::{ArchiveContent, content, replay};
 use super::commands::{CommandBuilder, StepCommand};
 use super::execute::{execute, require_writable};
@@ -27,6 +27,8 @@ use tokio::time::sleep;
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to retry a failing Kubernetes API in the middle of a rescue.
 const API_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a restore may take before the operator is told how to recognize a deadlock.
+const SLOW_RESTORE: Duration = Duration::from_secs(60);
 /// How often to repeat an unchanged "waiting" message.
 const WAIT_MESSAGE_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -61,6 +63,9 @@ pub async fn rescue(
         request.is_confirmed || is_healthy || matches!(decision, RescueDecision::Do(_));
     print(&text::before_plan(&view, may_finish));
     check_lost_names(&view, &request.lost)?;
+    for warning in text::about_earlier_run(&view, request, &history) {
+        print(&warning);
+    }
     let time = view.now.strftime("%Y%m%d-%H%M%S");
     let mut rescue = Rescue {
         directory: format!("consul-rescue-{}-{time}", view.kubectl.namespace).into(),
@@ -100,6 +105,9 @@ pub async fn rescue(
     }
     for line in text::left_behind(&rescue.command_builder()) {
         print(&line);
+    }
+    if rescue.history.has_restored() && !matches!(result, Ok(Code::Success)) {
+        print(text::RESTORED);
     }
     result
 }
@@ -193,16 +201,16 @@ impl Rescue<'_> {
                         return Ok(self.report_blocker(&blocker));
                     }
                     let (kube, milestone) = (self.collector.kube(), step.action.milestone());
-                    if let Some(operator) =
-                        annotation::write(kube, &self.view.name, milestone).await?
+                    let emptied = &self.history.emptied;
+                    if let Some(other) =
+                        annotation::write(kube, &self.view.name, milestone, emptied).await?
                     {
-                        (self.print)(&format!(
-                            "\n{operator} is already rescuing this cluster. Wait, or contact them."
-                        ));
+                        (self.print)(&text::other_rescue(&other));
                         return Ok(Code::TryAgain);
                     }
                     let is_read_only = step.action.is_read_only();
                     self.run_step(step, &mut signals).await;
+                    self.store_emptied().await;
                     // On a signal, stop here only if the step was read-only. After a change,
                     // collect one more view first, to report what the rescue leaves behind.
                     if is_read_only && signals.was_received() {
@@ -226,16 +234,37 @@ impl Rescue<'_> {
                 }
             }
             self.collect_again(&mut signals).await?;
-            if signals.was_received() {
+            self.store_emptied().await;
+            // After a restore, finish if possible, so that nobody runs the same command again.
+            let can_finish = || {
+                self.history.has_restored()
+                    && next(&self.view, self.request, &self.history) == RescueDecision::Healthy
+            };
+            if signals.was_received() && !can_finish() {
                 return Ok(self.report_interrupt());
             }
         }
     }
 
+    /// Stores newly emptied servers in the annotation immediately, because this process can be
+    /// killed before its next step. After a failure, the next call retries.
+    async fn store_emptied(&self) {
+        let emptied = &self.history.emptied;
+        if *emptied != self.view.emptied_by_rescue()
+            && let Err(error) =
+                annotation::update_emptied(self.collector.kube(), &self.view.name, emptied).await
+        {
+            self.print_with_elapsed(&format!(
+                "could not update the rescue's annotation: {error}"
+            ));
+        }
+    }
+
     fn report_interrupt(&self) -> Code {
-        (self.print)(
-            "\nInterrupted. No change is partially applied; run the same command to resume.",
-        );
+        (self.print)("\nInterrupted. No change is partially applied.");
+        if !self.history.has_restored() {
+            (self.print)("Run the same command to resume.");
+        }
         Code::TryAgain
     }
 
@@ -268,6 +297,9 @@ impl Rescue<'_> {
             }
         }
         let step_error = step_error.or_else(|| self.inspect_saved_logs(&commands).err());
+        if step.action == Action::Restore && step_error.is_none() {
+            self.print_with_elapsed("the snapshot is restored");
+        }
         self.history
             .record_attempt(step.action, step_error, Timestamp::now());
     }
@@ -294,10 +326,16 @@ impl Rescue<'_> {
             _ => &[],
         });
         let mut execution = pin!(execute(command, &mut self.collector));
+        let mut hint_delay = pin!(sleep(SLOW_RESTORE));
+        let mut needs_hint = matches!(command, StepCommand::Restore { .. });
         while !(command.is_read_only() && signals.was_received()) {
             tokio::select! {
                 result = &mut execution => return result,
                 () = sleep(REDRAW_INTERVAL) => progress.show(self.print),
+                () = &mut hint_delay, if needs_hint => {
+                    (self.print)(&wrapped(text::SLOW_RESTORE_HINT, "   "));
+                    needs_hint = false;
+                }
                 () = signals.next() => if !command.is_read_only() {
                     (self.print)("   The rescue will stop when this step finishes.");
                 },

@@ -1,9 +1,10 @@
 //! Formats the output of `convene rescue`.
 
 use super::action::{Blocker, Consent, Loss, Milestone, RescueStep};
+use super::annotation::OtherRescue;
 use super::commands::{CommandBuilder, StepCommand};
 use super::gitops::GitOpsController;
-use super::history::RescueHistory;
+use super::history::{RescueHistory, RescueRequest};
 use convene_doctor::checks::{Check, Finding, Problem, causes};
 use convene_doctor::cluster::{PodState, View, names};
 use convene_doctor::kubectl::quoted;
@@ -12,6 +13,12 @@ use std::path::Path;
 
 /// Points to the instructions for restoring from saved data.
 pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/runbook.md#use-saved-data";
+/// The last line of a rescue that stops after its restore.
+pub const RESTORED: &str =
+    "\nThe snapshot is restored. To finish, run the command without --restore";
+pub const SLOW_RESTORE_HINT: &str = "   The restore is still running. Look for \"snapshot restore \
+    progress\" in the servers' logs. While the percentage grows, wait. If a server keeps logging \
+    100%, it is deadlocked: see docs/runbook.md#a-restore-deadlocks-a-server";
 /// The prefix of a shell comment in the plan.
 const COMMENT_PREFIX: &str = "   # ";
 
@@ -21,6 +28,46 @@ pub fn before_plan(view: &View, may_finish: bool) -> String {
     let mut causes = causes(view);
     causes.retain(|(check, _)| !(may_finish && check.problem == Problem::OutOfMemory));
     with_causes(&show::status_with_header(view), &causes, view)
+}
+
+/// Returns what an unfinished earlier run means for `--lost` and `--restore`.
+pub fn about_earlier_run(
+    view: &View,
+    request: &RescueRequest,
+    history: &RescueHistory,
+) -> Vec<String> {
+    let Some(record) = &view.rescue_record else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::new();
+    let overridden =
+        names(view.all_servers().filter(|server| {
+            server.is_named_in(&request.lost) && history.may_have_new_data(server)
+        }));
+    if !overridden.is_empty() {
+        warnings.push(format!(
+            "\nWarning: --lost does not apply to {overridden} until {:.0}. An earlier run has \
+             emptied these servers or seen them empty, so they may have new data. If that data is \
+             lost too, replace their disks: docs/runbook.md#a-disk-or-node-is-permanently-lost",
+            record.emptied_expiry()
+        ));
+    }
+    if request.restore.is_some() {
+        warnings.push(
+            "\nWarning: an earlier run did not finish, and may already have restored the snapshot. \
+             Restoring it again discards all writes since. If Consul has the snapshot's data, omit \
+             --restore."
+                .to_owned(),
+        );
+    }
+    warnings.iter().map(|text| wrapped(text, "    ")).collect()
+}
+
+pub fn other_rescue(OtherRescue { operator, expiry }: &OtherRescue) -> String {
+    format!(
+        "\n{operator} is already rescuing this cluster. Wait, or contact them.\nTheir lock expires \
+         at {expiry:.0}, unless their rescue takes another step."
+    )
 }
 
 /// Returns the overview of a rescue that cannot continue.

@@ -43,6 +43,18 @@ pub fn has_multiple_servers(view: &View) -> bool {
     view.servers.len() > 1
 }
 
+/// The fix never deletes the annotation, which holds the update strategy to restore.
+pub fn rescue_unfinished(view: &View) -> Option<Finding> {
+    let record = view.rescue_record.as_ref()?;
+    let details = format!("{:?} began its last step at {:.0}", record.by, record.at);
+    let fix = format!(
+        "# if it has stopped, run the original command again. If nothing is left to restore, this \
+         finishes it\n{}",
+        commented_out(&format!("{} --yes", commands::rescue(view)))
+    );
+    Some(Finding::for_stateful_set(view, details, fix))
+}
+
 pub fn updates_paused(view: &View) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
     let patch = commands::patch_live(view, &view.stateful_set_ref(), &change);

@@ -63,6 +63,7 @@ pub enum Problem {
     ProbePort,
     QuorumLost,
     ReadinessProbe,
+    RescueUnfinished,
     RoleIncomplete,
     SameNode,
     SameNodeId,

@@ -165,6 +165,9 @@ checks! {
     NodeIdChanged Warning Related [Logs, Agents] identity::started_with_new_id,
         "`-node-id` has changed. If all node IDs change at the same time, the cluster may be \
          unable to elect a leader.";
+    RescueUnfinished Warning Related [] manifests::rescue_unfinished,
+        "`convene rescue` is running or was interrupted, so Consul may lack its data even if all \
+         servers are Ready.";
     UpdatesPaused Warning NotUrgent [] manifests::updates_paused,
         "`convene rescue` left the update strategy set to `OnDelete`, so rollouts do not replace \
          any Pods.";

@@ -60,10 +60,20 @@ pub struct RescueRecord {
     pub done: BTreeSet<String>,
     /// The StatefulSet's update strategy before the rescue.
     pub strategy: Value,
+    /// The servers that the rescue has emptied or seen empty. Earlier versions omit this.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub emptied: BTreeSet<String>,
 }
 
 impl RescueRecord {
     pub const ANNOTATION: &str = "convene.dev/rescue";
+
+    /// When [`Self::emptied`] expires. A later `--lost` is probably about another incident.
+    pub fn emptied_expiry(&self) -> Timestamp {
+        self.at
+            .saturating_add(SignedDuration::from_hours(1))
+            .unwrap_or(self.at)
+    }
 }
 
 impl View {
@@ -107,6 +117,14 @@ impl View {
     /// Whether `time` is less than `age` ago.
     pub fn is_within(&self, age: SignedDuration, time: Timestamp) -> bool {
         self.now.duration_since(time) < age
+    }
+
+    /// Returns the servers that an unfinished rescue has recently emptied or seen empty.
+    pub fn emptied_by_rescue(&self) -> BTreeSet<String> {
+        match &self.rescue_record {
+            Some(record) if self.now < record.emptied_expiry() => record.emptied.clone(),
+            _ => BTreeSet::new(),
+        }
     }
 
     /// Returns the update strategy that a rescue replaced with `OnDelete` and has not restored.

@@ -3,7 +3,8 @@
 use super::health::{SERF_FAILED, has_different_node_id, health_problems, replaced_voters};
 use super::situation::{RuleResult, Situation};
 use super::start::can_restart;
-use crate::action::{Action, Loss, Milestone};
+use crate::action::{Action, Blocker, Loss, Milestone};
+use crate::history::ActionErrorKind;
 use convene_consul::quorum::is_majority;
 use convene_doctor::checks::servers_not_tracking_leader;
 use convene_doctor::cluster::{View, Voter};
@@ -118,12 +119,21 @@ pub fn resume_and_restore(situation: &Situation) -> RuleResult {
     if situation.view.paused_strategy().is_some() {
         return Ok(vec![Action::ResumeRollouts.because("resume rollouts")]);
     }
-    let is_restored = situation
+    // A snapshot that has killed one leader would kill the next one too.
+    let failure = situation
         .history
-        .successes()
-        .any(|action| *action == Action::Restore);
+        .attempts_for(&Action::Restore)
+        .filter_map(|attempt| attempt.error.as_ref())
+        .find(|error| error.kind == ActionErrorKind::RestoreSent);
+    if let Some(error) = failure {
+        return Err(Blocker::needs_operator(
+            format!("the restore failed: {}", error.message),
+            "Consul may have replaced its data all the same. Remove the cause, and run the rescue \
+             again: docs/backups.md#if-a-restore-is-interrupted",
+        ));
+    }
     match &situation.request.restore {
-        Some(file) if !is_restored => Ok(vec![
+        Some(file) if !situation.history.has_restored() => Ok(vec![
             Action::Restore
                 .because(format!("restore {}", file.display()))
                 .loses(Loss::CurrentData),

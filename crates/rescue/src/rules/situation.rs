@@ -31,7 +31,7 @@ impl<'a> Situation<'a> {
     pub fn new(view: &'a View, request: &'a RescueRequest, history: &'a RescueHistory) -> Self {
         let mut declared_lost = request.lost.clone();
         for server in view.all_servers() {
-            if history.emptied.contains(&server.name) && !server.is_empty() {
+            if history.may_have_new_data(server) {
                 declared_lost
                     .retain(|name| server.identifiers().all(|identifier| identifier != *name));
             }

@@ -148,9 +148,9 @@ pub const CASES: &[CheckCase] = &[
         |view| set_budget_min_available(view, 2),
     ),
     (
-        "UpdatesPaused",
-        |view| pause_for_rescue(view, "RollingUpdate"),
+        "RescueUnfinished",
         |view| pause_for_rescue(view, "OnDelete"),
+        |view| view.rollout.is_on_delete = true,
     ),
     (
         "CpuLimit",
@@ -160,6 +160,10 @@ pub const CASES: &[CheckCase] = &[
 ];
 
 pub const FIXES: &[FixCase] = &[
+    (
+        |view| pause_for_rescue(view, "RollingUpdate"),
+        "RollingUpdate",
+    ),
     (
         |view| {
             let limit = json!({"maxUnavailable": null, "minAvailable": 1});
@@ -443,4 +447,15 @@ fn dns_matters_only_if_discovery_or_a_script_depends_on_it() {
 fn set_max_unavailable(view: &mut View, count: u32) {
     let strategy = json!({"rollingUpdate": {"maxUnavailable": count}});
     view.objects.stateful_set.update_strategy = Some(typed(strategy));
+}
+
+#[test]
+fn paused_updates_are_reported_with_their_rescue() {
+    let view = changed(example_cluster(3), |view| {
+        pause_for_rescue(view, "RollingUpdate")
+    });
+    assert_eq!(
+        reported_checks(&view),
+        ["RescueUnfinished", "UpdatesPaused"]
+    );
 }

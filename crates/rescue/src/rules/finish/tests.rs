@@ -167,3 +167,22 @@ fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
     make_unresponsive(&mut view, 1);
     assert_eq!(outcome(&view), Ok(vec![]));
 }
+
+#[test]
+fn snapshot_is_sent_only_once() {
+    let request = RescueRequest {
+        restore: Some("backup.snap".into()),
+        ..RescueRequest::default()
+    };
+    for (kind, expected) in [
+        (ActionErrorKind::RestoreSent, Err(Needs::Operator)),
+        // The step failed before it had sent the snapshot.
+        (ActionErrorKind::Other, Ok(vec![Action::Restore])),
+    ] {
+        let mut rescue = TestRescue::with(&healthy(3), &request);
+        rescue
+            .succeeded(save(&[0, 1, 2]))
+            .failed(Action::Restore, kind);
+        assert_eq!(rescue.outcome(), expected);
+    }
+}

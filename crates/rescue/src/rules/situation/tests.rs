@@ -262,3 +262,33 @@ fn memory_limit_is_mentioned_only_if_the_rescue_stops() {
         [false, true, true]
     );
 }
+
+#[test]
+fn resumed_rescue_spares_the_new_data_of_an_emptied_server_for_an_hour() {
+    let by_address = RescueRequest {
+        lost: [ip(2).to_string()].into(),
+        ..RescueRequest::default()
+    };
+    for request in [lost(&[2]), by_address] {
+        for (emptied, age, is_spared) in [(2, 3500, true), (2, 3600, false), (1, 60, false)] {
+            let mut view = changed(healthy(3), |view| make_unresponsive(view, 2));
+            view.rescue_record = Some(convene_doctor::cluster::RescueRecord {
+                at: ago(age),
+                emptied: [name(emptied)].into(),
+                ..Default::default()
+            });
+            let history = begin(&view, &request);
+            let planned = plan(&view, &request, &history).map(actions).unwrap();
+            assert_eq!(
+                planned.contains(&Action::MoveDataAside(name(2))),
+                !is_spared,
+                "{emptied} {age}"
+            );
+            let warnings = crate::text::about_earlier_run(&view, &request, &history);
+            assert_eq!(
+                warnings.concat().contains("2026-12-22T12:01:40Z"),
+                is_spared
+            );
+        }
+    }
+}
