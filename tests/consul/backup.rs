@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::time::{Duration, SystemTime};
 use support::command::{consul_binary, run, write_script};
 use support::deadline::BoundedOutput;
 use support::server::{LocalServer, new_ip};
@@ -332,6 +333,33 @@ fn old_backups_are_pruned_before_the_upload() {
     // The upload fails because there is no snapshot. KEEP is 2.
     assert!(!job.succeeds("upload.sh", &LocalServer::new("unused")));
     assert_eq!(job.backups(), [name(3), name(4)]);
+}
+
+#[test]
+#[ignore = "needs consul, rclone"]
+fn only_old_partial_uploads_of_backups_are_pruned() {
+    let job = Job::new();
+    let volume = job.file("volume");
+    fs::create_dir(&volume).unwrap();
+    let config = format!("[backup]\ntype = alias\nremote = {}", volume.display());
+    fs::write(job.file("rclone.conf"), config).unwrap();
+    let name = "000000000001_2026-01-01T00-00Z_1-keys_id.snap";
+    let files = [
+        (format!("{name}.0a1b2c3d.partial"), 70, false),
+        (format!("{name}.4e5f6a7b.partial"), 50, true),
+        ("other.snap.0a1b2c3d.partial".to_owned(), 70, true),
+    ];
+    for (file, minutes, _) in &files {
+        let file = fs::File::create(volume.join(file)).unwrap();
+        file.set_modified(SystemTime::now() - Duration::from_mins(*minutes))
+            .unwrap();
+    }
+    fs::write(job.file("name"), name).unwrap();
+    fs::write(job.file("backup.snap"), "data").unwrap();
+    assert!(job.succeeds("upload.sh", &LocalServer::new("unused")));
+    for (file, _, is_kept) in files {
+        assert_eq!(volume.join(&file).exists(), is_kept, "{file}");
+    }
 }
 
 /// With a wrong password, 1 in 256 file names decrypts to garbage without an error.

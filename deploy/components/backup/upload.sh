@@ -14,6 +14,12 @@ delete_old() {
   echo "$1" | grep . | sort -ru | tail -n "+$((KEEP + 1))" | while read -r old; do bucket deletefile "backup:$old"; done
 }
 
+# delete_partial: deletes what killed uploads have left. A recent file may be another Job's upload.
+delete_partial() {
+  bucket lsf --files-only --min-age=1h --use-server-modtime backup: |
+    grep '^[0-9]*_.*_.*_.*\.snap\.[0-9a-z]*\.partial$' | while read -r file; do bucket deletefile "backup:$file"; done
+}
+
 [ "$KEEP" -ge 1 ] || fail "KEEP is the number of backups that are kept, so it must be 1 or more, not \`$KEEP\`."
 name=$(cat name)
 names=$(backups)
@@ -35,6 +41,7 @@ elif [ "$id" != "$newest_id" ] || [ "${name%%_*}" -lt "${newest%%_*}" ]; then
     "its data any more, choose a new directory for the remote \`backup\` in rclone.conf."
 fi
 # Delete first: if KEEP was lowered because the volume is full, the upload needs the space.
+delete_partial
 delete_old "$names"
 bucket copyto backup.snap "backup:$name"
 delete_old "$(printf '%s\n' "$names" "$name")"
