@@ -15,6 +15,7 @@ mod commits;
 mod keep_vote;
 pub mod leadership;
 mod leave;
+mod notice;
 mod observe;
 mod revert;
 mod self_leave;
@@ -118,6 +119,8 @@ struct Shutdown<'a> {
     first_ordinal: OnceCell<Option<SocketAddr>>,
     /// Whether the server stops without a confirmed quorum, which makes the final Event a warning.
     may_break_quorum: bool,
+    /// Whether an Event has reported that the quorum depends on this waiting server.
+    has_published_wait: bool,
     leave_status: LeaveStatus,
     /// A summary of each step, for the final Event.
     steps: Vec<String>,
@@ -260,6 +263,7 @@ impl<'a> Shutdown<'a> {
             progress: ShutdownProgress::new(params, stall, started.elapsed()),
             first_ordinal: OnceCell::new(),
             may_break_quorum: false,
+            has_published_wait: false,
             leave_status: LeaveStatus::StillVoter,
             steps: Vec::new(),
             durations: BTreeMap::new(),

@@ -8,6 +8,7 @@ mod degraded;
 mod disks;
 mod early_entries;
 mod kubernetes;
+mod logging;
 mod long_suspicion;
 mod lost_node_id;
 mod lost_write;

@@ -70,6 +70,10 @@ reasons! {
     /// This server's restart is waiting, because another server holds the restart lock. To do:
     /// Wait. If this takes several minutes, read the log of the server named in the message.
     RestartLockHeld => Success,
+    /// The server has delayed its shutdown for 5 s or more. This is a warning, and an Event, if the
+    /// other servers have no quorum without it. To do: Bring back the servers that the message
+    /// names, and [don't force-delete the Pod](../errors.md#a-pod-stays-terminating).
+    ShutdownDelayed => Success,
     /// The server lost its volume and is starting without data, so the leader removed the Raft peer
     /// with this server's previous node ID.
     PredecessorRemoved => Success,

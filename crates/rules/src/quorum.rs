@@ -77,6 +77,11 @@ impl ClusterView {
         &self.voters_with_leader() - &self.lagging_voters()
     }
 
+    /// The other voters that are not [healthy](Self::healthy_voters).
+    pub fn missing_voters(&self) -> ServerAddrs {
+        &(&self.voters() - &self.healthy_voters()) - &self.own_addresses
+    }
+
     /// Whether `servers` include a majority of the voters, not counting this server.
     pub fn are_majority(&self, servers: &ServerAddrs) -> bool {
         holds_for_majority(&self.voters(), |voter| {

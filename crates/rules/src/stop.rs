@@ -107,13 +107,14 @@ pub mod revert;
 pub mod siblings;
 pub mod stall;
 pub mod timing;
+pub mod wait;
 
 pub use next_leader::NextLeader;
 
 /// What a shutdown does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShutdownStep {
-    Wait,
+    Wait(WaitReason),
     TransferLeadership(NextLeader),
     TakeLock,
     /// Wait, and stay the leader for now, so that other servers can be removed.
@@ -121,6 +122,20 @@ pub enum ShutdownStep {
     /// Observe again. The shutdown continues as a restart.
     CancelLeave(CancelReason),
     Finish(Verdict),
+}
+
+/// What a shutdown waits for. The variant names are logged as `waiting_for`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitReason {
+    Quorum,
+    RestartLock,
+    Promotion,
+    OtherLeave,
+    Restore,
+    RaftPeers,
+    ExternalVoters,
+    ServiceDrain,
+    FirstOrdinal,
 }
 
 /// Why a server that was going to leave restarts instead.

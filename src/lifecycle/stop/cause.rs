@@ -9,10 +9,12 @@ use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::Reason;
 use convene_rules::stop::cause::{Cause, Leave};
 use convene_rules::stop::plan::{CauseRetry, Denial, FoundCause, QueryFailure, ServiceStatus};
+use convene_rules::stop::wait::NOTICE_DELAY;
 use convene_rules::volume::PersistedState;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use tracing::info;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -48,6 +50,13 @@ pub async fn find_cause(context: &Context, started: Instant, grace_period: Durat
         };
         if let Some(cause) = cause {
             return FoundCause { cause, pod, denial };
+        }
+        if started.elapsed() >= NOTICE_DELAY && context.may_log() {
+            info!(
+                reason = %Reason::ShutdownDelayed, waiting_for = "KubernetesApi",
+                remaining_s = grace_period.saturating_sub(started.elapsed()).as_secs(),
+                "the shutdown is waiting for the Kubernetes API, which throttles its requests"
+            );
         }
         sleep(RETRY_INTERVAL).await;
     }

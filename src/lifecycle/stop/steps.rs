@@ -12,6 +12,7 @@ use convene_report::Reason;
 use convene_rules::stop::cause::Cause;
 use convene_rules::stop::observation::LockResult;
 use convene_rules::stop::timing::QUICK_TIMEOUT;
+use convene_rules::stop::wait::WaitNotices;
 use convene_rules::stop::{NextLeader, ShutdownStep, Verdict};
 use convene_rules::view::ServerAddrs;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,10 +21,16 @@ use tracing::{info, warn};
 impl Shutdown<'_> {
     /// Runs steps until the rules reach a verdict.
     pub(super) async fn run_rules(&mut self) -> Verdict {
+        let mut notices = WaitNotices::default();
         loop {
             let observed = self.observe().await;
-            match self.progress.advance(observed, self.started.elapsed()) {
-                ShutdownStep::Wait | ShutdownStep::WaitForOthersToLeave => {
+            let now = self.started.elapsed();
+            let step = self.progress.advance(observed, now);
+            if let Some(notice) = notices.update(&self.progress, step, now) {
+                self.report_wait(notice);
+            }
+            match step {
+                ShutdownStep::Wait(_) | ShutdownStep::WaitForOthersToLeave => {
                     sleep(POLL_INTERVAL).await
                 }
                 ShutdownStep::CancelLeave(_) => {}

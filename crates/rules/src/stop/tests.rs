@@ -1,5 +1,7 @@
 //! Simulates shutdowns second by second, and checks the verdict and when it is reached.
 
+mod waits;
+
 use super::ShutdownStep::{
     CancelLeave, Finish, TakeLock, TransferLeadership, Wait, WaitForOthersToLeave,
 };
@@ -62,6 +64,16 @@ fn simulate(
     lock: LockResult,
     changes: &[(u64, ObservationChange)],
 ) -> (Verdict, u64) {
+    simulate_with(params, lock, changes, |_, _, _| {})
+}
+
+/// Like [`simulate`], and calls `on_step` with each step that the rules choose.
+fn simulate_with(
+    params: ShutdownParams,
+    lock: LockResult,
+    changes: &[(u64, ObservationChange)],
+    mut on_step: impl FnMut(&ShutdownProgress, ShutdownStep, Duration),
+) -> (Verdict, u64) {
     let (mut progress, mut observed) = (begin(params), healthy());
     for second in 0..200 {
         let now = Duration::from_secs(second);
@@ -72,8 +84,10 @@ fn simulate(
             change(&mut observed);
         }
         loop {
-            match progress.advance(observed.clone(), now) {
-                Wait | WaitForOthersToLeave => break,
+            let step = progress.advance(observed.clone(), now);
+            on_step(&progress, step, now);
+            match step {
+                Wait(_) | WaitForOthersToLeave => break,
                 CancelLeave(_) => {}
                 TransferLeadership(_) => progress.record_transfer(false, now),
                 TakeLock => {
@@ -363,8 +377,8 @@ fn transfer_is_tried_once_per_leadership() {
     let mut progress = begin(leave_in_pod());
     for (leader, expected) in [
         (2, TransferLeadership(NextLeader::LowerOrdinal)),
-        (2, Wait),
-        (0, Wait),
+        (2, Wait(WaitReason::ServiceDrain)),
+        (0, Wait(WaitReason::ServiceDrain)),
         (2, TransferLeadership(NextLeader::LowerOrdinal)),
     ] {
         let step = progress.advance(
@@ -375,7 +389,7 @@ fn transfer_is_tried_once_per_leadership() {
             Duration::ZERO,
         );
         assert_eq!(step, expected);
-        if expected != Wait {
+        if matches!(expected, TransferLeadership(_)) {
             progress.record_transfer(false, Duration::ZERO);
         }
     }

@@ -33,6 +33,11 @@ impl LockWait {
         self.result.is_some()
     }
 
+    /// Whether the request is being retried.
+    pub fn is_waiting(&self) -> bool {
+        self.is_requested() && self.finished_at.is_none()
+    }
+
     pub fn is_taken(&self) -> bool {
         self.result == Some(LockResult::Taken)
     }

@@ -7,7 +7,7 @@ use crate::stop::timing::{
     KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REMOVAL_TIME,
     STOP_RESERVE,
 };
-use crate::stop::{CancelReason, KeepVoteReason, NextLeader, ShutdownStep, Verdict};
+use crate::stop::{CancelReason, KeepVoteReason, NextLeader, ShutdownStep, Verdict, WaitReason};
 use crate::view::{LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
@@ -82,6 +82,15 @@ impl ShutdownProgress {
             && !self.must_stop_now()
     }
 
+    /// Labels the wait for a cluster that is degraded, or was a moment ago.
+    fn degraded_reason(&self) -> WaitReason {
+        if self.observed.cluster.has_non_voters() {
+            WaitReason::Promotion
+        } else {
+            WaitReason::Quorum
+        }
+    }
+
     /// Whether to wait because a Service may still route requests to this Pod.
     fn is_draining(&self) -> bool {
         self.params.is_in_pod && self.now < ENDPOINT_REMOVAL_DELAY && !self.must_leave_now()
@@ -101,7 +110,7 @@ pub(super) fn next_step(progress: &ShutdownProgress) -> ShutdownStep {
             ShutdownStep::TransferLeadership(_) | ShutdownStep::Finish(_)
         );
     if would_abort_restore && progress.now < progress.lock_deadline() {
-        return ShutdownStep::Wait;
+        return ShutdownStep::Wait(WaitReason::Restore);
     }
     step
 }
@@ -152,7 +161,7 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
     if observed.siblings == Siblings::AddressesChanged && !observed.cluster.allows_restart() {
         // Wait briefly, because a leadership transfer can also look like a lost majority.
         if progress.is_within_quick_timeout() {
-            return ShutdownStep::Wait;
+            return ShutdownStep::Wait(WaitReason::Quorum);
         }
         return keep_vote(KeepVoteReason::AddressesChanged);
     }
@@ -161,7 +170,7 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
     let may_have_pending_leave = observed.pending_leave != PendingLeave::Absent
         && progress.since(progress.history.pending_leave_known_at) < KUBERNETES_TIMEOUT;
     if may_have_pending_leave && progress.now < params.grace_period / 2 {
-        return ShutdownStep::Wait;
+        return ShutdownStep::Wait(WaitReason::OtherLeave);
     }
     ShutdownStep::TakeLock
 }
@@ -178,7 +187,7 @@ fn wait_for_majority(progress: &ShutdownProgress) -> ShutdownStep {
     let others_may_return =
         progress.params.is_in_pod || expects_promotion || progress.is_within_quick_timeout();
     if others_may_return && progress.can_others_recover() && !progress.must_stop_now() {
-        return ShutdownStep::Wait;
+        return ShutdownStep::Wait(WaitReason::Quorum);
     }
     keep_vote(KeepVoteReason::QuorumUnconfirmed)
 }
@@ -192,7 +201,7 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
         ..
     } = progress;
     match &observed.cluster.peers {
-        None if progress.may_wait() => return ShutdownStep::Wait,
+        None if progress.may_wait() => return ShutdownStep::Wait(WaitReason::RaftPeers),
         // Servers that have left but still run need this server to replicate their removal.
         Some(peers) if peers.len() < 2 => {
             if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
@@ -212,7 +221,7 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
         return ShutdownStep::TransferLeadership(NextLeader::LowerOrdinal);
     }
     if progress.is_draining() {
-        return ShutdownStep::Wait;
+        return ShutdownStep::Wait(WaitReason::ServiceDrain);
     }
     let all_will_return = params.is_expected_back && observed.siblings == Siblings::AllTerminating;
     if all_will_return && !lock.is_requested() {
@@ -258,13 +267,18 @@ fn check_first_ordinal(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     }
     if progress.history.first_ordinal_was_down {
         if progress.is_draining() {
-            return Some(ShutdownStep::Wait);
+            return Some(ShutdownStep::Wait(WaitReason::ServiceDrain));
         }
         return Some(keep_vote(KeepVoteReason::FirstOrdinalDown));
     }
     let must_watch_first_ordinal =
         observed.siblings == Siblings::FirstRunning && may_first_ordinal_be_terminating(progress);
-    (must_watch_first_ordinal && !progress.should_transfer()).then_some(ShutdownStep::Wait)
+    let reason = if progress.is_within_termination_skew() {
+        WaitReason::FirstOrdinal
+    } else {
+        progress.degraded_reason()
+    };
+    (must_watch_first_ordinal && !progress.should_transfer()).then_some(ShutdownStep::Wait(reason))
 }
 
 /// Whether the first ordinal may be shutting down although it still responds. Its shutdown can
@@ -283,7 +297,7 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     let observed = &progress.observed;
     // Leaving servers need this server's vote to commit their removal.
     if observed.pending_leave == PendingLeave::InProgress && !progress.must_leave_now() {
-        return ShutdownStep::Wait;
+        return ShutdownStep::Wait(WaitReason::OtherLeave);
     }
     // If this server became the leader during its shutdown, the previous leader is shutting down
     // too. If the voters other than these two are not a majority, waiting to restart is futile, and
@@ -295,7 +309,7 @@ fn step_as_first_ordinal(progress: &ShutdownProgress) -> ShutdownStep {
     if progress.should_transfer() && !progress.leadership.has_seen_other_leader {
         ShutdownStep::TransferLeadership(NextLeader::FurthestFromRestart)
     } else if progress.is_draining() {
-        ShutdownStep::Wait
+        ShutdownStep::Wait(WaitReason::ServiceDrain)
     } else if keeps_leadership {
         keep_vote(KeepVoteReason::LeaderTerminating)
     } else {
@@ -336,7 +350,7 @@ fn check_external_voters(
     {
         return Some(keep_vote(KeepVoteReason::ExternalVotersTerminating));
     }
-    Some(ShutdownStep::Wait)
+    Some(ShutdownStep::Wait(WaitReason::ExternalVoters))
 }
 
 /// Waits until the remaining voters would keep a quorum, and until servers that have just joined
@@ -345,7 +359,8 @@ fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
     let cluster = &progress.observed.cluster;
     if cluster.keeps_quorum_after_leave() {
         let is_unsettled = cluster.has_non_voters() || progress.has_lagged_recently();
-        return (is_unsettled && progress.may_wait()).then_some(ShutdownStep::Wait);
+        return (is_unsettled && progress.may_wait())
+            .then_some(ShutdownStep::Wait(progress.degraded_reason()));
     }
     // If the quorum depends on a server that is not a voter yet, no leave is possible before its
     // promotion. So that wait may also use the time reserved for the leave.
@@ -354,7 +369,7 @@ fn check_remaining_quorum(progress: &ShutdownProgress) -> Option<ShutdownStep> {
         || progress.is_within_termination_skew()
         || has_time_for_promotion;
     if has_time && progress.can_others_recover() {
-        return Some(ShutdownStep::Wait);
+        return Some(ShutdownStep::Wait(WaitReason::Quorum));
     }
     Some(keep_vote(KeepVoteReason::LeaveIsUnsafe))
 }

@@ -226,7 +226,7 @@ impl PodWorld {
         let now = Duration::from_secs(waited);
         loop {
             match facts.advance(self.observe(server), now) {
-                ShutdownStep::Wait | ShutdownStep::WaitForOthersToLeave => {
+                ShutdownStep::Wait(_) | ShutdownStep::WaitForOthersToLeave => {
                     return Some(ShutdownStage::Deciding(facts));
                 }
                 ShutdownStep::CancelLeave(_) => {}
