@@ -20,7 +20,9 @@ mod tasks;
 
 use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::worker::VolumeWorker;
+use convene_report::log::DecisionLog;
 use convene_report::{Failure, Reason};
+use convene_rules::explain;
 use convene_rules::monitor as rules;
 use convene_rules::monitor::restart_cause::RestartCause;
 use convene_rules::monitor::state::MonitorState;
@@ -52,10 +54,12 @@ impl Monitor {
         self.state().agent.record_process_start();
         let mut running_tasks = FuturesUnordered::new();
         let mut reported_warnings = Vec::new();
+        let mut decisions = DecisionLog::new("monitor");
         loop {
             let due = {
                 let mut state = self.state();
                 let due = rules::decide(&state);
+                decisions.record(|| explain::monitor(&state, &due));
                 // Drop the restart request after each evaluation. Otherwise a request that was
                 // ignored while auto-repair was disabled would take effect once it is enabled
                 // again.

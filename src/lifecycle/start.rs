@@ -39,9 +39,11 @@ use crate::settings::{Config, Container};
 use crate::volume::{READ_LIMIT, START_NOW};
 use advertise::Advertised;
 use commit::{record_client_start, record_start};
+use convene_report::log::DecisionLog;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::cluster::pending_recovery::cancellation_reason;
+use convene_rules::explain;
 use convene_rules::start::promotion::joins_as_non_voter;
 use convene_rules::start::{
     Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, servers_with_data,
@@ -168,6 +170,7 @@ async fn wait_for_start<'a>(
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
     let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context);
+    let mut decisions = DecisionLog::new("start");
     let mut has_announced_predecessor = false;
     loop {
         let mut marker = read_marker(context).await;
@@ -197,6 +200,7 @@ async fn wait_for_start<'a>(
         if let Decision::Start(start) = decision {
             decision = record_start(context, start, &facts, address).await?;
         }
+        decisions.record(|| explain::start(&facts, &decision));
         let blocker = match decision {
             Decision::Start(start) => return Ok((start, facts)),
             Decision::Refuse(blocker) => return Err(blocker),

@@ -189,3 +189,24 @@ fn service_overwritten_by_a_third_party_is_restored() {
     node.sync
         .until("the right port", || (port() == 80).then_some(()));
 }
+
+#[test]
+#[ignore = "needs consul"]
+fn each_change_of_health_is_logged_at_debug() {
+    let consul = consul_binary();
+    let mut node = Node::new(&consul);
+    node.sync.set("CONVENE_LOG_LEVEL", "debug");
+    node.web("web-1", true);
+    node.start_sync();
+    for (is_ready, health) in [(true, "Passing"), (false, "Critical"), (true, "Passing")] {
+        node.web("web-1", is_ready);
+        node.sync.until(health, || {
+            let line = node
+                .sync
+                .log()
+                .into_iter()
+                .rfind(|line| line["health"].is_string())?;
+            (line["health"] == health).then_some(())
+        });
+    }
+}

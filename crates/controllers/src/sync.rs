@@ -27,7 +27,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 /// The reconciliation interval while no Pod changes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -197,15 +197,19 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         let mut failures = BTreeMap::new();
         while let Some((change, response)) = responses.next().await {
             let (id, service) = change.id_and_service();
-            self.sent.remove(id);
+            let last_health = self.sent.remove(id).map(|(service, _)| service.health);
             let first_rejected_at = self
                 .rejections
                 .remove(id)
                 .map_or(now, |rejection| rejection.first_rejected_at);
             match response {
-                Ok(()) => self
-                    .sent
-                    .extend(service.map(|service| (id.to_owned(), (service.clone(), now)))),
+                Ok(()) => {
+                    let Some(service) = service else { continue };
+                    if last_health != Some(service.health) {
+                        debug!(service = id, health = ?service.health, "changed the health");
+                    }
+                    self.sent.insert(id.to_owned(), (service.clone(), now));
+                }
                 Err(error @ Error::Status { .. }) => {
                     let rejection = Rejection {
                         service: service.cloned(),

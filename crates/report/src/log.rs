@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
-use tracing::Level;
+use tracing::{Level, debug, enabled};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -43,9 +43,17 @@ pub fn start(format: LogFormat, level: Level) {
         // Ignore failed writes. tracing would report them on stderr too, and panic if that fails.
         .log_internal_errors(false)
         .with_target(false);
+    // The dependencies log every connection at `debug`, which would bury convene's decisions.
+    let dependency_level = if level == Level::DEBUG {
+        Level::INFO
+    } else {
+        level
+    };
     // Disable kube's own logging, because convene logs kube's errors itself, with a `reason` field.
     let targets = Targets::new()
-        .with_default(level)
+        .with_default(dependency_level)
+        // This prefix matches all of convene's crates.
+        .with_target("convene", level)
         .with_target("kube_client", LevelFilter::OFF)
         .with_target("kube_runtime", LevelFilter::OFF);
     // Ignore the error if logging has already started.
@@ -138,6 +146,40 @@ impl Default for LogRateLimiter {
     fn default() -> Self {
         Self {
             next_allowed_at: Instant::now(),
+        }
+    }
+}
+
+/// Logs the decisions of one loop at `debug`, whenever the step or its facts change.
+#[derive(Debug)]
+pub struct DecisionLog {
+    phase: &'static str,
+    last: Option<Explanation>,
+}
+
+/// A step that the rules have chosen, and the facts that it depends on. These must omit secrets,
+/// and anything that changes constantly, such as times and log indexes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Explanation {
+    pub step: String,
+    pub facts: String,
+}
+
+impl DecisionLog {
+    pub fn new(phase: &'static str) -> Self {
+        Self { phase, last: None }
+    }
+
+    /// Calls `explain` only if debug logging is enabled.
+    pub fn record(&mut self, explain: impl FnOnce() -> Explanation) {
+        if !enabled!(Level::DEBUG) {
+            return;
+        }
+        let explanation = explain();
+        if self.last.as_ref() != Some(&explanation) {
+            let Explanation { step, facts } = &explanation;
+            debug!(phase = self.phase, step, facts, "decided on the next step");
+            self.last = Some(explanation);
         }
     }
 }

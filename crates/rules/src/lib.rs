@@ -19,6 +19,7 @@
 
 pub mod cluster;
 pub mod discovery;
+pub mod explain;
 mod formats;
 pub mod gossip;
 pub mod monitor;

@@ -141,7 +141,7 @@ pub fn decide(state: &MonitorState) -> DueWork {
 
 /// Returns each action with the minimum interval between its runs. An action whose interval is
 /// `None` is not needed at the moment.
-fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
+pub(crate) fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     let MonitorState { agent, voter, .. } = state;
     let search = (Task::Search, search_interval(state));
     if agent.is_client() {

@@ -9,6 +9,8 @@ use convene_kubernetes::Error;
 use convene_kubernetes::ownership::lock_collision;
 use convene_kubernetes::restart_lock::Attempt;
 use convene_report::Reason;
+use convene_report::log::DecisionLog;
+use convene_rules::explain;
 use convene_rules::stop::cause::Cause;
 use convene_rules::stop::observation::LockResult;
 use convene_rules::stop::timing::QUICK_TIMEOUT;
@@ -21,11 +23,13 @@ use tracing::{info, warn};
 impl Shutdown<'_> {
     /// Runs steps until the rules reach a verdict.
     pub(super) async fn run_rules(&mut self) -> Verdict {
+        let mut decisions = DecisionLog::new("shutdown");
         let mut notices = WaitNotices::default();
         loop {
             let observed = self.observe().await;
             let now = self.started.elapsed();
             let step = self.progress.advance(observed, now);
+            decisions.record(|| explain::shutdown(&self.progress, step));
             if let Some(notice) = notices.update(&self.progress, step, now) {
                 self.report_wait(notice);
             }
