@@ -270,10 +270,19 @@ impl<'a> Shutdown<'a> {
         }
     }
 
+    /// Describes the cause. Without the Kubernetes API, only the trigger is known.
+    fn cause_text(&self) -> String {
+        match (self.cause, self.trigger) {
+            (Cause::NoAccess, Trigger::PreStop) => "`convene leave` was called".to_owned(),
+            (cause, _) => cause.to_string(),
+        }
+    }
+
     fn log_plan(&self) {
         let cause = self.cause;
-        info!(?cause, plan = ?self.mode(), "shutting down: {cause}");
+        info!(?cause, plan = ?self.mode(), "shutting down: {}", self.cause_text());
         if self.trigger == Trigger::PreStop
+            && self.progress.params().is_in_pod
             && cause == Cause::NoAccess
             && self.leave_setting == Leave::Auto
         {
@@ -346,12 +355,12 @@ impl<'a> Shutdown<'a> {
             self.steps.push(failure.message);
             failure.reason
         });
-        // If the Pod is not being deleted, an operator may have run `convene leave` by hand, and
+        // If no Pod is being deleted, an operator may have run `convene leave` by hand, and
         // the agent keeps running. In that case, publish no Event unless a step ran.
-        let may_keep_running =
-            self.trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
+        let may_keep_running = self.trigger == Trigger::PreStop
+            && (self.cause == Cause::ContainerRestarted || !self.progress.params().is_in_pod);
         if may_keep_running && self.steps.is_empty() {
-            info!(%reason, "{}: there is nothing to do", self.cause);
+            info!(%reason, "{}: there is nothing to do", self.cause_text());
             return reason;
         }
         let steps = if self.steps.is_empty() {
@@ -359,7 +368,7 @@ impl<'a> Shutdown<'a> {
         } else {
             self.steps.join("; ")
         };
-        let message = format!("{}: {steps}", self.cause);
+        let message = format!("{}: {steps}", self.cause_text());
         let took_ms = self.started.elapsed().as_millis() as u64;
         let type_ = if result.is_err() || self.may_break_quorum {
             warn!(%reason, took_ms, "{message}");

@@ -67,6 +67,14 @@ pub fn diagnose_discovery(
     if expected == Some(1) || config.has_unresolved_joins() || discovery.has_cluster() {
         return None;
     }
+    // A peer that is just starting is reachable, and the next query shows its status.
+    if discovery
+        .peers
+        .iter()
+        .any(|peer| peer.status == PeerStatus::after_missed_greeting())
+    {
+        return None;
+    }
     // Count this server too.
     let has_address = |peer: &&Peer| !peer.addresses.is_empty();
     let found_count = 1 + discovery.peers.iter().filter(has_address).count();

@@ -269,6 +269,23 @@ fn missing_permissions_are_logged_when_a_server_leaves() {
     assert_eq!(server.count("KubernetesForbidden"), 1);
 }
 
+#[test]
+fn leave_outside_kubernetes_reports_no_permission_signal_or_stop() {
+    let mut server = LocalServer::new("consul-server-0");
+    server.set("CONSUL_HTTP_ADDR", &format!("{}:8500", server.ip));
+    write_file(
+        &server,
+        "convene/state.json",
+        r#"{"server": true, "outlives_pod": true}"#,
+    );
+    server.spawn(server.convene(["leave"]));
+    assert_eq!(server.wait_for_exit(), 0);
+    assert_eq!(server.count("KubernetesForbidden"), 0);
+    assert!(!server.output().contains("signal"));
+    // Only the report of a shutdown has a duration.
+    assert_eq!(server.logged("Restarting").unwrap()["took_ms"], Value::Null);
+}
+
 /// `kubectl delete -k` deletes the Role and the Services before the StatefulSet.
 #[test]
 fn server_does_not_wait_once_its_role_and_service_are_deleted() {

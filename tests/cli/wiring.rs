@@ -3,12 +3,14 @@
 
 use serde_json::{Value, json};
 use std::fs;
+use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use support::deadline::BoundedOutput;
 use support::dns::serve_names;
 use support::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
+use support::http::accept;
 use support::kubernetes::Kubernetes;
 use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
@@ -281,4 +283,25 @@ fn only_a_partial_role_without_the_stateful_set_is_reported() {
             );
         }
     }
+}
+
+#[test]
+fn late_greeting_is_not_blamed_on_the_network() {
+    let mut server = fake("exit 7");
+    let peer = new_ip();
+    // Only an RPC gets the greeting, and not the connection that waits for it.
+    accept((peer, 8300).into(), |mut stream| {
+        while stream.read(&mut [0; 512]).is_ok_and(|length| length > 0) {
+            let _ = stream.write_all(b"convene prepares\nwithout data\n");
+        }
+    });
+    let discover = format!("--discover=static:{},{peer}", server.ip);
+    server.in_namespace("demo");
+    server.run(&["--expect=2", &discover], &agent(&server));
+    assert!(server.until_logged("PeerUnknown")["cause"].is_null());
+    let discover = server.convene(["discover", &discover]);
+    let mut observer = LocalServer::new("observer");
+    observer.spawn(discover);
+    observer.wait_for_exit();
+    assert!(observer.output().contains("is starting"));
 }

@@ -46,6 +46,19 @@ impl From<Error> for Failure {
 }
 
 impl Error {
+    /// The `reason` of an RPC that got convene's greeting instead of a response.
+    pub(crate) const GREETING: &str = "the server is starting";
+
+    /// Whether convene has responded to an RPC in place of an agent that has not started yet. With
+    /// TLS, its greeting fails the handshake.
+    pub fn is_greeting(&self) -> bool {
+        match self {
+            Self::Unexpected { reason, .. } => reason == Self::GREETING,
+            Self::Unreachable { reason, .. } => reason.contains("InvalidContentType"),
+            _ => false,
+        }
+    }
+
     /// Whether the request was denied because the token is missing, invalid, or lacks a permission.
     pub fn is_denied(&self) -> bool {
         match self {

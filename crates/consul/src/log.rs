@@ -119,8 +119,14 @@ impl LogPattern {
 
     /// Whether `line` is this kind of message. Ignores case, which Consul 2 changed in some
     /// messages.
+    ///
+    /// The log line of a failed HTTP request never matches. It is no evidence about the server,
+    /// because any caller can cause it, including `doctor`, and it quotes that caller's input.
     pub fn matches(self, line: &str) -> bool {
         let line = line.to_lowercase();
+        if line.contains("agent.http") && line.contains("request error") {
+            return false;
+        }
         self.phrases()
             .iter()
             .any(|phrases| phrases.iter().all(|phrase| line.contains(phrase)))
@@ -175,6 +181,19 @@ pub fn redact_secrets(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_http_request_is_no_evidence() {
+        for line in [
+            r#"[ERROR] agent.http: Request error: url=/v1/agent/self error="Permission denied""#,
+            r#"[ERROR] agent.http: Request error: error="invalid name: no space left on device""#,
+            r#"{"@level":"error","@message":"Request error","@module":"agent.http"}"#,
+        ] {
+            assert!(!LogPattern::Error.matches(line), "{line}");
+            assert!(!LogPattern::NoSpace.matches(line), "{line}");
+        }
+        assert!(LogPattern::Error.matches("[ERROR] agent.server.raft: failed to append to logs"));
+    }
 
     #[test]
     fn redacts_keys_and_tokens() {

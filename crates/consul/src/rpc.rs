@@ -445,6 +445,10 @@ impl Connection {
                 Err(InvalidDataRead(error) | InvalidMarkerRead(error))
                     if error.kind() == ErrorKind::UnexpectedEof
                         && self.buffer.len() < MAX_RESPONSE_SIZE => {}
+                // Consul starts each response with a map, whose first byte is no letter.
+                Err(_) if self.buffer.starts_with(b"convene") => {
+                    return Err(self.unexpected(Error::GREETING));
+                }
                 Err(error) => return Err(self.unexpected(error)),
             }
             match self.stream.read_buf(&mut self.buffer).await {

@@ -95,8 +95,7 @@ reasons! {
     DataArchived => Success,
     /// The server had stopped while it was loading a restored snapshot or one from the leader.
     /// convene moved that snapshot to `convene/moved-snapshot`, and the server starts with its Raft
-    /// log. To do: If you were restoring a backup, [restore it
-    /// again](../backups.md#if-a-restore-is-interrupted).
+    /// log. To do: If a restore failed, [run it again](../backups.md#if-a-restore-is-interrupted).
     SnapshotMovedAside => Success,
     /// convene skipped the check for [an interrupted
     /// restore](../backups.md#if-a-restore-is-interrupted), because the Raft log was unreadable or
@@ -220,7 +219,8 @@ reasons! {
     ReadsRefused => Negative,
     /// The server is not persisting new writes: its Raft log has been stalled for 30 s while a
     /// majority commits writes without it. To do: Check whether its disk
-    /// [hangs](../runbook.md#a-disk-hangs) or [is full](../runbook.md#the-disk-is-full).
+    /// [hangs](../runbook.md#a-disk-hangs) or [is full](../runbook.md#the-disk-is-full). After a
+    /// restore, it may be [deadlocked](../runbook.md#a-restore-deadlocks-a-server).
     NotStoring => Negative,
     /// A write to the volume has not completed within `--disk-timeout`. To do: Repair [the
     /// disk](../runbook.md#a-disk-hangs). The server then recovers automatically.

@@ -256,6 +256,12 @@ impl Peer {
 }
 
 impl PeerStatus {
+    /// The status of a server that has sent convene's greeting, but not again when convene
+    /// connected to read it. Its agent may have started since, with or without data.
+    pub fn after_missed_greeting() -> Self {
+        Self::Unknown("is starting".to_owned())
+    }
+
     /// The status as a single word, for output. All states without a running agent share one name.
     pub fn name(&self) -> &'static str {
         match self {

@@ -132,6 +132,9 @@ async fn diagnose_failure(
     if let Some(parsed) = text.as_deref().and_then(parse_greeting) {
         return parsed;
     }
+    if error.is_greeting() {
+        return (PeerStatus::after_missed_greeting(), None);
+    }
     let why = match text.as_deref() {
         _ if config.lacks_agent_files() => format!(
             "is running, but does not respond: {error}. If the servers use TLS, mount the agent's \

@@ -67,7 +67,7 @@ pub(super) async fn move_conflicting_aside(context: &Context) {
         has_moved_one = true;
         let message = format!(
             "moved raft/snapshots/{name} to {target}, because {evidence}. The server starts \
-             with its Raft log. If you were restoring a backup, restore it again"
+             with its Raft log. If a restore failed, run it again"
         );
         events.warn(Reason::SnapshotMovedAside, &message).await;
     }
