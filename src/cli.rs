@@ -40,18 +40,28 @@ Other environment variables:
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
-    /// Log format: auto, json or plain. With auto, convene logs JSON if the agent does (log_json),
-    /// and plain text otherwise
+    /// Log format: auto, json or plain
+    ///
+    /// With auto, convene logs JSON if the agent does (log_json), and plain text otherwise.
     #[arg(
         long,
         env = "CONVENE_LOG_FORMAT",
         default_value = "auto",
         hide_possible_values = true,
-        global = true
+        global = true,
+        help_heading = "Logging"
     )]
     pub log_format: LogFormat,
-    /// Minimum log level: error, warn, info, debug or trace
-    #[arg(long, env = "CONVENE_LOG_LEVEL", default_value = "info", global = true)]
+    /// Log level: error, warn, info, debug or trace
+    ///
+    /// With debug, convene logs its decisions. With trace, its libraries log their details too.
+    #[arg(
+        long,
+        env = "CONVENE_LOG_LEVEL",
+        default_value = "info",
+        global = true,
+        help_heading = "Logging"
+    )]
     pub log_level: Level,
 }
 
@@ -130,47 +140,65 @@ pub struct RunArgs {
     pub start: StartArgs,
     #[command(flatten)]
     pub shutdown: ShutdownArgs,
-    /// Replace this process with the agent instead of supervising it. The Pod then needs `convene
-    /// leave` as its preStop hook
-    #[arg(long, env = "CONVENE_EXEC")]
+    /// Become the agent instead of supervising it
+    ///
+    /// The Pod then needs `convene leave` as its preStop hook.
+    #[arg(long, env = "CONVENE_EXEC", help_heading = "Supervision")]
     pub exec: bool,
-    /// Serve HTTP probes and metrics on this port. /ready, /live and /joined run the checks of
-    /// `convene check`, /serving is for a server's readiness probe, and /metrics is for Prometheus.
-    /// To listen on one address only, add it, as in 127.0.0.1:8510
+    /// Serve HTTP probes and metrics on this port
+    ///
+    /// /ready, /live and /joined run the checks of `convene check`, /serving is for a server's
+    /// readiness probe, and /metrics is for Prometheus. To listen on one address only, add it, as
+    /// in 127.0.0.1:8510.
     #[arg(
         long,
         env = "CONVENE_PROBE_PORT",
         value_name = "[ADDRESS:]PORT",
-        conflicts_with = "exec"
+        conflicts_with = "exec",
+        help_heading = "Probes"
     )]
     pub probe_port: Option<ProbePort>,
-    /// Kill a leader's agent if its disk has completed no write for this long, so that the other
-    /// servers elect a new leader; 0 disables this. Requires the same --probe-port on all servers
+    /// Kill a leader whose disk hangs for this long
+    ///
+    /// The other servers then elect a new leader. 0 disables this. Requires the same --probe-port
+    /// on all servers.
     #[arg(
         long,
         env = "CONVENE_DISK_TIMEOUT",
         value_name = "DURATION",
         default_value = "20s",
-        value_parser = duration
+        value_parser = duration,
+        help_heading = "Supervision"
     )]
     pub disk_timeout: Duration,
-    /// Whether convene may kill or restart an unhealthy agent, transfer its leadership, or mark an
-    /// unreachable server's Pod as not ready. If false, convene only logs what it would do. The Pod
-    /// annotation convene.dev/auto-repair overrides this flag
+    /// Whether convene may repair an unhealthy agent
+    ///
+    /// It may then kill or restart the agent, transfer its leadership, or mark an unreachable
+    /// server's Pod as not ready. If false, convene only logs what it would do. The Pod annotation
+    /// convene.dev/auto-repair overrides this flag.
     #[arg(
         long,
         env = "CONVENE_AUTO_REPAIR",
         value_name = "BOOL",
         default_value = "true",
         action = ArgAction::Set,
-        value_parser = convene_kubernetes::auto_repair::parse
+        value_parser = convene_kubernetes::auto_repair::parse,
+        help_heading = "Supervision"
     )]
     pub auto_repair: bool,
-    /// Make a restarted server refuse reads until it has caught up, so that client agents retry
-    /// them on another server instead of getting wrong answers. Requires --probe-port
-    #[arg(long, env = "CONVENE_REFUSE_READS_UNTIL_READY")]
+    /// Refuse reads until a restarted server is ready
+    ///
+    /// Client agents then retry them on another server instead of getting wrong answers. Requires
+    /// --probe-port.
+    #[arg(
+        long,
+        env = "CONVENE_REFUSE_READS_UNTIL_READY",
+        help_heading = "Probes"
+    )]
     pub refuse_reads_until_ready: bool,
-    /// The agent's command, such as: consul agent -server -data-dir=/consul/data
+    /// The agent's command
+    ///
+    /// For example: consul agent -server -data-dir=/consul/data
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
@@ -179,14 +207,17 @@ pub struct RunArgs {
 pub struct InitArgs {
     #[command(flatten)]
     pub start: StartArgs,
-    /// First copy this binary into a directory that the agent's container mounts, so that its
-    /// preStop hook and probes can call convene
+    /// First copy this binary into a directory
+    ///
+    /// The agent's container must mount it, so that its preStop hook and probes can call convene.
     #[arg(long, env = "CONVENE_INSTALL", value_name = "DIR")]
     pub install: Option<PathBuf>,
     /// Whether `--expect` is on the command line, and not only in the environment.
     #[arg(skip)]
     pub has_expect_flag: bool,
-    /// The agent's command. The agent's container must run the same command, followed by
+    /// The agent's command
+    ///
+    /// The agent's container must run the same command, followed by
     /// -config-file=DATA_DIR/convene/agent.json
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
@@ -194,7 +225,9 @@ pub struct InitArgs {
 
 #[derive(Debug, Args)]
 pub struct DataDirArg {
-    /// The agent's data directory [default: detected from the running agent, or /consul/data]
+    /// The agent's data directory
+    ///
+    /// By default, convene detects it from the running agent, or else uses /consul/data.
     #[arg(long, env = "CONVENE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
@@ -209,10 +242,12 @@ pub struct LeaveArgs {
 
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// The check to run. `ready` passes if a server is a healthy voter, or a client has joined the
-    /// cluster. `live` passes if the agent responds, or is starting or stopping. `joined` passes if
-    /// the agent reports a leader
-    #[arg(hide_possible_values = true)]
+    /// The check to run
+    ///
+    /// `ready` passes if a server is a healthy voter, or a client has joined the cluster. `live`
+    /// passes if the agent responds, or is starting or stopping. `joined` passes if the agent
+    /// reports a leader.
+    #[arg(value_name = "ready|live|joined", hide_possible_values = true)]
     pub what: Probe,
     #[command(flatten)]
     pub data_dir: DataDirArg,
@@ -239,18 +274,23 @@ pub struct DiscoverArgs {
 pub struct RecoverArgs {
     #[command(flatten)]
     pub data_dir: DataDirArg,
-    /// Recover the cluster; without this flag, only print what `recover` would do
+    /// Recover instead of only printing the plan
     #[arg(long, env = "CONVENE_YES")]
     pub yes: bool,
-    /// Form a separate cluster from this volume, which is a restored copy of another server's
-    /// volume
+    /// Form a separate cluster from this volume
+    ///
+    /// Use this on a restored copy of another server's volume.
     #[arg(long, env = "CONVENE_ADOPT")]
     pub adopt: bool,
-    /// Start this server with its data, confirming that the volume was moved to a new
-    /// PersistentVolumeClaim and is not a stale copy
+    /// Confirm that this volume is not a stale copy
+    ///
+    /// Use this if the volume was moved to a new PersistentVolumeClaim. The server then starts with
+    /// its data.
     #[arg(long, env = "CONVENE_MOVED", conflicts_with_all = ["adopt", "stopped"])]
     pub moved: bool,
-    /// The name or address of a server whose data is permanently lost (repeatable)
+    /// A server whose data is permanently lost
+    ///
+    /// Give its name or address (repeatable).
     #[arg(
         long,
         visible_alias = "lost",

@@ -108,13 +108,30 @@ mod tests {
             if values.is_empty() || !argument.get_action().takes_values() {
                 continue;
             }
-            let help = argument.get_help().unwrap().to_string();
+            let help = argument
+                .get_long_help()
+                .or(argument.get_help())
+                .unwrap()
+                .to_string();
             let is_in_help = values.iter().all(|value| help.contains(value.get_name()));
             assert_eq!(
                 argument.is_hide_possible_values_set(),
                 is_in_help,
                 "{argument}"
             );
+        }
+    }
+
+    #[test]
+    fn short_help_has_one_short_sentence_for_each_flag() {
+        let mut root_command = cli::command();
+        root_command.build();
+        for argument in root_command
+            .get_subcommands()
+            .flat_map(Command::get_arguments)
+        {
+            let help = argument.get_help().unwrap().to_string();
+            assert!(help.len() <= 60 && !help.contains(". "), "{help}");
         }
     }
 

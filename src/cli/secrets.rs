@@ -6,8 +6,9 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct SecretsArgs {
-    /// Directory with the servers' Consul config. Its datacenter and domain determine the hostnames
-    /// in the server certificate
+    /// Directory with the servers' Consul config
+    ///
+    /// Its datacenter and domain determine the hostnames in the server certificate.
     #[arg(
         long,
         env = "CONVENE_CONFIG_DIR",
@@ -15,11 +16,13 @@ pub struct SecretsArgs {
         default_value = "/config"
     )]
     pub config_dir: PathBuf,
-    /// Additional server config, which takes precedence over the files
+    /// Server config that overrides those files
     #[arg(long, env = "EXTRA_CONFIG", value_name = "HCL")]
     pub extra_config: Option<String>,
-    /// Directory with ACL policies. For each file NAME.hcl, convene creates the policy consul-NAME
-    /// and a token stored in the Secret consul-NAME-acl
+    /// Directory with ACL policies
+    ///
+    /// For each file NAME.hcl, convene creates the policy consul-NAME and a token stored in the
+    /// Secret consul-NAME-acl.
     #[arg(
         long,
         env = "CONVENE_POLICIES",
@@ -27,8 +30,10 @@ pub struct SecretsArgs {
         default_value = "/policies"
     )]
     pub policies: PathBuf,
-    /// Directory to write ca.pem, client.pem and management-token to, for the `consul` CLI in this
-    /// container. Use an in-memory volume
+    /// Directory for the credentials of the `consul` CLI
+    ///
+    /// convene writes ca.pem, client.pem and management-token there, for use in this container. Use
+    /// an in-memory volume.
     #[arg(
         long,
         env = "CONVENE_FILES",

@@ -28,7 +28,9 @@ pub struct DoctorArgs {
         hide_possible_values = true
     )]
     pub output: Output,
-    /// Show only the leader and the voters, refreshed every two seconds
+    /// Keep showing only the leader and the voters
+    ///
+    /// They are refreshed every two seconds.
     #[arg(long, short, env = "CONVENE_WATCH")]
     pub watch: bool,
 }
@@ -36,20 +38,49 @@ pub struct DoctorArgs {
 /// Selects the servers, using the same flags as `kubectl`.
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
-    /// The servers' StatefulSet [default: the only one that runs Consul]
+    /// The servers' StatefulSet
+    ///
+    /// The default is the only one that runs Consul.
     #[arg(value_name = "STATEFULSET")]
     pub name: Option<String>,
     /// Alternative to the STATEFULSET argument
-    #[arg(long, env = "CONVENE_STATEFUL_SET", value_name = "NAME")]
+    #[arg(
+        long,
+        env = "CONVENE_STATEFUL_SET",
+        value_name = "NAME",
+        help_heading = "Cluster"
+    )]
     pub stateful_set: Option<String>,
-    /// The servers' namespace [default: kubectl's current namespace; in a Pod, the Pod's]
-    #[arg(long, short, env = "CONVENE_NAMESPACE", value_name = "NAME")]
+    /// The servers' namespace
+    ///
+    /// The default is kubectl's current namespace or, in a Pod, the Pod's.
+    #[arg(
+        long,
+        short,
+        env = "CONVENE_NAMESPACE",
+        value_name = "NAME",
+        help_heading = "Cluster"
+    )]
     pub namespace: Option<String>,
-    /// The kubeconfig context [default: the current context]
-    #[arg(long, env = "CONVENE_CONTEXT", value_name = "NAME")]
+    /// The kubeconfig context
+    ///
+    /// The default is the current context.
+    #[arg(
+        long,
+        env = "CONVENE_CONTEXT",
+        value_name = "NAME",
+        help_heading = "Cluster"
+    )]
     pub context: Option<String>,
-    /// The kubeconfig file [default: KUBECONFIG, or ~/.kube/config]
-    #[arg(long, env = "CONVENE_KUBECONFIG", value_name = "FILE")]
+    /// The kubeconfig file
+    ///
+    /// The default is KUBECONFIG, or else ~/.kube/config.
+    #[arg(
+        long,
+        env = "CONVENE_KUBECONFIG",
+        value_name = "FILE",
+        help_heading = "Cluster"
+    )]
     pub kubeconfig: Option<PathBuf>,
 }
 
@@ -70,14 +101,20 @@ pub struct InjectArgs {
     /// convene's image, such as REGISTRY/convene:0.1.0
     #[arg(long, env = "CONVENE_IMAGE", value_name = "IMAGE", value_parser = NonEmptyStringValueParser::new())]
     pub image: String,
-    /// Run convene as an init container and a preStop hook, instead of as the entrypoint
+    /// Use an init container and a preStop hook
+    ///
+    /// By default, convene runs as the entrypoint.
     #[arg(long, env = "CONVENE_INIT_CONTAINER")]
     pub init_container: bool,
-    /// The Secret with convene's ACL token. KEY defaults to `token`
+    /// The Secret with convene's ACL token
+    ///
+    /// KEY defaults to `token`.
     #[arg(long, env = "CONVENE_TOKEN_SECRET", value_name = "NAME[:KEY]")]
     pub token_secret: Option<SecretKey>,
-    /// Whether to add per-Pod Services. Use false only when you first add convene [default: the
-    /// choice of an earlier run, or true]
+    /// Whether to add per-Pod Services
+    ///
+    /// Use false only when you first add convene. The default is the choice of an earlier run, or
+    /// else true.
     #[arg(
         long,
         env = "CONVENE_POD_SERVICES",
@@ -95,27 +132,40 @@ pub struct RescueArgs {
     /// Execute the plan instead of only printing it
     #[arg(long, env = "CONVENE_YES")]
     pub yes: bool,
-    /// Name or address of a server whose data is permanently lost, although its PVC still exists
-    /// (repeatable)
+    /// A server whose data is permanently lost
+    ///
+    /// Give its name or address (repeatable). This is needed if its PVC still exists.
     #[arg(
         long,
         env = "CONVENE_LOST",
         value_name = "SERVER",
-        value_delimiter = ','
+        value_delimiter = ',',
+        help_heading = "Data loss"
     )]
     pub lost: Vec<String>,
-    /// Allow steps that lose writes: the writes that exist only on lost disks, and those that most
-    /// servers lack
-    #[arg(long, env = "CONVENE_LOSE_WRITES")]
+    /// Allow steps that lose writes
+    ///
+    /// These are the writes that exist only on lost disks, and those that most servers lack.
+    #[arg(long, env = "CONVENE_LOSE_WRITES", help_heading = "Data loss")]
     pub lose_writes: bool,
-    /// If the servers form two clusters, allow discarding the smaller one, provided that the other
-    /// is known to have at least as much of every kind of data
-    #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER")]
+    /// Allow discarding the smaller of two clusters
+    ///
+    /// The other must be known to have at least as much of every kind of data.
+    #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER", help_heading = "Data loss")]
     pub lose_smaller_cluster: bool,
-    /// If ACLs deny a step and CONSUL_HTTP_TOKEN is not set, create a new management token
+    /// Allow creating a new management token
+    ///
+    /// This happens only if ACLs deny a step, and CONSUL_HTTP_TOKEN is not set.
     #[arg(long, env = "CONVENE_RESET_ACL")]
     pub reset_acl: bool,
-    /// As the last step, replace all Consul data with this snapshot
-    #[arg(long, env = "CONVENE_RESTORE", value_name = "FILE")]
+    /// Replace all Consul data with this snapshot
+    ///
+    /// This is the last step. Every run with this flag restores again.
+    #[arg(
+        long,
+        env = "CONVENE_RESTORE",
+        value_name = "FILE",
+        help_heading = "Data loss"
+    )]
     pub restore: Option<PathBuf>,
 }

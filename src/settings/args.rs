@@ -13,24 +13,29 @@ const MAX_DURATION: Duration = Duration::from_millis(u64::MAX);
 
 #[derive(Debug, Default, Args)]
 pub struct DiscoveryArgs {
-    /// Where to find the other servers: statefulset, k8s:SELECTOR, dns:NAME, srv:NAME or
-    /// static:HOST,… (repeatable; semicolon-separated in the environment variable) [default: the
-    /// StatefulSet, and the agent's retry_join]
+    /// Where to find the other servers
+    ///
+    /// One of statefulset, k8s:SELECTOR, dns:NAME, srv:NAME or static:HOST,… (repeatable;
+    /// semicolon-separated in the environment variable). The default is the StatefulSet, and the
+    /// agent's retry_join.
     #[arg(
         long,
         env = "CONVENE_DISCOVER",
         value_name = "SOURCE",
-        value_delimiter = ';'
+        value_delimiter = ';',
+        help_heading = "Discovery"
     )]
     pub discover: Vec<Source>,
-    /// Use this nameserver instead of those in resolv.conf (repeatable; comma-separated in the
-    /// environment variable)
+    /// Use this nameserver instead of resolv.conf's
+    ///
+    /// Repeatable; comma-separated in the environment variable.
     #[arg(
         long,
         env = "CONVENE_NAMESERVER",
         value_name = "ADDR[:PORT]",
         value_parser = parse_nameserver,
-        value_delimiter = ','
+        value_delimiter = ',',
+        help_heading = "Discovery"
     )]
     pub nameserver: Vec<SocketAddr>,
 }
@@ -39,53 +44,65 @@ pub struct DiscoveryArgs {
 pub struct StartArgs {
     #[command(flatten)]
     pub discovery: DiscoveryArgs,
-    /// How many servers are needed to form a new cluster: 1 to 99, or auto for the StatefulSet's
-    /// replicas
+    /// How many servers form a new cluster
+    ///
+    /// 1 to 99, or auto for the StatefulSet's replicas.
     #[arg(
         long,
         env = "CONVENE_EXPECT",
         value_name = "N",
         default_value = "auto",
-        value_parser = parse_expect
+        value_parser = parse_expect,
+        help_heading = "Discovery"
     )]
     // The parser maps `auto` to `None`. clap treats a bare `Option<u32>` as an optional `u32`, and
     // the full path makes it use the whole `Option` as the parsed value instead.
     pub expect: std::option::Option<u32>,
-    /// Create a server's data directory even if no volume is mounted there. Without this flag,
-    /// `init` fails in a Pod, and `run` creates the directory with a warning
-    #[arg(long, env = "CONVENE_CREATE_DATA_DIR")]
+    /// Create the data directory even without a volume
+    ///
+    /// Without this flag, a server's `init` fails in a Pod, and `run` creates the directory with a
+    /// warning.
+    #[arg(long, env = "CONVENE_CREATE_DATA_DIR", help_heading = "Volume")]
     pub create_data_dir: bool,
-    /// What to do if the volume belongs to another server. The only value is fresh, which archives
-    /// the data and joins as an empty server [default: refuse to start]
+    /// What to do with another server's volume
+    ///
+    /// The only value is fresh, which archives the data and joins as an empty server. By default,
+    /// the server refuses to start.
     #[arg(
         long,
         env = "CONVENE_ADOPT_VOLUME",
         value_name = "HOW",
-        hide_possible_values = true
+        hide_possible_values = true,
+        help_heading = "Volume"
     )]
     pub adopt_volume: Option<AdoptVolume>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct ShutdownArgs {
-    /// Whether a server leaves the cluster when it stops: auto, always or never. With auto, it
-    /// leaves only if it is scaled down, or will return at another address
+    /// When a server leaves: auto, always or never
+    ///
+    /// With auto, a stopping server leaves the cluster only if it is scaled down, or will return at
+    /// another address.
     #[arg(
         long,
         env = "CONVENE_LEAVE",
         value_name = "WHEN",
         hide_possible_values = true,
-        default_value = "auto"
+        default_value = "auto",
+        help_heading = "Shutdown"
     )]
     pub leave: Leave,
-    /// The Pod's terminationGracePeriodSeconds. Servers use this value only if they cannot read it
-    /// from the Kubernetes API
+    /// The Pod's terminationGracePeriodSeconds
+    ///
+    /// Servers use this value only if they cannot read it from the Kubernetes API.
     #[arg(
         long,
         env = "CONVENE_GRACE_PERIOD",
         value_name = "DURATION",
         default_value = "30s",
-        value_parser = duration
+        value_parser = duration,
+        help_heading = "Shutdown"
     )]
     pub grace_period: Duration,
 }
@@ -99,13 +116,13 @@ fn parse_expect(text: &str) -> Result<Option<u32>, String> {
 }
 
 /// Parses a duration. A bare number means seconds, as in `terminationGracePeriodSeconds`.
-pub fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
+pub fn duration(text: &str) -> Result<Duration, &'static str> {
     let seconds = text.trim().parse().map(Duration::from_secs);
-    let duration = seconds.or_else(|_| humantime::parse_duration(text))?;
-    if duration > MAX_DURATION {
-        return Err(humantime::DurationError::NumberOverflow);
-    }
-    Ok(duration)
+    seconds
+        .or_else(|_| humantime::parse_duration(text))
+        .ok()
+        .filter(|duration| *duration <= MAX_DURATION)
+        .ok_or("must be a duration, such as 30s or 2m")
 }
 
 fn parse_nameserver(text: &str) -> Result<SocketAddr, AddrParseError> {

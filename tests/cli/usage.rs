@@ -46,6 +46,8 @@ fn usage_error_suggests_a_fix_and_the_subcommands_help() {
     for (args, suggestion) in [
         (&["run", "consul", "agent"][..], "run -- consul agent"),
         (&["init", "consul", "agent"], "init -- consul agent"),
+        (&["check"], "ready|live|joined"),
+        (&["leave", "--grace-period=soon"], "30s"),
         (&["run", "--expct=3", "--", "consul"], "--expect"),
         (
             &["run", "--bootstrap-expect=3", "--", "consul"],

@@ -88,11 +88,12 @@ fn argument(argument: &Arg) -> Vec<String> {
         .chain(aliases.iter().map(|alias| format!("--{alias}")))
         .map(code)
         .collect();
+    let help = argument.get_long_help().or(argument.get_help()).unwrap();
     vec![
         names.join(", "),
         variable,
         if takes_value { default } else { String::new() },
-        argument.get_help().unwrap().to_string(),
+        help.to_string().replace("\n\n", ". "),
     ]
 }
 
