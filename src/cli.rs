@@ -286,19 +286,19 @@ pub struct RecoverArgs {
     ///
     /// Use this if the volume was moved to a new PersistentVolumeClaim. The server then starts with
     /// its data.
-    #[arg(long, env = "CONVENE_MOVED", conflicts_with_all = ["adopt", "stopped"])]
+    #[arg(long, env = "CONVENE_MOVED", conflicts_with_all = ["adopt", "lost"])]
     pub moved: bool,
     /// A server whose data is permanently lost
     ///
     /// Give its name or address (repeatable).
     #[arg(
         long,
-        visible_alias = "lost",
+        visible_alias = "stopped",
         env = "CONVENE_STOPPED",
         value_name = "SERVER",
         value_delimiter = ','
     )]
-    pub stopped: Vec<String>,
+    pub lost: Vec<String>,
 }
 
 /// How results are printed.

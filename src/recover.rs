@@ -30,7 +30,7 @@ use restart_agent::{restart_agent, survives_restart};
 
 /// Recovers the cluster if all preconditions are met and `yes` is set. Returns false if a
 /// precondition fails. `declared_lost` lists the servers whose data the user has declared
-/// permanently lost with `--stopped`.
+/// permanently lost with `--lost`.
 pub async fn recover(
     context: &Context,
     declared_lost: &[String],

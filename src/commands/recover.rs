@@ -26,7 +26,7 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     } else if args.moved {
         accept_move(&context, args.yes, print).await?
     } else {
-        recover_cluster(&context, &args.stopped, args.yes, print).await?
+        recover_cluster(&context, &args.lost, args.yes, print).await?
     };
     Ok(exit_code(succeeded))
 }

@@ -26,7 +26,7 @@ pub struct PeerInspector<'a> {
     pub members: &'a [Member],
     /// The members in Serf's snapshot on the volume, which maps past addresses to names.
     pub past_members: &'a KnownMembers,
-    /// The servers whose data the user has declared permanently lost with `--stopped`.
+    /// The servers whose data the user has declared permanently lost with `--lost`.
     pub declared_lost: &'a [String],
 }
 
@@ -180,7 +180,7 @@ impl PeerInspector<'_> {
             (Some(PeerStatus::InCluster(view)), Some(address)) => {
                 return self.status_with_data(view, address).await;
             }
-            // Trust `--stopped` outright only for an empty server. Any other server may still be
+            // Trust `--lost` outright only for an empty server. Any other server may still be
             // running, which the last arm checks.
             _ if is_lost(volume, is_empty, is_declared_lost && is_empty) => {
                 return DataStatus::Lost;
@@ -190,7 +190,7 @@ impl PeerInspector<'_> {
                     status.map_or_else(|| "has no known address".to_owned(), ToString::to_string);
                 format!(
                     "{status}: restore access to its volume. Only if the volume is permanently \
-                     lost, set --stopped={name}"
+                     lost, set --lost={name}"
                 )
             }
             (_, address) => match is_ready(context, name).await {
@@ -217,7 +217,7 @@ impl PeerInspector<'_> {
         DataStatus::Unverified(problem)
     }
 
-    /// Whether `--stopped` lists this server, by name or by any of its addresses.
+    /// Whether `--lost` lists this server, by name or by any of its addresses.
     fn is_declared_lost(&self, name: &str, raft_ip: Option<IpAddr>, peer: Option<&Peer>) -> bool {
         let is_at = |ip: IpAddr| raft_ip == Some(ip) || peer.is_some_and(|peer| peer.is_at(ip));
         self.declared_lost.iter().any(|entry| {
@@ -306,7 +306,7 @@ async fn claim_prefix(context: &Context) -> Option<&str> {
 }
 
 /// Whether Kubernetes reports a server as ready. A ready server has a leader, even if it is
-/// unreachable from here. With no RBAC permissions at all, this returns false and `--stopped` is
+/// unreachable from here. With no RBAC permissions at all, this returns false and `--lost` is
 /// trusted.
 async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::Error> {
     let Ok((kube, stateful_set_name)) = context.kube_and_stateful_set_name() else {

@@ -453,6 +453,7 @@ impl CommandBuilder<'_> {
                 .filter(|address| !is_matched_by_name && !lost.contains(address))
         });
         let stopped_servers: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
+        // The Pod may run an earlier version, which lacks the name `--lost`.
         let stopped_flag = format!("--stopped={}", stopped_servers.join(","));
         let exec = ["exec", &server.name, "-c", &container.name, "--"];
         self.kubectl(

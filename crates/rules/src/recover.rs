@@ -103,7 +103,7 @@ fn describe_data_status(OtherServer { name, data, .. }: &OtherServer) -> String 
         DataStatus::Intact(_) => format!("{name} still has its data"),
         DataStatus::Lost => format!("{name} has permanently lost its data"),
         DataStatus::DeclaredLost { claim } => format!(
-            "{name} is declared lost by --stopped, but its PersistentVolumeClaim {claim} still \
+            "{name} is declared lost by --lost, but its PersistentVolumeClaim {claim} still \
              exists: if it has data, start that server instead, or you lose the writes that exist \
              only there"
         ),
@@ -172,7 +172,7 @@ fn check_latest_data(facts: &RecoveryFacts) -> PreconditionResult {
                     "cannot compare this server's Raft log with that of {name}: both agents must \
                      be running. If they are, one has only a snapshot: compare last_log_index and \
                      last_snapshot_index in `consul info`, then stop the server that is behind and \
-                     add it to --stopped"
+                     add it to --lost"
                 ));
             }
         }

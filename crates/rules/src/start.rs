@@ -594,8 +594,8 @@ fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
                 "waiting until the cluster has a leader. This volume is on a new \
                  PersistentVolumeClaim, but {peer_pod} still has its old one. If this volume was \
                  moved to the new PVC with its latest data, run `convene recover --moved` on \
-                 {own_pod}. If it is an older copy, run `convene recover --stopped={own_pod}` on \
-                 {peer_pod}, and also list any other waiting servers in --stopped"
+                 {own_pod}. If it is an older copy, run `convene recover --lost={own_pod}` on \
+                 {peer_pod}, and also list any other waiting servers in --lost"
             ),
         );
     }
