@@ -87,7 +87,7 @@ fn convert_archive_as_documented(server: &LocalServer, consul: &Path) {
         .map(|block| &block.code)
         .find(|block| block.contains("ARCHIVE"))
         .unwrap()
-        .replace("127.0.0.1", &new_ip().to_string());
+        .replace("deploy/", concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/"));
     let script = format!(
         "ln -s \"$0\" consul; PATH=$PWD:$PATH
          tar cf old.tar -C data/convene/archive/* raft
@@ -97,6 +97,7 @@ fn convert_archive_as_documented(server: &LocalServer, consul: &Path) {
         .args(["-ec", &script])
         .arg(consul)
         .env("ARCHIVE", "old.tar")
+        .env("LOCAL_ADDRESS", new_ip().to_string())
         .current_dir(server.file("")))
     .unwrap();
 }

@@ -3,8 +3,8 @@
 use super::TestNamespace;
 use crate::command::{convene, repository, run};
 use crate::markdown::Markdown;
+use crate::server::new_ip;
 use std::process::Command;
-use std::sync::Mutex;
 
 /// Returns the `sh run` code blocks under a heading of a page in `docs/`. The docs write `sh run`
 /// after the opening fence of each block that the tests execute.
@@ -73,9 +73,12 @@ impl TestNamespace {
     /// # Errors
     /// Returns the script's stderr if it fails.
     pub fn run_script(&self, script: &str, variables: &[(&str, &str)]) -> Result<String, String> {
-        // Scripts that start a local agent use fixed ports, so run them one at a time.
-        static PORTS: Mutex<()> = Mutex::new(());
-        let _ports_guard = script.contains("consul agent").then(|| PORTS.lock());
+        // The test's directory may lack a copy of `deploy`.
+        let script = &if script.starts_with("deploy/") {
+            format!("'{}'/{script}", repository().display())
+        } else {
+            script.to_owned()
+        };
         let kubeconfig = self.directory.path().join("kubeconfig");
         if !kubeconfig.exists() {
             std::fs::copy(std::env::var_os("KUBECONFIG").unwrap(), &kubeconfig).unwrap();
@@ -97,6 +100,8 @@ impl TestNamespace {
         run(Command::new("bash")
             .args(["-exc", script])
             .current_dir(&self.directory)
+            // The scripts in deploy/recover start local agents on fixed ports.
+            .env("LOCAL_ADDRESS", new_ip().to_string())
             .env("KUBECONFIG", &kubeconfig)
             .env(
                 "PATH",
