@@ -1,4 +1,9 @@
 //! Summarizes the runs as tables, and compares them with the targets.
+//!
+//! The benchmark fails if a setup misses a target. Three targets are relative to `plain-services`
+//! in the same run: formation may take 1.5 s longer, a rollout 2 s longer if it exceeds 20 s, and a
+//! slow rollout 12 s longer per server. convene keeps a server unready until it has its data, which
+//! Raft's backoff delays by up to 10 s. That wait is what prevents wrong answers.
 
 use crate::answers::WrongAnswers;
 use crate::applications::{Route, RouteImpact};
