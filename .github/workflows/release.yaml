@@ -1,7 +1,7 @@
 # Runs when a tag vX.Y.Z is pushed. Publishes the images for amd64 and arm64, with SBOM and signed provenance. Then publishes a release with
 # the assets from `.github/package`, and pushes the Helm chart to oci://ghcr.io/OWNER/charts/convene.
 #
-# A failed run never publishes a partial release. After the version check, everything is built,
+# A failed run never publishes a partial release. After the checks of the version and of security advisories, everything is built,
 # uploaded and signed under temporary names: the tag candidate-COMMIT for the images and the chart, and
 # a draft release for the assets. Only the last job promotes them.
 #
@@ -28,8 +28,16 @@ jobs:
           TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}
         run: .github/version "$TAG" >>"$GITHUB_OUTPUT"
 
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - run: .github/rust
+      - run: cargo install --locked cargo-deny@0.19.0
+      - run: cargo deny check advisories
+
   images:
-    needs: version
+    needs: [version, advisories]
     strategy:
       matrix:
         include:
