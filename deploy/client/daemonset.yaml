@@ -29,8 +29,10 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       # A Pod cannot start on a Windows node, which would block rollouts.
-      nodeSelector: {kubernetes.io/os: linux}
-      tolerations: [{operator: Exists}]
+      nodeSelector:
+        kubernetes.io/os: linux
+      tolerations:
+        - operator: Exists
       initContainers:
         - name: convene
           args: [install, /shared]
