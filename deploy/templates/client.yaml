@@ -69,11 +69,6 @@ spec:
             {{- if $on.nodeAddress }}
             - -advertise=$(HOST_IP)
             {{- end }}
-            {{- with (include "convene.result" . | fromYaml).ports.serf_lan | int }}
-            {{- if ne . 8301 }}
-            - -retry-join=consul-server:{{ . }}
-            {{- end }}
-            {{- end }}
             {{- /* These two settings must match on all agents. */}}
             {{- with pick $config "datacenter" "domain" }}
             - {{ include "convene.argument" . }}
@@ -84,6 +79,19 @@ spec:
             {{- end }}
             {{- with include "convene.clientConfig" . | fromJson }}
             - {{ include "convene.argument" . }}
+            {{- end }}
+            {{- $serfPort := (include "convene.result" . | fromYaml).ports.serf_lan | int | default 8301 }}
+            {{- $port := eq $serfPort 8301 | ternary "" (printf ":%d" $serfPort) }}
+            {{- /*
+            Consul tries these flags before the headless Service in client.hcl. During a rollout,
+            that Service returns stale Pod IPs, each of which delays auto_encrypt by 10 s. The limit
+            of three keeps a scale-up to five from replacing the clients.
+            */}}
+            {{- range $on.podIp | ternary 0 (min 3 .Values.replicaCount) | int | until }}
+            - -retry-join=consul-server-{{ . }}{{ $port }}
+            {{- end }}
+            {{- if $port }}
+            - -retry-join=consul-server{{ $port }}
             {{- end }}
           env:
             {{- if $on.nodeAddress }}

@@ -302,7 +302,9 @@ fn manifests_are_up_to_date() {
         ("crates/inject/src/objects.yaml", inject_objects(&base)),
         (
             "deploy/client/daemonset.yaml",
-            base.get("consul-client", &["DaemonSet"]),
+            // These clients can run in another namespace, or with servers that lack these Services.
+            base.get("consul-client", &["DaemonSet"])
+                .without_lines(&["-retry-join=consul-server-"]),
         ),
         ("deploy/components/backup/jobs.yaml", backup_jobs(&base)),
         (

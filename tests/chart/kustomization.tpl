@@ -39,6 +39,14 @@ patches:
     patch: |
       - {op: add, path: /spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution, value: null}
   {{- end }}
+  {{- if not (has "pod-ip" .Values.components) }}
+  # Only the chart knows that the per-Pod Services exist in the clients' namespace.
+  - target: {kind: DaemonSet}
+    patch: |
+      {{- range until 3 }}
+      - {op: add, path: /spec/template/spec/containers/0/args/-, value: -retry-join=consul-server-{{ . }}}
+      {{- end }}
+  {{- end }}
   {{- if has "external" .Values.components }}
   # Only servers that exist need a load balancer.
   - target: {kind: Service, name: "consul-server-[34]"}

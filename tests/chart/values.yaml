@@ -64,6 +64,25 @@ cases:
     object: DaemonSet consul-client
     field: /spec/template/spec/containers/0/args/5
     expected: '-hcl={"datacenter":"a"}'
+  - values: {client: {enabled: true}, replicaCount: 3}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/args
+    expected: [consul, agent, -node=$(NODE_NAME), -data-dir=/consul/data, -config-dir=/consul/config,
+      "-retry-join=consul-server-0", "-retry-join=consul-server-1", "-retry-join=consul-server-2"]
+  - values: {client: {enabled: true}, replicaCount: 5}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/args
+    expected: [consul, agent, -node=$(NODE_NAME), -data-dir=/consul/data, -config-dir=/consul/config,
+      "-retry-join=consul-server-0", "-retry-join=consul-server-1", "-retry-join=consul-server-2"]
+  - values: {client: {enabled: true}, replicaCount: 1, extraConfig: {ports: {serf_lan: 9301}}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/args
+    expected: [consul, agent, -node=$(NODE_NAME), -data-dir=/consul/data, -config-dir=/consul/config,
+      "-retry-join=consul-server-0:9301", "-retry-join=consul-server:9301"]
+  - values: {client: {enabled: true}, components: [pod-ip]}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/args
+    expected: [consul, agent, -node=$(NODE_NAME), -data-dir=/consul/data, -config-dir=/consul/config]
   - values: {client: {enabled: true, extraConfig: {log_level: debug, recursors: null}}}
     object: DaemonSet consul-client
     field: /spec/template/spec/containers/0/args/5
