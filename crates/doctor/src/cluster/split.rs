@@ -58,7 +58,23 @@ impl View {
             return Some(false);
         }
         // If the IDs are inconclusive, identical lists of Raft peers indicate one cluster.
-        verdict_from_ids.or((one_agent.peers == other_agent.peers).then_some(true))
+        let have_same_peers = one_agent.peers == other_agent.peers
+            || self.has_left_cluster_of(one, other)
+            || self.has_left_cluster_of(other, one);
+        verdict_from_ids.or(have_same_peers.then_some(true))
+    }
+
+    /// Whether `server` is not among its own Raft peers, and most of those are peers of `member`,
+    /// which has a leader. A server that has left keeps the peers of that moment. With ACLs they are
+    /// the only evidence, because it denies every token until it has rejoined.
+    fn has_left_cluster_of(&self, server: &Server, member: &Server) -> bool {
+        let (former, current) = (self.voters_of(server), self.voters_of(member));
+        let remaining = former
+            .iter()
+            .filter(|voter| current.iter().any(|other| other.address == voter.address));
+        member.reports_leader()
+            && !former.iter().any(|voter| voter.is(server))
+            && is_majority(remaining.count(), former.len())
     }
 
     /// Whether the voters in `server`'s Raft configuration can elect a leader: a majority of them

@@ -201,3 +201,27 @@ fn keyring_stays_unless_a_restart_is_known_to_fix_it() {
         );
     }
 }
+
+/// After a scale-down from five to three, the server that left first still lists the other one.
+#[test]
+fn server_that_has_left_is_recognized_although_acls_hide_its_ids() {
+    let cluster_count = |peers: &[usize], change: fn(&mut View)| {
+        let mut view = healthy(5);
+        for number in 0..4 {
+            set_voters(agent(&mut view, number), &[0, 1, 2]);
+        }
+        let left = agent(&mut view, 4);
+        (left.leader, left.raft, left.cluster_id) = (None, None, None);
+        left.peers = peers.iter().copied().map(socket).collect();
+        change(&mut view);
+        view.clusters().ok().map(|clusters| clusters.len())
+    };
+    assert_eq!(cluster_count(&[0, 1, 2, 3], |_| {}), Some(1));
+    // It has not left, or it has left a cluster of mostly other servers.
+    assert_eq!(cluster_count(&[0, 1, 2, 4], |_| {}), None);
+    assert_eq!(cluster_count(&[0, 3], |_| {}), None);
+    let no_leader = |view: &mut View| (0..4).for_each(|number| agent(view, number).leader = None);
+    assert_eq!(cluster_count(&[0, 1, 2, 3], no_leader), None);
+    let other_id = |view: &mut View| agent(view, 4).cluster_id = Some("other".to_owned());
+    assert_eq!(cluster_count(&[0, 1, 2, 3], other_id), Some(2));
+}
