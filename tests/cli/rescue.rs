@@ -130,7 +130,7 @@ impl MockCluster {
         let (deadlocked, overloaded) = (self.path("deadlocked"), self.path("overloaded"));
         let directory = self.path("");
         serve_bytes(SocketAddr::new(ips[number], 8500), move |request| {
-            if request.path == "/v1/snapshot" {
+            if request.path == "/v1/snapshot" && directory.join("backup.snap").exists() {
                 return Some((200, resume::handle_snapshot(request, &directory)));
             }
             if deadlocked.exists() && request.method == "DELETE" {

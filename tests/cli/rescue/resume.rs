@@ -16,7 +16,7 @@ const RESTORE: &str = "--restore=backup.snap";
 /// Serves a snapshot. A restore creates the file `restoring`, and lasts until `restored` exists.
 pub fn handle_snapshot(request: &MockRequest, directory: &Path) -> Vec<u8> {
     if request.method == "GET" {
-        return fs::read(directory.join("backup.snap")).unwrap_or_default();
+        return fs::read(directory.join("backup.snap")).unwrap();
     }
     fs::write(directory.join("restoring"), "").unwrap();
     until("the end of the restore", || {
