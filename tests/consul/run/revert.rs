@@ -1,5 +1,6 @@
 //! Tests, with real agents, what removing convene leaves behind, and adding it again.
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use std::fs;
 use support::command::consul_binary;
@@ -28,6 +29,16 @@ fn delete_with_convene(kubernetes: &Kubernetes, server: &mut LocalServer) {
     delete(kubernetes, server);
 }
 
+/// Serf flushes its snapshot only with an entry that comes 500 ms after the last flush, so a
+/// cluster that has formed quickly needs another event.
+fn until_peer_is_persisted(server: &LocalServer, peer: &LocalServer) {
+    server.until("a peer in Serf's snapshot", || {
+        server.agent().send(Method::PUT, "/v1/event/fire/flush", "");
+        let snapshot = fs::read_to_string(server.data.join("serf/local.snapshot")).ok()?;
+        snapshot.contains(&format!(" {}:", peer.ip)).then_some(())
+    });
+}
+
 fn cleanup(server: &LocalServer) -> Value {
     server.until("autopilot's settings", || {
         let setting =
@@ -42,6 +53,7 @@ fn reverted_server_finds_its_peers_and_can_be_adopted_again() {
     let consul = consul_binary();
     let (kubernetes, [mut first, second, _third]) = formed(&consul, "120s");
     let service_ip = first.ip;
+    until_peer_is_persisted(&first, &second);
     revert(&kubernetes, 0);
     delete_with_convene(&kubernetes, &mut first);
     assert_eq!(first.count("Left"), 1);
