@@ -1,7 +1,7 @@
 //! Accessors for Pod fields, and the labels and annotations that convene uses on Pods.
 
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodSpec};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::SystemTime;
@@ -44,6 +44,14 @@ pub fn has_terminated(pod: &Pod) -> bool {
         .as_ref()
         .and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// Returns the statuses of the Pod's init containers, followed by those of its other containers.
+pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| {
+        let init = status.init_container_statuses.iter();
+        init.chain(&status.container_statuses).flatten()
+    })
 }
 
 /// Returns the latest start time among the Pod's running containers.

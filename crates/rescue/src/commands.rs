@@ -11,6 +11,7 @@ use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::cluster::{Server, View};
 use convene_doctor::collect::convene_program;
 use convene_doctor::kubectl::quoted;
+use convene_kubernetes::pod::POD_NAME_LABEL;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::core::v1::PodSpec;
 use reqwest::Method;
@@ -666,7 +667,7 @@ impl CommandBuilder<'_> {
             .unwrap_or_default();
         metadata.labels.get_or_insert_default().extend(
             [
-                ("statefulset.kubernetes.io/pod-name", server.name.clone()),
+                (POD_NAME_LABEL, server.name.clone()),
                 ("apps.kubernetes.io/pod-index", server.ordinal.to_string()),
                 (
                     "controller-revision-hash",

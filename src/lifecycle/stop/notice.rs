@@ -59,7 +59,7 @@ async fn server_names(agent: &AgentClient, servers: &ServerAddrs) -> Vec<String>
         .map(|address| {
             peers
                 .iter()
-                .find(|peer| peer.socket() == Some(*address) && peer.node != "(unknown)")
+                .find(|peer| peer.socket() == Some(*address) && !peer.is_nameless())
                 .map_or_else(|| address.to_string(), |peer| peer.node.clone())
         })
         .collect()

@@ -4,7 +4,9 @@
 //! (<https://github.com/wish/katalog-sync>).
 
 use convene_consul::{Health, Service};
-use convene_kubernetes::pod::{addresses, annotation, has_condition, is_terminating};
+use convene_kubernetes::pod::{
+    addresses, annotation, container_statuses, has_condition, is_terminating,
+};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kube::ResourceExt;
 use serde_json::json;
@@ -132,14 +134,10 @@ pub fn parse_services(pod: &Pod) -> PodServices {
 /// Whether all containers except the `excluded` ones are ready, and all readiness gates other than
 /// Consul's are open.
 fn is_ready_except_for_consul(pod: &Pod, excluded: &[String]) -> bool {
-    let Some((spec, status)) = pod.spec.as_ref().zip(pod.status.as_ref()) else {
+    let (Some(spec), Some(_)) = (&pod.spec, &pod.status) else {
         return false;
     };
-    let ready_containers: Vec<&String> = status
-        .container_statuses
-        .iter()
-        .chain(&status.init_container_statuses)
-        .flatten()
+    let ready_containers: Vec<&String> = container_statuses(pod)
         .filter(|status| status.ready)
         .map(|status| &status.name)
         .collect();

@@ -4,14 +4,11 @@ use super::check::Finding;
 use super::commands;
 use crate::cluster::View;
 use crate::cluster::other_pods::{has_service_annotation, runs_sync};
-use convene_kubernetes::pod::{has_terminated, is_ready};
+use crate::cluster::slow::{SETTLE_TIME, has_failed_to_start};
+use convene_kubernetes::pod::{container_statuses, has_terminated, is_ready};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
-
-/// How long a client's Pod may take to stop, and its replacement to become Ready.
-const REPLACEMENT_TIME: SignedDuration = SignedDuration::from_secs(60);
 
 /// Whether a Pod has just been deleted or created, and none of its containers has failed to start.
 fn is_being_replaced(view: &View, pod: &Pod) -> bool {
@@ -19,28 +16,8 @@ fn is_being_replaced(view: &View, pod: &Pod) -> bool {
     let is_recent = [&metadata.deletion_timestamp, &metadata.creation_timestamp]
         .into_iter()
         .flatten()
-        .any(|time| view.is_within(REPLACEMENT_TIME, time.0));
-    let has_failed = pod
-        .status
-        .iter()
-        .flat_map(|status| {
-            status
-                .init_container_statuses
-                .iter()
-                .chain(&status.container_statuses)
-        })
-        .flatten()
-        .filter_map(|container| {
-            container
-                .state
-                .as_ref()?
-                .waiting
-                .as_ref()?
-                .reason
-                .as_deref()
-        })
-        .any(|reason| !matches!(reason, "ContainerCreating" | "PodInitializing"));
-    is_recent && !has_failed
+        .any(|time| view.is_within(SETTLE_TIME, time.0));
+    is_recent && !container_statuses(pod).any(has_failed_to_start)
 }
 
 /// Finds Pods with Consul service annotations on nodes that have no Ready Pod of `sync` or

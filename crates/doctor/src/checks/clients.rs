@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use crate::cluster::View;
-use convene_kubernetes::pod::{has_terminated, is_terminating};
+use convene_kubernetes::pod::{container_statuses, has_terminated, is_terminating};
 use convene_pod::{Agent, agent_container, runs_consul};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -19,12 +19,7 @@ pub fn clients_crash(view: &View) -> Option<Finding> {
         .filter(|pod| !has_terminated(pod) && !is_terminating(pod))
         .filter_map(|pod| {
             let container = client_container_name(view, pod)?;
-            let status = pod.status.as_ref()?;
-            status
-                .container_statuses
-                .iter()
-                .chain(&status.init_container_statuses)
-                .flatten()
+            container_statuses(pod)
                 .any(|status| status.name == container && is_in_crash_loop(status, view.now))
                 .then_some((pod, container))
         })

@@ -246,13 +246,8 @@ fn why_not_running(view: &View, server: &Server) -> Option<String> {
     if matches!(server.state, PodState::Unscheduled(_)) && !has_changed_recently {
         return Some(server.state.text().to_owned());
     }
-    let status = server.pod.as_ref()?.status.as_ref()?;
-    let mut containers = status
-        .init_container_statuses
-        .iter()
-        .chain(&status.container_statuses)
-        .flatten();
-    containers.find_map(|container| why_waiting(view, container, server, has_changed_recently))
+    pod::container_statuses(server.pod.as_ref()?)
+        .find_map(|container| why_waiting(view, container, server, has_changed_recently))
 }
 
 /// Explains why a container is not running. If the Pod `has_changed_recently`, a missing Secret or

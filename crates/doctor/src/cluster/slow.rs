@@ -4,7 +4,7 @@
 
 use super::server::{PodState, Server};
 use super::view::View;
-use convene_kubernetes::pod::has_terminated;
+use convene_kubernetes::pod::{container_statuses, has_terminated};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -154,19 +154,25 @@ fn has_reason(event: &Event, reasons: &[&str]) -> bool {
 /// Whether the Pod is terminating or finished, or has a container that crashed or cannot be
 /// created.
 fn has_failed_or_stopped(pod: &Pod) -> bool {
-    let mut containers = pod.status.iter().flat_map(|status| {
-        let init = status.init_container_statuses.iter();
-        init.chain(&status.container_statuses).flatten()
-    });
-    pod.metadata.deletion_timestamp.is_some() || has_terminated(pod) || containers.any(is_broken)
+    pod.metadata.deletion_timestamp.is_some()
+        || has_terminated(pod)
+        || container_statuses(pod).any(is_broken)
 }
 
 fn is_broken(container: &ContainerStatus) -> bool {
     let state = container.state.clone().unwrap_or_default();
-    let reason = state.waiting.and_then(|waiting| waiting.reason);
     container.restart_count > 0
         || state
             .terminated
             .is_some_and(|terminated| terminated.exit_code != 0)
-        || reason.is_some_and(|reason| !STARTING_REASONS.contains(&reason.as_str()))
+        || has_failed_to_start(container)
+}
+
+/// Whether a container is waiting for a reason that is not normal during startup.
+pub fn has_failed_to_start(container: &ContainerStatus) -> bool {
+    container
+        .state
+        .as_ref()
+        .and_then(|state| state.waiting.as_ref()?.reason.as_deref())
+        .is_some_and(|reason| !STARTING_REASONS.contains(&reason))
 }
