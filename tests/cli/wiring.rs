@@ -4,9 +4,10 @@
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{Read, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use support::command::run;
 use support::deadline::BoundedOutput;
 use support::dns::serve_names;
 use support::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
@@ -285,16 +286,38 @@ fn only_a_partial_role_without_the_stateful_set_is_reported() {
     }
 }
 
-#[test]
-fn late_greeting_is_not_blamed_on_the_network() {
-    let mut server = fake("exit 7");
+/// Serves a peer that greets only an RPC, and not the connection that waits for the greeting.
+fn serve_late_greeting() -> IpAddr {
     let peer = new_ip();
-    // Only an RPC gets the greeting, and not the connection that waits for it.
     accept((peer, 8300).into(), |mut stream| {
         while stream.read(&mut [0; 512]).is_ok_and(|length| length > 0) {
             let _ = stream.write_all(b"convene prepares\nwithout data\n");
         }
     });
+    peer
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn late_greeting_is_recognized_in_a_tls_handshake() {
+    let mut server = fake("exit 7");
+    let discover = format!("--discover=static:{},{}", server.ip, serve_late_greeting());
+    let ca = server.file("ca.pem");
+    let create_ca = "req -x509 -newkey ed25519 -nodes -keyout /dev/null -subj /CN=ca -out";
+    run(Command::new("openssl").args(create_ca.split(' ')).arg(&ca)).unwrap();
+    let mut agent = agent(&server);
+    agent.push(format!(
+        "-hcl=tls {{ internal_rpc {{ verify_outgoing = true, ca_file = {ca:?} }} }}"
+    ));
+    server.in_namespace("demo");
+    server.run(&["--expect=2", &discover], &agent);
+    assert!(server.until_logged("PeerUnknown")["cause"].is_null());
+}
+
+#[test]
+fn late_greeting_is_not_blamed_on_the_network() {
+    let mut server = fake("exit 7");
+    let peer = serve_late_greeting();
     let discover = format!("--discover=static:{},{peer}", server.ip);
     server.in_namespace("demo");
     server.run(&["--expect=2", &discover], &agent(&server));
