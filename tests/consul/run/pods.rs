@@ -118,6 +118,14 @@ pub fn status(server: &LocalServer, name: &str) -> Value {
     member.unwrap()["Status"].clone()
 }
 
+/// Returns the leader's Raft configuration, including non-voters.
+fn raft_peers(server: &LocalServer) -> Vec<Value> {
+    server.until("the Raft peers", || {
+        let mut response = server.get("/v1/operator/raft/configuration");
+        response["Servers"].take().as_array().cloned()
+    })
+}
+
 /// Returns the start rule that a server logged for each of its starts.
 fn rules(server: &LocalServer) -> Vec<Value> {
     let rules = server.log().into_iter().map(|line| line["rule"].clone());
@@ -212,7 +220,11 @@ fn all_servers_stay_voters_when_all_stop() {
 #[ignore = "needs consul"]
 fn rollout_keeps_the_data_of_servers_without_pvcs() {
     let consul = consul_binary();
-    let mut pods = Pods::formed(consul, 3, &[NO_DEAD_SERVER_CLEANUP]);
+    // If an election delays a removal beyond the drain time, the agent exits before convene can
+    // confirm the leave.
+    let long_drain = r#"-hcl=performance { leave_drain_time = "1m" }"#;
+    let mut pods = Pods::formed(consul, 3, &[NO_DEAD_SERVER_CLEANUP, long_drain]);
+    let predecessor = node_id(&pods.servers[0]);
     pods.servers[0].put("kept", "value");
     for (number, reason) in [(2, "Left"), (1, "Left"), (0, "Restarting")] {
         let server = &mut pods.servers[number];
@@ -222,7 +234,10 @@ fn rollout_keeps_the_data_of_servers_without_pvcs() {
         pods.start(number);
         pods.until_healthy(&["kept"]);
     }
-    assert_eq!(pods.servers[0].count("PredecessorRemoved"), 1);
+    // Autopilot's cleanup is off, so only convene can have removed the predecessor.
+    let peers = raft_peers(&pods.servers[0]);
+    assert_eq!(peers.len(), 3);
+    assert!(peers.iter().all(|peer| peer["ID"] != predecessor));
 }
 
 #[test]
@@ -258,10 +273,7 @@ fn returning_server_does_not_remove_the_voter_at_its_old_address() {
     });
     pods.start(4);
     let is_voter_at_old_address = |leader: &LocalServer| {
-        let configuration = leader.until("the Raft peers", || {
-            let mut response = leader.get("/v1/operator/raft/configuration");
-            response["Servers"].take().as_array().cloned()
-        });
+        let configuration = raft_peers(leader);
         let address = format!("{old}:8300");
         let mut peers = configuration.iter();
         peers.any(|it| it["ID"] == other_id && it["Address"] == address && it["Voter"] == true)
