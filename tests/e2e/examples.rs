@@ -49,7 +49,7 @@ fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
     );
     servers.assert_no_findings("");
 
-    servers.kubectl("delete pod --all");
+    servers.delete(&[0, 1, 2]);
     assert_eq!(ids(&servers.wait_for_cluster(3)), before);
     assert_first_write_kept(servers);
 

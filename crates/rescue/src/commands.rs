@@ -206,6 +206,11 @@ impl CommandBuilder<'_> {
             } => {
                 let mut pods = vec!["pod"];
                 pods.extend(servers.iter().map(String::as_str));
+                // kubectl can hang if it waits for several Pods, so leave that wait to the rules:
+                // https://github.com/kubernetes/kubernetes/issues/135562
+                if servers.len() > 1 {
+                    pods.push("--wait=false");
+                }
                 self.with_gitops_pause(vec![
                     self.kubectl(&[
                         "rollout",

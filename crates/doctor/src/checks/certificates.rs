@@ -324,6 +324,7 @@ pub(super) mod tests {
             disk(&mut view, number).certificate_expiry = LONG_AGO.parse().ok();
         }
         assert!(advises(&view, "delete pod consul-server-0 consul-server-1"));
+        assert!(advises(&view, "--wait=false"));
     }
 
     #[test]

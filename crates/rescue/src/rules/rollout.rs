@@ -233,6 +233,28 @@ mod tests {
     }
 
     #[test]
+    fn rules_wait_for_rolled_back_pods_in_place_of_kubectl() {
+        let mut view = changed(healthy(3), |view| {
+            (0..3).for_each(|number| crash(view, number, ""))
+        });
+        let delete = commands(&view, &roll_back(&[0, 1, 2])).pop();
+        let Some(StepCommand::Kubectl { arguments, .. }) = delete else {
+            panic!("{delete:?}");
+        };
+        assert!(arguments.contains(&"--wait=false".to_owned()));
+
+        for server in &mut view.servers {
+            server.state = PodState::Transitioning("is terminating".into());
+        }
+        view.rollout.current = Some("old".into());
+        // The StatefulSet's status may not show the rollback yet.
+        for newest in ["new", "old"] {
+            view.rollout.newest = Some(newest.into());
+            assert_eq!(outcome(&view), Err(Needs::Time), "{newest}");
+        }
+    }
+
+    #[test]
     fn rolls_back_a_slow_rollout_only_after_ten_minutes() {
         let rollout = |state: &PodState, seconds| {
             changed(healthy(3), |view| {

@@ -141,9 +141,12 @@ pub fn delete_together(view: &View, servers: &[&Server]) -> String {
             .to_owned();
     }
     let names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
+    // Before 1.36, kubectl can wait forever for a Pod that is replaced while it waits for another:
+    // https://github.com/kubernetes/kubernetes/issues/135562
+    let wait = if names.len() > 1 { " --wait=false" } else { "" };
     // A rollout may just have deleted one of them.
     kubectl(
         view,
-        &format!("delete pod {} --ignore-not-found", names.join(" ")),
+        &format!("delete pod {} --ignore-not-found{wait}", names.join(" ")),
     )
 }
