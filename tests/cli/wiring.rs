@@ -1,13 +1,14 @@
 //! Tests that the log, the probe and `convene discover` report the cause when convene is set up
 //! incorrectly in a manifest.
 
+use convene_controllers::secrets::ca;
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use support::command::run;
+use std::time::SystemTime;
 use support::deadline::BoundedOutput;
 use support::dns::serve_names;
 use support::fake_agent::{RUN_UNTIL_SIGTERM, SINGLE_SERVER, agent, fake};
@@ -298,16 +299,14 @@ fn serve_late_greeting() -> IpAddr {
 }
 
 #[test]
-#[ignore = "needs openssl"]
 fn late_greeting_is_recognized_in_a_tls_handshake() {
     let mut server = fake("exit 7");
     let discover = format!("--discover=static:{},{}", server.ip, serve_late_greeting());
-    let ca = server.file("ca.pem");
-    let create_ca = "req -x509 -newkey ed25519 -nodes -keyout /dev/null -subj /CN=ca -out";
-    run(Command::new("openssl").args(create_ca.split(' ')).arg(&ca)).unwrap();
+    let ca_file = server.file("ca.pem");
+    fs::write(&ca_file, ca::create(SystemTime::now()).unwrap().certificate).unwrap();
     let mut agent = agent(&server);
     agent.push(format!(
-        "-hcl=tls {{ internal_rpc {{ verify_outgoing = true, ca_file = {ca:?} }} }}"
+        "-hcl=tls {{ internal_rpc {{ verify_outgoing = true, ca_file = {ca_file:?} }} }}"
     ));
     server.in_namespace("demo");
     server.run(&["--expect=2", &discover], &agent);
