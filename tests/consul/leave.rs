@@ -3,16 +3,19 @@
 
 use super::run::pods::{Pods, TOKEN, make_leader, status};
 use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Output, Stdio};
 use support::command::{consul_binary, run};
 use support::deadline::BoundedOutput;
 use support::fake_agent::until_printed;
+use support::http::request;
 use support::local_cluster::{
     SLOW_ELECTIONS, start, three_servers, until_all_ready, until_ready, until_voters,
 };
-use support::server::{LocalServer, descendants};
+use support::server::{LocalServer, descendants, has_exited};
 use support::stateful_set::stop_all;
 use support::subcommands::{init, start_agent};
 
@@ -118,6 +121,49 @@ fn run_completes_an_interrupted_leave() {
     );
     remaining_server.until_key("kept");
     remaining_server.put("kept", "another");
+}
+
+/// Makes the last of three servers leave, and suspends its convene until the agent has exited and
+/// the leader has removed it. Calls `disturb` with the agent's PID before the removal. Returns how
+/// often convene reports `Left`, `NotLeft` and `AgentRestarted`.
+fn leave_unobserved(disturb: impl FnOnce(Pid)) -> [usize; 3] {
+    const FAILED: u8 = 4;
+    let mut pods = Pods::formed(consul_binary(), 3, &[WAN, SLOW_ELECTIONS]);
+    let [leader, _, leaving] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    make_leader(leader);
+    let agent = descendants(leaving.pid())[1];
+    leaving.signal(Signal::SIGTERM);
+    until_printed(leaving, "starting leave");
+    leaving.signal(Signal::SIGSTOP);
+    disturb(agent);
+    // A suspended convene cannot make up for a lost gossip message, so do that here.
+    let force_leave = format!("/v1/agent/force-leave/{}", leaving.name);
+    leader.until("the removal", || {
+        if status(leader, &leaving.name) == FAILED {
+            request(SocketAddr::new(leader.ip, 8500), "PUT", &force_leave, "");
+        }
+        (raft_peers(leader).as_array()?.len() == 2).then_some(())
+    });
+    leader.until("the agent to exit", || has_exited(agent).then_some(()));
+    leaving.signal(Signal::SIGCONT);
+    leaving.wait_for_exit();
+    ["Left", "NotLeft", "AgentRestarted"].map(|reason| leaving.count(reason))
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn leave_is_confirmed_after_the_agent_has_exited() {
+    assert_eq!(leave_unobserved(|_| {}), [1, 0, 0]);
+}
+
+/// This server's log still lists it as a voter, so its data must stay marked as possibly stale.
+#[test]
+#[ignore = "needs consul"]
+fn leave_is_not_confirmed_if_the_servers_log_lacks_the_removal() {
+    let kill_agent = |agent| kill(agent, Signal::SIGKILL).unwrap();
+    assert_eq!(leave_unobserved(kill_agent), [0, 1, 0]);
 }
 
 /// Starts three agents with ACLs enabled, each after a `convene init` that has no token.

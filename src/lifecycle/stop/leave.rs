@@ -10,17 +10,19 @@ use crate::lifecycle::observe::vote::check_agent_is_local;
 use crate::lifecycle::observe::{agent_self_with_retries, port};
 use convene_consul::Error;
 use convene_consul::config::command::RunningAgent;
+use convene_consul::raft_files::RaftFiles;
 use convene_report::{Failure, Reason, error_chain};
 use convene_rules::monitor::check_error::unavailable_failure;
 use convene_rules::stop::cause::Cause;
 use convene_rules::stop::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
 use convene_rules::stop::{KeepVoteReason, NextLeader};
-use convene_rules::view::ServerAddrs;
+use convene_rules::view::{ServerAddrs, ServerStatus};
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
 
 /// How often to repeat the request to remove this server.
@@ -159,16 +161,11 @@ impl Shutdown<'_> {
         until: Instant,
     ) {
         let others = self.progress.observed().cluster.voters_with_leader();
-        let excludes_self =
-            |peers: &ServerAddrs| !peers.is_empty() && peers.is_disjoint(&self.local.own_addresses);
         let mut next_removal_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
         let mut has_requested_removal = false;
         loop {
             let reports = port::query_statuses(&self.local.agent, &others, Duration::MAX).await;
-            let is_removed = reports
-                .values()
-                .flat_map(|report| &report.peers)
-                .any(excludes_self);
+            let is_removed = reports.values().any(|report| self.shows_removal(report));
             let is_still_peer = !is_removed && !reports.is_empty();
             // Gossip can lose the leave message. With two voters, the other one would then lose
             // quorum when this agent exits. So request the removal explicitly, and retry because
@@ -182,7 +179,7 @@ impl Shutdown<'_> {
                 has_requested_removal = true;
             }
             match &self.local.raft_peers().await {
-                Ok(peers) if is_removed && excludes_self(peers) => {
+                Ok(peers) if is_removed && self.is_missing_from(peers) => {
                     *status = LeaveStatus::Left;
                     // Wait for gossip to spread the leave too, or the catalog would keep a failed
                     // node. If no peer responds, rely on the Raft removal: it proves that the leave
@@ -198,7 +195,7 @@ impl Shutdown<'_> {
                 }
                 // The last server cannot be removed. It keeps running while the removed servers
                 // respond, because they need it to replicate their removal.
-                Ok(peers) if peers.len() == 1 && !excludes_self(peers) => {
+                Ok(peers) if peers.len() == 1 && !self.is_missing_from(peers) => {
                     *status = LeaveStatus::StillVoter;
                     if reports.is_empty() {
                         return;
@@ -206,7 +203,20 @@ impl Shutdown<'_> {
                 }
                 Ok(_) => *status = LeaveStatus::Unknown,
                 Err(error) if error.is_refused() => {
-                    if is_still_peer && *status == LeaveStatus::Unknown {
+                    if *status != LeaveStatus::Unknown {
+                        return;
+                    }
+                    // After `leave_drain_time`, the agent exits within 50 ms of its removal. Both
+                    // can happen between two queries, so `reports` may be stale.
+                    if is_removed || self.any_peer_shows_removal(&others).await {
+                        if self
+                            .stored_peers()
+                            .await
+                            .is_some_and(|peers| self.is_missing_from(&peers))
+                        {
+                            *status = LeaveStatus::Left;
+                        }
+                    } else if is_still_peer {
                         *status = LeaveStatus::Interrupted;
                     }
                     return;
@@ -224,6 +234,32 @@ impl Shutdown<'_> {
             .await;
             sleep(POLL_INTERVAL / 2).await;
         }
+    }
+
+    /// Whether a Raft configuration lacks this server. An empty one proves nothing.
+    fn is_missing_from(&self, peers: &ServerAddrs) -> bool {
+        !peers.is_empty() && peers.is_disjoint(&self.local.own_addresses)
+    }
+
+    fn shows_removal(&self, report: &ServerStatus) -> bool {
+        report.peers.iter().any(|peers| self.is_missing_from(peers))
+    }
+
+    async fn any_peer_shows_removal(&self, others: &ServerAddrs) -> bool {
+        let reports = port::query_statuses(&self.local.agent, others, port::RESPONSE_TIMEOUT).await;
+        reports.values().any(|report| self.shows_removal(report))
+    }
+
+    /// Reads the latest Raft configuration from the volume. `None` if that fails, or takes so long
+    /// that it would put the final Event at risk.
+    async fn stored_peers(&self) -> Option<ServerAddrs> {
+        let data_dir = self.context.data.path.clone();
+        let reading = spawn_blocking(move || RaftFiles::read(&data_dir));
+        let files = async { timeout(QUICK_TIMEOUT, reading).await?? }
+            .await
+            .inspect_err(|error| info!(%error, "could not read the Raft log to confirm the leave"))
+            .ok()?;
+        Some(files.peers.iter().map(|peer| peer.address).collect())
     }
 
     /// Tries each of `others` until one accepts the request to remove the Raft peer `id`.

@@ -220,10 +220,7 @@ fn all_servers_stay_voters_when_all_stop() {
 #[ignore = "needs consul"]
 fn rollout_keeps_the_data_of_servers_without_pvcs() {
     let consul = consul_binary();
-    // If an election delays a removal beyond the drain time, the agent exits before convene can
-    // confirm the leave.
-    let long_drain = r#"-hcl=performance { leave_drain_time = "1m" }"#;
-    let mut pods = Pods::formed(consul, 3, &[NO_DEAD_SERVER_CLEANUP, long_drain]);
+    let mut pods = Pods::formed(consul, 3, &[NO_DEAD_SERVER_CLEANUP]);
     let predecessor = node_id(&pods.servers[0]);
     pods.servers[0].put("kept", "value");
     for (number, reason) in [(2, "Left"), (1, "Left"), (0, "Restarting")] {
