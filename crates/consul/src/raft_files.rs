@@ -96,24 +96,34 @@ impl RaftFiles {
     /// Reads the Raft files in `data_dir`.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         let files = Files::in_data_dir(data_dir)?;
-        let snapshot = files.newest_snapshot();
-        let snapshot_index = snapshot.as_ref().map_or(0, |(_, meta)| meta.index);
+        let (directory, snapshot) = files.newest_snapshot().unzip();
+        let Self { peers, cluster_id } = Self::read_log_after(&files, snapshot)?;
+        let cluster_id =
+            cluster_id.or_else(|| cluster_id_in(files.0.get(&directory?.join("state.bin"))?));
+        Ok(Self { peers, cluster_id })
+    }
+
+    /// Reads only the latest Raft configuration, which needs no scan of a snapshot's state.
+    pub fn read_peers(data_dir: &Path) -> io::Result<Vec<RaftPeer>> {
+        let files = Files::in_data_dir(data_dir)?;
+        let snapshot = files.newest_snapshot().map(|(_, meta)| meta);
+        Ok(Self::read_log_after(&files, snapshot)?.peers)
+    }
+
+    /// Reads the log entries after `snapshot`, whose configuration applies if they contain none.
+    fn read_log_after(files: &Files, snapshot: Option<SnapshotMeta>) -> io::Result<Self> {
+        let snapshot_index = snapshot.as_ref().map_or(0, |meta| meta.index);
         let mut membership = MembershipEntries::default();
         files.read_log(&mut |entry| {
             if entry.index > snapshot_index {
                 membership.record(&entry);
             }
         })?;
-        let mut cluster_id = membership.cluster_ids.into_values().next_back();
-        let mut configuration = membership.configurations.into_values().next_back();
-        if let Some((directory, meta)) = snapshot {
-            cluster_id =
-                cluster_id.or_else(|| cluster_id_in(files.0.get(&directory.join("state.bin"))?));
-            configuration.get_or_insert(meta.configuration);
-        }
+        let configuration = membership.configurations.into_values().next_back();
+        let configuration = configuration.or(snapshot.map(|meta| meta.configuration));
         Ok(Self {
             peers: configuration.map(Configuration::peers).unwrap_or_default(),
-            cluster_id,
+            cluster_id: membership.cluster_ids.into_values().next_back(),
         })
     }
 }

@@ -208,15 +208,10 @@ impl Shutdown<'_> {
                     }
                     // After `leave_drain_time`, the agent exits within 50 ms of its removal. Both
                     // can happen between two queries, so `reports` may be stale.
-                    if is_removed || self.any_peer_shows_removal(&others).await {
-                        if self
-                            .stored_peers()
-                            .await
-                            .is_some_and(|peers| self.is_missing_from(&peers))
-                        {
-                            *status = LeaveStatus::Left;
-                        }
-                    } else if is_still_peer {
+                    let is_removed = is_removed || self.any_peer_shows_removal(&others).await;
+                    if is_removed && self.log_shows_removal().await {
+                        *status = LeaveStatus::Left;
+                    } else if !is_removed && is_still_peer {
                         *status = LeaveStatus::Interrupted;
                     }
                     return;
@@ -250,16 +245,15 @@ impl Shutdown<'_> {
         reports.values().any(|report| self.shows_removal(report))
     }
 
-    /// Reads the latest Raft configuration from the volume. `None` if that fails, or takes so long
-    /// that it would put the final Event at risk.
-    async fn stored_peers(&self) -> Option<ServerAddrs> {
+    /// Whether the Raft log on the volume confirms the removal. It does not if reading it fails, or
+    /// takes so long that it would put the final Event at risk.
+    async fn log_shows_removal(&self) -> bool {
         let data_dir = self.context.data.path.clone();
-        let reading = spawn_blocking(move || RaftFiles::read(&data_dir));
-        let files = async { timeout(QUICK_TIMEOUT, reading).await?? }
+        let reading = spawn_blocking(move || RaftFiles::read_peers(&data_dir));
+        async { timeout(QUICK_TIMEOUT, reading).await?? }
             .await
             .inspect_err(|error| info!(%error, "could not read the Raft log to confirm the leave"))
-            .ok()?;
-        Some(files.peers.iter().map(|peer| peer.address).collect())
+            .is_ok_and(|peers| self.is_missing_from(&peers.iter().map(|it| it.address).collect()))
     }
 
     /// Tries each of `others` until one accepts the request to remove the Raft peer `id`.
