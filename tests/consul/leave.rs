@@ -1,7 +1,7 @@
 //! Tests real servers that advertise their Pod IPs and shut down concurrently, without the restart
 //! lock.
 
-use super::run::pods::{Pods, TOKEN, make_leader, status};
+use super::run::pods::{FAILED, Pods, TOKEN, make_leader, status};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -127,7 +127,6 @@ fn run_completes_an_interrupted_leave() {
 /// the leader has removed it. Calls `disturb` with the agent's PID before the removal. Returns how
 /// often convene reports `Left`, `NotLeft` and `AgentRestarted`.
 fn leave_unobserved(disturb: impl FnOnce(Pid)) -> [usize; 3] {
-    const FAILED: u8 = 4;
     let mut pods = Pods::formed(consul_binary(), 3, &[WAN, SLOW_ELECTIONS]);
     let [leader, _, leaving] = &mut pods.servers[..] else {
         unreachable!()

@@ -1,6 +1,7 @@
 //! What agents report about their gossip pools, and about agents that cannot join.
 
 use super::{begin_put, client, error, eventually, node_id, ok, rpc, rpc_address, started};
+use crate::consul::run::pods::FAILED;
 use convene_consul::gossip::{Encryption, MemberState, exchange};
 use convene_consul::log::LogPattern;
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
@@ -12,9 +13,6 @@ use support::command::consul_binary;
 use support::local_cluster::create_certificates;
 use support::server::LocalServer;
 use tokio::net::TcpStream;
-
-/// Serf's status of a member that has failed.
-const FAILED: u8 = 4;
 
 #[test]
 #[ignore = "needs consul"]

@@ -1,7 +1,7 @@
 //! Tests, with real agents, how a server that returns at a new address gets its old address out of
 //! its peers' gossip.
 
-use super::pods::status;
+use super::pods::{FAILED, status};
 use super::stale_data;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -30,10 +30,8 @@ pub const STAYS_SUSPECT: &str = r#"-hcl=gossip_lan {
 /// Long probe timeouts, so that a busy machine does not make members suspect.
 pub const STAYS_ALIVE: &str = r#"-hcl=gossip_lan { probe_interval = "4s", probe_timeout = "3s" }"#;
 
-/// Member statuses in Consul's API, which reports a suspect member as alive.
+/// The [`status`] of a live member. Consul's API also reports a suspect member as alive.
 const ALIVE: u8 = 1;
-
-const FAILED: u8 = 4;
 
 /// The flags and binary with which the servers of one cluster start.
 struct ClusterLauncher {

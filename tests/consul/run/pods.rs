@@ -109,6 +109,9 @@ pub fn make_leader(server: &LocalServer) {
     });
 }
 
+/// The [`status`] of a member that gossip has declared dead.
+pub const FAILED: u8 = 4;
+
 /// Returns the Serf status of a member, as reported by `server`.
 pub fn status(server: &LocalServer, name: &str) -> Value {
     let members = server.until("its members", || {
@@ -259,7 +262,6 @@ fn server_at_a_killed_servers_address_can_become_the_leader() {
 #[ignore = "needs consul"]
 fn returning_server_does_not_remove_the_voter_at_its_old_address() {
     let consul = consul_binary();
-    const FAILED: u8 = 4;
     let mut pods = Pods::formed(consul, 5, &[NO_DEAD_SERVER_CLEANUP]);
     pods.servers[0].put("kept", "value");
     make_leader(&pods.servers[0]);
