@@ -1,5 +1,5 @@
-# Run `make` to list the targets. `make test` and `make demo` download Consul while cargo compiles,
-# unless it is installed; see tests/support/find-consul.
+# Run `make` to list the targets. `make test` and `make demo` download or build Consul while cargo
+# compiles, unless it is installed; see tests/support/find-consul.
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 
