@@ -18,11 +18,11 @@ use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::run::recovery_agent::{RecoveryOutcome, apply_peers_json};
 use crate::volume::{DataDir, LOG_COPY};
-use convene_consul::RaftPeer;
 use convene_consul::config::command::RunningAgent;
 use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
 use convene_consul::recovery::memory::{CGROUP, ContainerMemory, MEMORY_FILES};
 use convene_consul::recovery::{RECOVERY_SNAPSHOT_FLAG_FILE, recovery_drops_entries};
+use convene_consul::{RaftPeer, Version};
 use convene_report::{Failure, Reason};
 use convene_rules::volume::PersistedState;
 use serde_json::json;
@@ -65,8 +65,7 @@ impl ReplayProtection {
         let Ok(output) = Command::new(&consul).arg("version").output() else {
             return Self::Missing;
         };
-        let version_output = String::from_utf8_lossy(&output.stdout);
-        if recovery_drops_entries(version_output.strip_prefix("Consul v")) {
+        if recovery_drops_entries(Version::from_cli_output(&output.stdout)) {
             Self::SnapshotBy(consul)
         } else {
             Self::NotNeeded

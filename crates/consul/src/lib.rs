@@ -17,6 +17,7 @@ pub mod rpc;
 pub mod serf_snapshot;
 pub mod sockets;
 pub mod survivors;
+mod version;
 
 pub use error::Error;
 pub use http::AgentClient;
@@ -25,6 +26,7 @@ pub use responses::{
     AgentSelf, CaRoots, DataIndexes, LogPosition, Member, RaftPeer, RaftServer, RaftStats,
     known_position,
 };
+pub use version::Version;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use std::io::{self, ErrorKind};

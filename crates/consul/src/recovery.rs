@@ -2,6 +2,8 @@
 
 pub mod memory;
 
+use crate::Version;
+
 /// The size of a WAL segment in bytes. Consul preallocates each segment (Consul 1.22.6).
 pub const WAL_SEGMENT_SIZE: u64 = 64 << 20;
 /// The name of an empty file in a snapshot's directory. It marks a snapshot that a recovery built
@@ -29,10 +31,8 @@ pub fn has_room_for_copy(free: u64, raft_size: u64, snapshot_sizes: &[u64]) -> b
 /// IP family, but the API is not up yet during recovery. Raft ignores the error and deletes the
 /// log. Intentions, proxies and most config entries written since the last snapshot are then lost,
 /// unless another process responds at the agent's `CONSUL_HTTP_ADDR`.
-pub fn recovery_drops_entries(version: Option<&str>) -> bool {
-    let minor = version.and_then(|version| version.strip_prefix("1.")?.split('.').next());
-    let minor = minor.and_then(|minor| minor.parse::<u32>().ok());
-    minor.is_none_or(|minor| minor >= 22)
+pub fn recovery_drops_entries(version: Option<Version>) -> bool {
+    version.is_none_or(|version| version >= Version(1, 22, 0))
 }
 
 #[cfg(test)]
@@ -48,7 +48,7 @@ mod tests {
             (Some("latest"), true),
             (None, true),
         ] {
-            let drops = super::recovery_drops_entries(version);
+            let drops = super::recovery_drops_entries(version.and_then(super::Version::parse));
             assert_eq!(drops, expected, "{version:?}");
         }
     }

@@ -10,6 +10,7 @@
 use super::situation::{RuleResult, Situation};
 use crate::action::{Action, Blocker, Loss, RescueStep};
 use crate::history::{ActionError, ActionErrorKind};
+use convene_consul::Version;
 use convene_consul::log::LogPattern;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_consul::recovery::{self, recovery_drops_entries};
@@ -127,7 +128,7 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
 fn needs_log_copy(situation: &Situation, server: &Server) -> bool {
     let objects = &situation.view.objects;
     // A Pod with a `convene init` container starts its agent without `convene run`.
-    recovery_drops_entries(server.version())
+    recovery_drops_entries(server.version().and_then(Version::parse))
         && (!server.uses_convene() || objects.convene_init().is_some())
 }
 

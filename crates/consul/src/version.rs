@@ -1,0 +1,55 @@
+//! Consul's version numbers.
+
+use std::fmt;
+
+/// A Consul version. Suffixes such as `-dev` and `+ent` are ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version(pub u32, pub u32, pub u32);
+
+impl Version {
+    /// Parses a version such as `1.22.6`, `1.23.0-dev` or `1.21.5+ent`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let is_suffix = |c: char| !c.is_ascii_digit() && c != '.';
+        let mut numbers = text.split(is_suffix).next()?.split('.');
+        let mut next = || numbers.next()?.parse().ok();
+        Some(Self(next()?, next()?, next()?))
+    }
+
+    /// Parses the output of `consul version`.
+    pub fn from_cli_output(stdout: &[u8]) -> Option<Self> {
+        Self::parse(str::from_utf8(stdout).ok()?.strip_prefix("Consul v")?)
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}.{}.{}", self.0, self.1, self.2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_only_complete_versions() {
+        for (text, expected) in [
+            ("1.9.17", Some(Version(1, 9, 17))),
+            ("1.21.5+ent", Some(Version(1, 21, 5))),
+            ("1.23.0-dev", Some(Version(1, 23, 0))),
+            ("1.16.3:c9a1c0e5", Some(Version(1, 16, 3))),
+            ("1.16", None),
+            ("latest", None),
+            ("", None),
+        ] {
+            assert_eq!(Version::parse(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn reads_the_first_line_of_consul_version() {
+        let output = b"Consul v1.16.3\nRevision c9a1c0e5\n";
+        assert_eq!(Version::from_cli_output(output), Some(Version(1, 16, 3)));
+        assert_eq!(Version::from_cli_output(b"Vault v1.16.3\n"), None);
+    }
+}
