@@ -108,7 +108,7 @@ spec:
           volumeMounts: [{name: convene, mountPath: /shared}]
       containers:
         - name: secure
-          # convene does not need this image. It provides the Consul CLI for `kubectl exec`.
+          # The servers' image tells convene their Consul version, and provides the CLI for `kubectl exec`.
           # New servers wait for the Secrets, and a smaller request would starve convene on a busy node.
           {{- include "convene.container" (list . .Values.image (dict "requests" (dict "cpu" "100m" "memory" "64Mi"))) | nindent 10 }}
           command: [/convene/convene, secrets]

@@ -1,4 +1,5 @@
 //! Tests `convene secrets` against a mock API server.
 
 mod ca;
+mod dns_token;
 pub mod takeover;

@@ -17,6 +17,7 @@ mod acls;
 #[doc(hidden)]
 pub mod ca;
 mod certificates;
+mod dns_token;
 mod gossip;
 mod objects;
 mod tokens;
@@ -31,6 +32,7 @@ use convene_network::certificate;
 use convene_network::dns::{Dns, Host};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Failure, Reason, error_chain};
+use dns_token::DnsToken;
 use k8s_openapi::jiff::Timestamp;
 use objects::ObjectStore;
 use std::ffi::OsString;
@@ -131,9 +133,10 @@ impl SecretsController {
         // The volume survives a container restart, so remove the previous run's `COMPLETE_FILE`.
         // Otherwise the startup probe would pass before the first reconciliation.
         let _ = std::fs::remove_file(self.config.credentials_dir.join(COMPLETE_FILE));
+        let dns_token = DnsToken::detect().await;
         loop {
             let reconcile = async {
-                let credentials = self.reconcile_kubernetes().await?;
+                let credentials = self.reconcile_kubernetes(dns_token).await?;
                 self.reconcile_consul(&credentials, retry_interval).await
             };
             match reconcile.await {
@@ -162,7 +165,7 @@ impl SecretsController {
     }
 
     /// Creates the missing Secrets and ConfigMaps, starting with those that servers need to start.
-    async fn reconcile_kubernetes(&mut self) -> Result<Credentials, Error> {
+    async fn reconcile_kubernetes(&mut self, dns_token: DnsToken) -> Result<Credentials, Error> {
         let names = self.certificate_hostnames()?;
         let server_hostname = names.required.first().cloned().unwrap_or_default();
         if let Some(problem) = gossip::ensure(&self.objects).await? {
@@ -190,7 +193,7 @@ impl SecretsController {
         let identity = format!("{}\n{}\n", certificate.certificate, certificate.key);
         self.warn_if_ca_expiring(&ca_bundle);
         let policies = acls::read(&self.config.policies_dir)?;
-        let tokens = tokens::ensure(&self.objects, policies.keys()).await?;
+        let tokens = tokens::ensure(&self.objects, policies.keys(), dns_token).await?;
         let active_token = tokens
             .previous_management
             .as_ref()

@@ -276,6 +276,10 @@ reasons! {
     /// To do: Restart the servers, then [delete the old
     /// token](../security.md#a-lost-or-stolen-management-token).
     ManagementTokenReplaced => Success,
+    /// Consul is older than 1.17, so its agents have no token for DNS queries. To do: If you use
+    /// Consul's DNS, [allow anonymous
+    /// lookups](../applications.md#if-lookups-return-nxdomain-with-acls).
+    DnsTokenUnsupported => Success,
     /// Consul does not recognize the token in the Secret `consul-management-acl`. To do: Restart
     /// the servers: the next leader creates the token.
     ManagementTokenUnknown => TryAgain,

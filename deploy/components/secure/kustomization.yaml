@@ -1,6 +1,6 @@
 # For deploy/server, with or without deploy/client: enables ACLs, TLS and gossip encryption for a
 # new cluster, and creates the required Secrets. docs/security.md lists them, and has the steps for
-# an existing cluster. Requires Consul 1.17 or later.
+# an existing cluster.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -2,6 +2,7 @@
 //! `acls` module then creates these tokens in Consul.
 
 use super::Error;
+use super::dns_token::DnsToken;
 use super::objects::{ObjectData, ObjectStore, StoredObject};
 use convene_consul::config::{AgentConfig, Format};
 use convene_consul::credentials::Secret;
@@ -40,6 +41,7 @@ pub fn secret_name(policy: &str) -> String {
 pub async fn ensure(
     objects: &ObjectStore,
     policies: impl Iterator<Item = &String>,
+    dns_token: DnsToken,
 ) -> Result<Tokens, Error> {
     let server_secret = objects.secret(SERVER_ACL_SECRET).await?;
     let initial_token = server_secret.as_ref().map(initial_management).transpose()?;
@@ -79,7 +81,7 @@ pub async fn ensure(
         let name = secret_name(policy);
         let token = match objects.secret(&name).await? {
             Some(secret) => agent_token(&secret)?,
-            None => Some(create_agent_token_secret(objects, &name, &management).await?),
+            None => Some(create_agent_token_secret(objects, &name, &management, dns_token).await?),
         };
         agent_tokens.insert(policy.clone(), token.map(Secret));
     }
@@ -125,15 +127,19 @@ async fn create_agent_token_secret(
     objects: &ObjectStore,
     name: &str,
     management: &str,
+    dns_token: DnsToken,
 ) -> Result<String, Error> {
     let token = Uuid::new_v4().to_string();
     let management_setting = match name {
         SERVER_ACL_SECRET => format!(", initial_management = {management:?}"),
         _ => String::new(),
     };
-    // The agent also uses its token for DNS queries.
+    let dns_setting = match dns_token {
+        DnsToken::Set => format!(", dns = {token:?}"),
+        DnsToken::Omit => String::new(),
+    };
     let hcl =
-        format!("acl {{ tokens {{ agent = {token:?}, dns = {token:?}{management_setting} }} }}\n");
+        format!("acl {{ tokens {{ agent = {token:?}{dns_setting}{management_setting} }} }}\n");
     let data = ObjectData::from([
         (TOKEN_KEY.to_owned(), token.clone()),
         (CONFIG_KEY.to_owned(), hcl),

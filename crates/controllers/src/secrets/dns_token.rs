@@ -1,0 +1,53 @@
+//! Detects whether the agents accept the setting `acl.tokens.dns`.
+
+use convene_consul::Version;
+use convene_report::Reason;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+/// The first version with `acl.tokens.dns`. Older agents refuse to start with that setting.
+const FIRST_VERSION: Version = Version(1, 17, 0);
+/// Generous, because a wrong guess ends up in Secrets that convene never updates.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether new token Secrets set `acl.tokens.dns`.
+#[derive(Debug, Clone, Copy)]
+pub enum DnsToken {
+    Set,
+    Omit,
+}
+
+impl DnsToken {
+    /// Decides by the Consul in this container, which runs the servers' image. Only a version that
+    /// is known to be too old omits the token.
+    pub async fn detect() -> Self {
+        let Some(version) = consul_version().await else {
+            info!("`consul version` reported no version: assuming Consul 1.17 or later");
+            return Self::Set;
+        };
+        if version >= FIRST_VERSION {
+            return Self::Set;
+        }
+        warn!(
+            reason = %Reason::DnsTokenUnsupported, %version,
+            "Consul before 1.17 has no DNS token, so DNS lookups return NXDOMAIN unless the \
+             anonymous token may read nodes and services: \
+             docs/applications.md#if-lookups-return-nxdomain-with-acls"
+        );
+        Self::Omit
+    }
+}
+
+async fn consul_version() -> Option<Version> {
+    let mut command = Command::new("consul");
+    let output = command
+        .arg("version")
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let output = timeout(VERSION_TIMEOUT, output).await.ok()?.ok()?;
+    Version::from_cli_output(&output.stdout)
+}
