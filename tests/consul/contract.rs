@@ -46,7 +46,7 @@
 //! | | a follower empties its WAL before it acknowledges a snapshot | `installSnapshot` in raft's `raft.go` |
 //! | | a partial snapshot ends in `.tmp` | `Create` in raft's `file_snapshot.go` |
 //! | | `serf/local.snapshot` | `gossip::members_report_joins_failures_and_leaves` |
-//! | the agent's own API, `consul version` | 1.22 drops entries if its API is down | the tests in `recover/entries.rs` and `run/early_entries.rs` |
+//! | the agent's own API, `consul version` | 1.22 drops entries if its API is down | the tests in `recover/entries.rs` and `run/early_entries.rs`, if they run with 1.22 or later |
 //! | log | `Started`, `Synced`, `InvalidConfig`, `BadNodeId`, `BadPeersJson`, `ChunkedEntry`, `ServerMetadataRejected` | `log::failed_starts_log_their_cause` |
 //! | | `WrongDatacenter`, `GossipKeyMismatch`, `GossipKeyMissing` | `gossip::rejected_agents_report_the_cause` |
 //! | | `WalSealed` | `server_accepts_writes_again_once_its_full_volume_has_space` |

@@ -1,10 +1,13 @@
 //! Installs the Helm chart in `deploy/` as a user would.
 
+use convene_network::dns::Dns;
+use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 use support::agent::ids;
 use support::command::run;
 use support::kustomize;
 use support::namespace::TestNamespace;
+use support::wait::runtime;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
@@ -80,6 +83,7 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     for token in ["", &expected] {
         servers.assert_no_findings(token);
     }
+    check_dns(&servers, voters[0].ip);
 
     for (values, expected_hint) in [
         ("secure=false", "secure=true"),
@@ -106,6 +110,27 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     apply(&servers, "install", "second", "").unwrap();
     assert_eq!(backup_pvc_uid(), old);
     assert_eq!(ids(&servers.wait_for_cluster(3)), ids(&voters));
+}
+
+/// Resolves a service through the server at `ip`. Before Consul 1.17, that takes the documented
+/// commands.
+fn check_dns(servers: &TestNamespace, ip: IpAddr) {
+    let until_resolved = |expected: usize| {
+        servers.wait_for(&format!("{expected} addresses in DNS"), || {
+            let dns = Dns::new(&[SocketAddr::new(ip, 8600)]);
+            let found = runtime().block_on(dns.addresses("consul.service.consul."));
+            found.is_ok_and(|found| found.len() == expected)
+        });
+    };
+    let without_policy = if kustomize::has_dns_token() { 3 } else { 0 };
+    until_resolved(without_policy);
+    // The commands can be repeated.
+    for _ in 0..2 {
+        servers.run_block("applications.md", "DNS", "policy create", &[]);
+        until_resolved(3);
+    }
+    servers.run_block("applications.md", "DNS", "policy delete", &[]);
+    until_resolved(without_policy);
 }
 
 /// Installs the servers as Argo CD does.

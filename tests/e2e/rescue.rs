@@ -28,8 +28,9 @@ kubectl create configmap consul --from-literal=CONSUL_HTTP_ADDR=localhost:8501 -
 
 /// Starts the servers, writes test data of every kind (the [`WholeState`]), and waits until each
 /// server has all of it.
-fn start(acls: Acls) -> (TestNamespace, WholeState) {
-    let servers = TestNamespace::new(if acls == Acls::On { &["tls"] } else { &[] });
+fn start(acls: Acls, consul_image: &'static str) -> (TestNamespace, WholeState) {
+    let mut servers = TestNamespace::new(if acls == Acls::On { &["tls"] } else { &[] });
+    servers.consul_image = consul_image;
     if acls == Acls::On {
         servers.run_script(SECURE, &[("TOKEN", TOKEN)]).unwrap();
     }
@@ -60,7 +61,8 @@ fn rescue(servers: &TestNamespace, state: &WholeState) {
 
 #[test]
 fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() {
-    let (servers, state) = start(Acls::On);
+    // Only for 1.22 and later does the rescue take a snapshot from a copy of the log.
+    let (servers, state) = start(Acls::On, "CONSUL_1_22_IMAGE");
     servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");
     servers.kubectl("delete pod consul-1 consul-2 --force --grace-period=0");
     rescue(&servers, &state);
@@ -96,7 +98,7 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
 
 #[test]
 fn servers_scaled_down_long_ago_rejoin_with_their_data() {
-    let (servers, state) = start(Acls::Off);
+    let (servers, state) = start(Acls::Off, "CONSUL_IMAGE");
     // Take Raft snapshots, so that Consul drops no log entries when the servers restart.
     servers.take_raft_snapshots();
     // After a week offline, Consul refuses to start and advises deleting the data.

@@ -1,6 +1,7 @@
 //! Tests that the secrets of `deploy/components/secure` can be replaced.
 
 use serde_json::{Value, json};
+use support::kustomize;
 use support::namespace::TestNamespace;
 use support::namespace::doc_commands::block;
 
@@ -73,10 +74,17 @@ fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
     servers.customize("server", servers.components, json!([]));
     let root = env!("CARGO_MANIFEST_DIR");
     servers.sh(&format!(
-        r#"mkdir earlier && git -C '{root}' archive {SHELL_SCRIPT_COMMIT} deploy | tar x -C earlier
-        sed -E 's|"[./]+/[^"]*/deploy/|"deploy/|g' deploy/server/kustomization.yaml >earlier/kustomization.yaml
-        kubectl apply -k earlier"#
+        "mkdir earlier && git -C '{root}' archive {SHELL_SCRIPT_COMMIT} deploy | tar x -C earlier"
     ));
+    if !kustomize::has_dns_token() {
+        // The script always wrote `acl.tokens.dns`, with which an older agent does not start.
+        servers
+            .sh(r#"sed -i 's/, dns = \\"$token\\"//' earlier/deploy/components/secure/secure.sh"#);
+    }
+    servers.sh(
+        r#"sed -E 's|"[./]+/[^"]*/deploy/|"deploy/|g' deploy/server/kustomization.yaml >earlier/kustomization.yaml
+        kubectl apply -k earlier"#,
+    );
     servers.wait_for_cluster(3);
     servers.wait_for_rollout("deployment/consul-secure");
     let contents = || {

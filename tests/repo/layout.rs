@@ -23,7 +23,9 @@ fn tests_that_use_consul_are_in_tests_consul_and_ignored() {
             );
         } else {
             assert!(
-                !code.contains("consul_binary"),
+                !["consul_binary", "consul_version()", "consul_reporting"]
+                    .iter()
+                    .any(|call| code.contains(call)),
                 "{} uses Consul",
                 file.display()
             );

@@ -1,6 +1,7 @@
 //! Locates and runs programs.
 
 use crate::deadline::{BoundedOutput, COMMAND_DEADLINE};
+use convene_consul::Version;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,6 +37,37 @@ pub fn consul_binary() -> PathBuf {
         run_within(&mut Command::new(script), FIND_CONSUL_DEADLINE)
     });
     PATH.as_ref().unwrap().trim().into()
+}
+
+/// Returns the version of [`consul_binary`].
+pub fn consul_version() -> Version {
+    let output = run(Command::new(consul_binary()).arg("version")).unwrap();
+    Version::from_cli_output(output.as_bytes()).unwrap()
+}
+
+/// Returns a Consul binary that selects convene's code for Consul 1.22 and later. If
+/// [`consul_binary`] is older, this is a copy in `directory` that only reports the version 1.22.6,
+/// and behaves as before. A wrapper script would not do, because `convene recover` runs
+/// `/proc/PID/exe`.
+pub fn consul_reporting_1_22(directory: &Path) -> PathBuf {
+    const REPORTED: Version = Version(1, 22, 6);
+    let version = consul_version();
+    if version >= Version(1, 22, 0) {
+        return consul_binary();
+    }
+    // The replacement must keep the length, so 1.15.10 becomes 1.22.60.
+    let old = version.to_string();
+    let new = format!("{:0<1$}", REPORTED.to_string(), old.len());
+    let copy = directory.join("consul");
+    // A child process writes the file, for the reason that `write_script` gives.
+    let write = r#"LC_ALL=C sed "$2" "$1" >"$0" && chmod 755 "$0""#;
+    let replace = format!("s/{}/{new}/g", old.replace('.', "\\."));
+    run(Command::new("sh")
+        .args(["-c", write])
+        .args([&copy, &consul_binary()])
+        .arg(replace))
+    .unwrap();
+    copy
 }
 
 /// Returns one of the environment variables that `tests/e2e/images` prints, such as `CONSUL_IMAGE`.

@@ -28,11 +28,19 @@ pub fn closes_idle_connections() -> bool {
     image_from_env("CONSUL_IMAGE").1.starts_with("2.")
 }
 
-/// Writes a kustomization that uses the test cluster's images. `resource` is a path in the
-/// repository, and `components` names directories in `deploy/components`.
+/// Whether the tested Consul accepts `acl.tokens.dns`.
+pub fn has_dns_token() -> bool {
+    let (_, tag) = image_from_env("CONSUL_IMAGE");
+    !tag.starts_with("1.15") && !tag.starts_with("1.16")
+}
+
+/// Writes a kustomization that uses the test cluster's images. `consul_image` names an
+/// environment variable, `resource` a path in the repository, and `components` directories in
+/// `deploy/components`.
 pub fn write(
     directory: &Path,
     namespace: &str,
+    consul_image: &str,
     resource: &str,
     components: &[&str],
     patches: Value,
@@ -43,7 +51,7 @@ pub fn write(
         .collect();
     let images = [
         ("convene", image_from_env("CONVENE_IMAGE")),
-        ("hashicorp/consul", image_from_env("CONSUL_IMAGE")),
+        ("hashicorp/consul", image_from_env(consul_image)),
     ]
     .map(|(name, (new_name, tag))| json!({"name": name, "newName": new_name, "newTag": tag}));
     let mut kustomization = json!({

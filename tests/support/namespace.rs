@@ -41,6 +41,8 @@ pub struct TestNamespace {
     pub directory: tempfile::TempDir,
     /// The components from `deploy/components` that later calls to [`Self::apply`] include.
     pub components: &'static [&'static str],
+    /// The environment variable with the Consul image that later manifests use.
+    pub consul_image: &'static str,
     /// The name of the StatefulSet.
     pub stateful_set: String,
     /// The label selector for the server Pods.
@@ -70,6 +72,7 @@ impl TestNamespace {
             namespace,
             directory: tempfile::tempdir_in(scratch_directory()).unwrap(),
             components,
+            consul_image: "CONSUL_IMAGE",
             stateful_set: "consul-server".to_owned(),
             selector: SERVERS.to_owned(),
             write_interval: WRITE_INTERVAL,
@@ -196,7 +199,14 @@ impl TestNamespace {
     pub fn customize(&self, base: &str, components: &[&str], patches: Value) {
         let base = format!("deploy/{base}");
         let directory = self.directory.path().join(&base);
-        kustomize::write(&directory, &self.namespace, &base, components, patches);
+        kustomize::write(
+            &directory,
+            &self.namespace,
+            self.consul_image,
+            &base,
+            components,
+            patches,
+        );
         self.write_file(
             "kustomization.yaml",
             &json!({"resources": [base]}).to_string(),
@@ -206,7 +216,14 @@ impl TestNamespace {
     /// Renders a manifest or kustomization from the repository with this test's images.
     pub fn render(&self, resource: &str, components: &[&str], patches: Value) -> String {
         let directory = self.directory.path().join("rendered");
-        kustomize::write(&directory, &self.namespace, resource, components, patches);
+        kustomize::write(
+            &directory,
+            &self.namespace,
+            self.consul_image,
+            resource,
+            components,
+            patches,
+        );
         self.kubectl(&format!(
             "kustomize --load-restrictor=LoadRestrictionsNone {}",
             directory.display()
@@ -236,7 +253,7 @@ impl TestNamespace {
 
     #[track_caller]
     fn kubectl_with_manifest(&self, command: &str, manifest: &str) {
-        let manifest = manifest.replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"));
+        let manifest = manifest.replace("CONSUL_IMAGE", &variable(self.consul_image));
         let file = self.write_file("manifest.yaml", &manifest);
         self.kubectl(&format!("{command} -f {file}"));
     }
@@ -382,16 +399,13 @@ pub fn is_ready(pod: &Value) -> bool {
     ready && pod["metadata"]["deletionTimestamp"].is_null()
 }
 
-/// Returns the old and the new image of the last upgrade in `CONSUL_UPGRADES`. If the old image
-/// predates Consul 1.17, which the `secure` component needs, returns the new image for both.
+/// Returns the old and the new image of the last upgrade in `CONSUL_UPGRADES`. If that lists only
+/// one image, returns it for both.
 pub fn consul_upgrade() -> (String, String) {
     let images = variable("CONSUL_UPGRADES");
     let mut images = images.rsplit(' ');
     let new = images.next().unwrap();
-    let old = images
-        .next()
-        .filter(|old| !old.contains(":1.15") && !old.contains(":1.16"));
-    (old.unwrap_or(new).to_owned(), new.to_owned())
+    (images.next().unwrap_or(new).to_owned(), new.to_owned())
 }
 
 /// Wipes the PersistentVolumes of deleted PVCs and makes them available again.

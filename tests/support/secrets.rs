@@ -29,6 +29,8 @@ pub struct SecretsHarness {
     pub server: LocalServer,
     /// Whether the server's HTTPS API requires a client certificate.
     pub requires_client_cert: bool,
+    /// Text to remove from the server's copy of its `token.hcl`. The Secret itself keeps it.
+    pub hidden_from_server: String,
 }
 
 impl Default for SecretsHarness {
@@ -52,11 +54,17 @@ impl SecretsHarness {
             secrets,
             server,
             requires_client_cert: false,
+            hidden_from_server: String::new(),
         }
     }
 
     /// Starts convene, and then the server with the Secrets that convene has created.
     pub fn start(&mut self, consul: &Path) {
+        // As in its Pod, convene finds the servers' Consul on its PATH.
+        let directory = self.path("bin");
+        fs::create_dir(&directory).unwrap();
+        std::os::unix::fs::symlink(consul, directory.join("consul")).unwrap();
+        self.secrets.set("PATH", directory.to_str().unwrap());
         self.start_secrets();
         self.restart(consul);
     }
@@ -126,7 +134,9 @@ impl SecretsHarness {
             (SERVER_TLS_SECRET, "tls.key"),
             (SERVER_TOKEN_SECRET, "token.hcl"),
         ] {
-            fs::write(mounted.join(key), self.until_value(name, key)).unwrap();
+            let text = self.until_value(name, key);
+            let text = text.replace(&self.hidden_from_server, "");
+            fs::write(mounted.join(key), text).unwrap();
         }
         let file = |key: &str| mounted.join(key).display().to_string();
         let settings = format!(

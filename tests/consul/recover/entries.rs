@@ -1,4 +1,8 @@
 //! Tests that a recovery keeps every kind of data, however the server is started.
+//!
+//! Only Consul 1.22 and later drops entries. With an older one, these tests run a copy that reports
+//! 1.22.6, and check the steps that convene takes against that loss. `cli::run::stand_in` makes the
+//! request that Consul would.
 
 use super::write_peers_json;
 use convene_consul::raft_files::Replay;
@@ -7,7 +11,7 @@ use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use support::command::consul_binary;
+use support::command::{consul_binary, consul_reporting_1_22};
 use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::local_cluster::{three_servers, until_ready, until_voters};
@@ -34,9 +38,9 @@ struct RecoveryCluster {
 
 impl RecoveryCluster {
     /// Writes every kind of data to three servers, then kills two of them.
-    fn without_quorum(consul: &Path, start_mode: StartMode) -> Self {
+    fn without_quorum(start_mode: StartMode) -> Self {
         let (servers, options) = three_servers();
-        let consul = consul.to_owned();
+        let consul = consul_reporting_1_22(&servers[0].file(""));
         let mut this = Self {
             servers,
             options,
@@ -96,6 +100,12 @@ impl RecoveryCluster {
         entries.map(|entry| entry.path()).collect()
     }
 
+    /// Whether the first server has a snapshot that a recovery built from a copy of its log.
+    fn has_recovery_snapshot(&self) -> bool {
+        let snapshots = self.files("raft/snapshots");
+        snapshots.iter().any(|it| it.join("for-recovery").exists())
+    }
+
     /// Sets the first server's PATH to a directory that holds only `program`, named `consul`.
     fn set_consul_on_path(&mut self, program: Option<&Path>) {
         let directory = self.servers[0].file("bin");
@@ -110,9 +120,8 @@ impl RecoveryCluster {
 #[test]
 #[ignore = "needs consul"]
 fn run_keeps_all_entries_and_restores_the_users_environment() {
-    let consul = consul_binary();
     for start_mode in [StartMode::Run, StartMode::Exec] {
-        let mut cluster = RecoveryCluster::without_quorum(&consul, start_mode);
+        let mut cluster = RecoveryCluster::without_quorum(start_mode);
         let notices = cluster.servers[0].count("StartCanDropEntries");
         assert_eq!(notices, usize::from(matches!(start_mode, StartMode::Exec)));
         cluster.servers[0].kill();
@@ -133,8 +142,7 @@ fn run_keeps_all_entries_and_restores_the_users_environment() {
 #[test]
 #[ignore = "needs consul"]
 fn container_restart_after_init_keeps_all_entries() {
-    let consul = consul_binary();
-    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(StartMode::Init);
     // An agent that starts without a leader does not apply its log, so its own snapshot would lack
     // those entries.
     cluster.servers[0].kill();
@@ -144,21 +152,21 @@ fn container_restart_after_init_keeps_all_entries() {
         first.get("/v1/agent/self").as_object().map(drop)
     });
     cluster.recover();
+    assert!(cluster.has_recovery_snapshot());
     assert!(!cluster.servers[0].data.join("convene/log-copy").exists());
     // Kubernetes does not run the init container again.
     let first = &mut cluster.servers[0];
     first.kill();
-    start_agent(first, &first.consul(&consul, &["-server"]));
+    start_agent(first, &first.consul(&cluster.consul, &["-server"]));
     cluster.assert_no_data_lost();
 }
 
 #[test]
 #[ignore = "needs consul"]
 fn offline_recovery_after_init_keeps_all_entries() {
-    let consul = consul_binary();
-    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(StartMode::Init);
     cluster.servers[0].kill();
-    cluster.set_consul_on_path(Some(&consul));
+    cluster.set_consul_on_path(Some(&cluster.consul.clone()));
     // The probe saves the Raft peers only every five minutes. The log has the current ones.
     let first = &cluster.servers[0];
     let mut state = first.json("convene/state.json");
@@ -167,6 +175,7 @@ fn offline_recovery_after_init_keeps_all_entries() {
         json!([{"id": id, "address": format!("{}:8300", first.ip), "voter": true}]);
     fs::write(first.data.join("convene/state.json"), state.to_string()).unwrap();
     cluster.recover();
+    assert!(cluster.has_recovery_snapshot());
     cluster.start(0);
     cluster.assert_no_data_lost();
     assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
@@ -175,8 +184,7 @@ fn offline_recovery_after_init_keeps_all_entries() {
 #[test]
 #[ignore = "needs consul"]
 fn init_warns_and_archives_the_log_if_recover_has_no_consul_binary() {
-    let consul = consul_binary();
-    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(None);
     cluster.recover();
@@ -198,8 +206,7 @@ fn init_warns_and_archives_the_log_if_recover_has_no_consul_binary() {
 #[test]
 #[ignore = "needs consul"]
 fn failed_snapshot_changes_nothing() {
-    let consul = consul_binary();
-    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(Some(Path::new("/bin/false")));
     let [first, second, third] = &cluster.servers;
@@ -215,13 +222,11 @@ fn failed_snapshot_changes_nothing() {
 #[test]
 #[ignore = "needs consul"]
 fn cancelled_recovery_deletes_its_snapshot() {
-    let consul = consul_binary();
-    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(StartMode::Init);
     cluster.recover();
-    let is_marked = |snapshot: &PathBuf| snapshot.join("for-recovery").exists();
     // A snapshot taken by the agent itself would be newer, and could lack entries.
-    let [snapshot] = cluster.files("raft/snapshots").try_into().unwrap();
-    assert!(is_marked(&snapshot));
+    assert_eq!(cluster.files("raft/snapshots").len(), 1);
+    assert!(cluster.has_recovery_snapshot());
     cluster.servers[0].kill();
     (1..3).for_each(|number| cluster.start(number));
     cluster.servers[1].until_leader();
@@ -229,15 +234,14 @@ fn cancelled_recovery_deletes_its_snapshot() {
     cluster.start_mode = StartMode::Run;
     cluster.start(0);
     cluster.servers[0].until_logged("RecoveryVoid");
-    assert!(!cluster.files("raft/snapshots").iter().any(is_marked));
+    assert!(!cluster.has_recovery_snapshot());
     cluster.servers[0].assert_has(cluster.state.as_ref().unwrap());
 }
 
 #[test]
 #[ignore = "needs consul, root, unshare"]
 fn running_agent_takes_the_snapshot_when_memory_is_low() {
-    let consul = consul_binary();
-    let mut cluster = RecoveryCluster::without_quorum(&consul, StartMode::Init);
+    let mut cluster = RecoveryCluster::without_quorum(StartMode::Init);
     let [first, second, third] = &cluster.servers;
     assert_eq!(first.count("StartCanDropEntries"), 1);
     let lost = format!("--lost={},{}", second.ip, third.ip);

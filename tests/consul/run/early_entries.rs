@@ -7,8 +7,9 @@ use std::net::TcpStream;
 use support::command::consul_binary;
 use support::local_cluster::{form_three_servers, start_with};
 
+/// An older Consul would pass without convene.
 #[test]
-#[ignore = "needs consul"]
+#[ignore = "needs consul 1.22"]
 fn server_keeps_entries_that_arrive_before_its_api_is_up() {
     let consul = consul_binary();
     let ([first, mut second, mut last], options) = form_three_servers(&consul);

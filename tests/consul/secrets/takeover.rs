@@ -2,8 +2,9 @@
 //! script or by the user, and Consul's configuration.
 
 use crate::cli::secrets::takeover::{NAMES, SCRIPT_SECRETS, is_valid};
+use convene_consul::Version;
 use serde_json::{Map, Value};
-use support::command::consul_binary;
+use support::command::{consul_binary, consul_version};
 use support::secrets::{
     CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
 };
@@ -17,6 +18,11 @@ fn secrets_created_by_the_script_are_kept() {
     let objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
     for (name, object) in &objects {
         cluster.kubernetes.apply(name, object.clone());
+    }
+    // The script always wrote `acl.tokens.dns`, with which an older agent does not start.
+    if consul_version() < Version(1, 17, 0) {
+        let token = cluster.value(SERVER_TOKEN_SECRET, "token");
+        cluster.hidden_from_server = format!(", dns = {:?}", token.trim());
     }
     let all = |cluster: &SecretsHarness| -> Vec<Value> {
         objects

@@ -5,6 +5,7 @@ use super::{
     BOTH_PEERS_LOST, lose_two_disks_and_recover_by_hand, recover_with, scale, secure_cluster,
 };
 use reqwest::Method;
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs;
 use support::namespace::TestNamespace;
@@ -15,7 +16,12 @@ const COMPONENTS: &[&str] = &["secure", "init-container"];
 
 #[test]
 fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
-    let (servers, before, state) = secure_cluster(COMPONENTS);
+    // `convene recover` takes its snapshot only if Consul reports 1.22 or later. That image may
+    // hold an older Consul, so the tested one creates the Secrets.
+    let (mut servers, before, state) = secure_cluster(COMPONENTS);
+    servers.consul_image = "CONSUL_1_22_IMAGE";
+    servers.apply("server", json!([]));
+    servers.wait_for_cluster(3);
     lose_two_disks_and_recover_by_hand(&servers, &before, "");
     servers.assert_whole_state(&state);
 
@@ -51,16 +57,23 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
         "ARCHIVE",
         &[("ARCHIVE", "old.tar.gz")],
     );
+    // Consul 1.22 and later has already dropped them.
+    delete_entries(&servers);
     let heading = "Intentions are missing after a recovery";
     servers.run_commands("runbook.md", heading).unwrap();
     servers.assert_whole_state(&state);
 }
 
-/// Deletes and recreates an intention and a resolver.
-fn store_again(servers: &TestNamespace) -> WholeState {
+/// Deletes an intention and a resolver.
+fn delete_entries(servers: &TestNamespace) {
     for entry in ["service-intentions/db", "service-resolver/web"] {
         servers.request_any(Method::DELETE, &format!("/v1/config/{entry}"), "");
     }
+}
+
+/// Deletes and recreates the entries that Consul can drop.
+fn store_again(servers: &TestNamespace) -> WholeState {
+    delete_entries(servers);
     let state = servers.store_whole_state(Acls::On);
     servers.assert_whole_state(&state);
     state
