@@ -8,13 +8,12 @@ archive=${1:?usage: $0 ARCHIVE}
 
 # start_server NUMBER NODE_ID: only server 0 has data, so only it can win the election.
 start_server() {
-  start_agent "$1" -server -node="copy-$1" -node-id="$2" -data-dir="$work/$1" -retry-join="$address:18400" \
+  start_agent "$1" "unix://agent-$1.sock" -server -node-id="$2" -data-dir="data-$1" -retry-join="$address:18400" \
     -hcl='connect { enabled = false } peering { enabled = false } performance { raft_multiplier = 1 }'
 }
 
-mkdir "$work/0"
-tar xf "$archive" -C "$work/0"
-rm -f "$work/0/raft/peers.json"
+unpack "$archive"
+rm -f data-0/raft/peers.json
 
 # Read the node IDs of the original voters.
 start_server 0 ""
@@ -30,4 +29,5 @@ done
 # Consul takes no snapshot directly after a membership change, so delete a KV entry that does not
 # exist first.
 retry sh -c 'consul kv delete convene/none && consul snapshot save saved.snap'
-consul snapshot inspect saved.snap
+mv saved.snap "$users_directory"
+consul snapshot inspect "$users_directory/saved.snap"

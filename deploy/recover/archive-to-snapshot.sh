@@ -5,26 +5,28 @@ archive=${1:?usage: $0 ARCHIVE}
 # shellcheck source=deploy/recover/lib.sh
 . "$(dirname "$0")/lib.sh"
 
-tar xf "$archive" -C "$work"
+unpack "$archive"
 
 # With a peers.json, Consul replays the whole log and writes a snapshot. Without peers.info, it
 # would delete that file instead.
-touch "$work/raft/peers.info"
-echo '[{"id": "00000000-0000-0000-0000-000000000000", "address": "127.0.0.1:1"}]' >"$work/raft/peers.json"
+touch data-0/raft/peers.info
+echo '[{"id": "00000000-0000-0000-0000-000000000000", "address": "127.0.0.1:1"}]' >data-0/raft/peers.json
 
-# During the replay, Consul drops intentions unless an API responds at CONSUL_HTTP_ADDR.
-start_agent 0 -dev
+# During the replay, Consul 1.22 drops intentions unless an API responds at CONSUL_HTTP_ADDR. That
+# request has only been tested over TCP. This agent gets no data.
+CONSUL_HTTP_ADDR=$address:18500
+start_agent 0 "$CONSUL_HTTP_ADDR" -dev
 
 # This agent exits right after the replay, because the first one has its gossip port.
-consul agent "${local_flags[@]}" -server -data-dir="$work" -serf-lan-port=18400 -server-port=18301 \
-  >"$work/log" 2>&1 || true
-if [ -e "$work/raft/peers.json" ]; then
-  fail "Consul could not replay the log: $(grep ^panic "$work/log" || tail -n 1 "$work/log")"
+consul agent "${local_flags[@]}" -server -data-dir=data-0 -serf-lan-port=18400 -server-port=18301 >log 2>&1 || true
+if [ -e data-0/raft/peers.json ]; then
+  check_ports log
+  fail "Consul could not replay the log: $(grep ^panic log || tail -n 1 log)"
 fi
-consul members >/dev/null || fail "The first agent exited during the replay. Run this script again."
+is_ours 0 || fail "The first agent exited during the replay. Run this script again."
 
 newest=
-for snapshot in "$work"/raft/snapshots/*; do
+for snapshot in data-0/raft/snapshots/*; do
   if [[ $snapshot -nt $newest ]]; then newest=$snapshot; fi
 done
 
@@ -34,4 +36,5 @@ done
   sha256sum meta.json state.bin >SHA256SUMS
   tar -czb 1 -f - meta.json state.bin SHA256SUMS
 ) >saved.snap
-consul snapshot inspect saved.snap
+mv saved.snap "$users_directory"
+consul snapshot inspect "$users_directory/saved.snap"

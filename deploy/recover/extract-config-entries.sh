@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # extract-config-entries.sh SNAPSHOT: writes each intention and configuration entry of a snapshot to
-# a file in the new directory `entries`.
+# a file in the new directory `entries`. Exits with 1 if any entry is missing there.
 set -euo pipefail
 snapshot=${1:?usage: $0 SNAPSHOT}
 # shellcheck source=deploy/recover/lib.sh
@@ -8,23 +8,34 @@ snapshot=${1:?usage: $0 SNAPSHOT}
 
 # An entry can depend on those of earlier kinds, so the file names sort in this order.
 kinds=(
+  proxy-defaults mesh sameness-group jwt-provider
   service-defaults service-resolver service-splitter service-router service-intentions
-  ingress-gateway terminating-gateway
+  ingress-gateway terminating-gateway exported-services
+  inline-certificate file-system-certificate api-gateway http-route tcp-route
+  control-plane-request-limit rate-limit
 )
 
-[ ! -e entries ] || fail "The directory entries already exists. Move it away first."
-start_agent 0 -dev -hcl='connect { enabled = false } peering { enabled = false }'
-retry consul operator raft list-peers
-consul snapshot restore "$snapshot"
+[ ! -e "$users_directory/entries" ] || fail "The directory entries already exists. Move it away first."
+load_snapshot "$snapshot"
+total=$(consul snapshot inspect "$(users_file "$snapshot")" | awk '$1 == "ConfigEntry" { count = $2 } END { print count + 0 }')
 
-mkdir "$work/entries"
-number=10000
+mkdir entries
+rank=10 extracted=0
 for kind in "${kinds[@]}"; do
-  consul config list -kind="$kind" >"$work/names"
-  while read -r name; do
-    number=$((number + 1))
-    consul config read -kind="$kind" -name="$name" >"$work/entries/$number-$kind.json"
-  done <"$work/names"
+  # This fails for a kind that this Consul does not have. The count reveals any other failure.
+  consul config list -kind="$kind" >names 2>/dev/null || true
+  while IFS= read -r name; do
+    consul config read -kind="$kind" -name="$name" >entry || continue
+    extracted=$((extracted + 1))
+    # A resolver can refer to a subset that another resolver defines.
+    if grep -q '"ServiceSubset"' entry; then order=$((rank + 1)); else order=$rank; fi
+    mv entry "entries/$order-$kind-$extracted.json"
+    # Consul generates a second entry for each API gateway.
+    if [ "$kind" = api-gateway ]; then total=$((total - 1)); fi
+  done <names
+  rank=$((rank + 2))
 done
-mv "$work/entries" entries
-ls entries
+mv entries "$users_directory"
+ls "$users_directory/entries"
+[ $extracted = "$total" ] || fail "Extracted $extracted of the snapshot's $total entries, so $((total - extracted)) are missing." \
+  "This script does not know their kind, or they are in another namespace or partition."

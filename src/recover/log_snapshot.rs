@@ -172,7 +172,8 @@ pub fn lacks_memory(log: &Replay) -> bool {
 }
 
 /// Returns the command line of a server agent that uses `copy` as its data directory, and listens
-/// on a free loopback port.
+/// on a free loopback port. It never dials the cluster: the copy has no node ID, so the agent is not
+/// a voter in its Raft configuration, and it exits before it can gossip.
 fn agent_command(consul: &Path, copy: &DataDir) -> io::Result<Vec<OsString>> {
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?

@@ -3,6 +3,7 @@
 
 mod entries;
 mod large_value;
+mod scripts;
 
 use serde_json::json;
 use std::fs;

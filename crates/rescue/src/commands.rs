@@ -793,7 +793,8 @@ mod tests {
     fn snapshot_log_script_leaves_a_symlinked_raft_directory_unchanged() {
         let root = tempfile::tempdir().unwrap();
         // Replace Consul with a stub that records the `peers.json` in the script's copy of `raft`.
-        let stub = "consul() { cat raft.copy/raft/peers.json >>../seen 2>/dev/null || true; }";
+        let stub =
+            r#"consul() { cat raft.copy/raft/peers.json >>../seen 2>/dev/null; echo "$node "; }"#;
         run_on_linked_raft(root.path(), &format!("{stub}\n{SNAPSHOT_LOG}"));
         let peers_in_copy = std::fs::read_to_string(root.path().join("seen")).unwrap();
         assert!(peers_in_copy.contains("PEERS") && !root.path().join("disk/peers.json").exists());

@@ -65,11 +65,7 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
     start(first, &consul);
     first.assert_has(&state);
 
-    // The temporary agents have the original's Raft peers. Here they share the loopback interface
-    // with it, so they could depose it if it were running.
-    first.kill();
     convert_archive_as_documented(first, &consul);
-    start(first, &consul);
     first.put("later", "x");
     run(Command::new(&consul)
         .args(["snapshot", "restore"])
