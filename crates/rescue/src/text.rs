@@ -343,8 +343,8 @@ pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> O
         (
             !view.outside_replica_range.is_empty(),
             format!(
-                "delete the PVCs of {} before you scale up: their stale data could elect a second \
-                 leader",
+                "if no data is missing, delete the PVCs of {} before you scale up: their stale \
+                 data could elect a second leader",
                 names(&view.outside_replica_range)
             ),
         ),

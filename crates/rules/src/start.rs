@@ -415,8 +415,9 @@ pub fn destructive_repair(facts: &StartFacts<'_>, blocker: &Failure) -> Option<S
     let discovery = &facts.discovery;
     match blocker.reason {
         Reason::ClusterMarkerExists => Some(format!(
-            "If the data of all servers is permanently lost, save any keys of your own from the \
-             marker, and delete it: kubectl delete configmap {}",
+            "If you scaled the StatefulSet down, scale it back up, because the PVC of a stopped \
+             server may have the data. Only if the data of all servers is permanently lost, save \
+             any keys of your own from the marker, and delete it: kubectl delete configmap {}",
             marker_name(facts.identity.stateful_set?)
         )),
         Reason::PredecessorListed => Some(format!(

@@ -6,7 +6,7 @@ use super::crashes::{exit_message, rejected_metadata};
 use super::log_search::not_ready_since;
 use super::{storage_class, zones};
 use crate::cluster::slow::{SETTLE_TIME, STARTING_REASONS, missing_object};
-use crate::cluster::{InitContainer, PodState, RaftRole, Server, View};
+use crate::cluster::{InitContainer, PodState, RaftRole, Server, View, names};
 use crate::collect::redact::redact_kubelet_message;
 use convene_consul::log::{LogPattern, redact_secrets};
 use convene_kubernetes::ownership::MarkerOwnership;
@@ -63,6 +63,8 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
 ];
 /// The scheduler's message for an unbound PVC.
 const UNBOUND_CLAIM_MESSAGE: &str = "unbound immediate PersistentVolumeClaims";
+/// The replica count to suggest if the earlier one is unknown.
+const USUAL_REPLICAS: usize = 3;
 
 pub fn not_running(view: &View) -> Option<Finding> {
     Finding::per_server(view, "pod", |server| {
@@ -411,19 +413,48 @@ pub fn volumes_empty(view: &View) -> Option<Finding> {
         return None;
     }
     let marker = marker_name(&view.name);
+    if let Some((details, fix)) = data_on_stopped_servers(view) {
+        return Some(Finding::new(format!("configmap/{marker}"), details, fix));
+    }
     let save_keys = if view.objects.marker_ownership == Some(MarkerOwnership::Mixed) {
         "# move your own keys out of the ConfigMap below\n"
     } else {
         ""
     };
     let fix = format!(
-        "# reattach the volumes that hold the data of the cluster\n{save_keys}\
+        "# start any servers that you scaled down, or reattach the volumes that hold the data of \
+         the cluster\n{save_keys}\
          # only if the data is permanently lost: this ConfigMap is the cluster marker. Without \
          it, the servers bootstrap a new cluster, into which you can restore a snapshot\n\
          # {}",
         commands::delete(view, &format!("configmap {marker}"))
     );
     Some(Finding::new(format!("configmap/{marker}"), "", fix))
+}
+
+/// Returns the details and the fix if servers outside the replica range may have the data.
+fn data_on_stopped_servers(view: &View) -> Option<(String, String)> {
+    const RUNBOOK: &str = "docs/runbook.md#no-volume-has-data";
+    if let Some(replicas) = view.replicas_for_all_servers() {
+        let stopped = names(&view.outside_replica_range);
+        let scale = commands::scale(view, replicas);
+        return Some((
+            format!("the PVCs of {stopped} may hold the data"),
+            format!("# start those servers: {RUNBOOK}\n{scale}"),
+        ));
+    }
+    let why = view.objects.claims.why_unknown()?;
+    Some((
+        format!("other PVCs may hold the data, but they could not be listed: {why}"),
+        format!(
+            "# if you scaled down, start all servers again, with their number as the replica \
+             count: {RUNBOOK}\n{}",
+            commented_out(&commands::scale(
+                view,
+                view.servers.len().max(USUAL_REPLICAS)
+            ))
+        ),
+    ))
 }
 
 pub fn marker_refused(view: &View) -> Option<Finding> {

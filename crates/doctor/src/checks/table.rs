@@ -131,8 +131,8 @@ checks! {
     SecretUnusable Error NotUrgent [ContainerFiles, Agents] secrets::gossip_not_encrypted,
         "Gossip is not encrypted, because the servers' Secret contains no usable key.";
     VolumesEmpty Error Outage [Events] pods::volumes_empty,
-        "All volumes are empty, although a cluster existed before. The servers are waiting \
-         instead of bootstrapping a new cluster.";
+        "The volumes of the running servers are empty, although a cluster existed before. The \
+         servers are waiting instead of bootstrapping a new cluster.";
     PodNotRunning Error Cause [Events] pods::not_running,
         "A server's Pod is missing or fails to start.",
         explained_by [DataNotReadable, VolumesOnOneNode, OutOfMemory];

@@ -88,6 +88,14 @@ impl View {
             .chain(&mut self.outside_replica_range)
     }
 
+    /// The replica count that also starts the servers outside the replica range. `None` if there
+    /// are no such servers.
+    pub fn replicas_for_all_servers(&self) -> Option<usize> {
+        self.outside_replica_range.first()?;
+        let last_ordinal = self.all_servers().map(|server| server.ordinal).max()?;
+        Some(last_ordinal.saturating_sub(self.first_ordinal) as usize + 1)
+    }
+
     pub fn server(&self, name: &str) -> Option<&Server> {
         self.all_servers().find(|server| server.name == name)
     }

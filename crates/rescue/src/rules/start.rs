@@ -339,11 +339,9 @@ fn scale_from_zero(situation: &Situation) -> RuleResult {
 /// Returns instructions for scaling up to include every PVC.
 pub fn manual_scale_advice(situation: &Situation) -> String {
     let view = situation.view;
-    let last_ordinal = view.all_servers().map(|server| server.ordinal).max();
-    let replicas = last_ordinal
-        .unwrap_or_default()
-        .saturating_sub(view.first_ordinal)
-        + 1;
+    let replicas = view
+        .replicas_for_all_servers()
+        .unwrap_or(view.servers.len().max(1));
     let scale_arguments = [
         "scale",
         &format!("statefulset/{}", view.name),

@@ -474,3 +474,22 @@ fn panic_is_quoted_instead_of_the_termination_message() {
         assert!(message.contains(expected), "{message}");
     }
 }
+
+#[test]
+fn marker_is_offered_for_deletion_only_if_no_other_pvc_can_have_the_data() {
+    let scaled_down = |view: &mut View| view.outside_replica_range = view.servers.split_off(1);
+    let unlisted = |view: &mut View| view.objects.claims = Known::Unknown("forbidden".to_owned());
+    let unchanged: fn(&mut View) = |_| {};
+    for (change, deletes, scales) in [
+        (unchanged, true, false),
+        (scaled_down, false, true),
+        (unlisted, false, true),
+    ] {
+        let mut view = example_cluster(3);
+        set_all_waiting(&mut view, Reason::ClusterMarkerExists);
+        change(&mut view);
+        let fix = super::volumes_empty(&view).unwrap().fix;
+        assert_eq!(fix.contains("delete configmap"), deletes, "{fix}");
+        assert_eq!(fix.contains("--replicas=3"), scales, "{fix}");
+    }
+}
