@@ -145,3 +145,27 @@ fn inject_is_a_helm_post_renderer() {
         assert!(rendered.contains(&object), "{object}");
     }
 }
+
+/// The kubelet neither deletes a Pod nor serves its log while its postStart hook runs.
+#[test]
+fn recommended_post_start_hook_exits_before_consul_is_up_and_runs_its_command_later() {
+    let hook = json!({"postStart": {"exec": {"command": ["true"]}}});
+    let set = stateful_set(&json!({"args": ["agent", "-server"], "lifecycle": hook}));
+    let report = convene_inject::inject(&set.to_string(), IMAGE)
+        .unwrap()
+        .report;
+    let note = report.iter().find(|line| line.contains("postStart"));
+    let script = note.unwrap().rsplit('`').nth(1).unwrap();
+
+    let pod = LocalServer::new("consul-0");
+    // The loop also ends once the test has deleted its directory.
+    let consul = r#"consul() { [ -e up ] || [ ! -e "$PWD" ]; }"#;
+    let script = format!("{consul}; {}", script.replace("COMMAND", "touch done"));
+    run(Command::new("sh")
+        .args(["-c", &script])
+        .current_dir(pod.file("")))
+    .unwrap();
+    assert!(!pod.file("done").exists());
+    fs::write(pod.file("up"), "").unwrap();
+    pod.until("the command", || pod.file("done").exists().then_some(()));
+}

@@ -53,8 +53,9 @@ fn post_start_note(servers: &Servers) -> Option<String> {
         .is_some();
     (has_hook && servers.agent.command.calls_convene("run")).then(|| {
         "convene starts the agent some seconds after its container, so a postStart hook that uses \
-         Consul must wait for its API, and not for a fixed time: `until consul members; do sleep \
-         1; done`"
+         Consul must wait for its API. It must wait in the background, because Kubernetes cannot \
+         delete a Pod or show its log until the hook has exited. The Pod can then be Ready before \
+         your command has run: `(until consul members; do sleep 1; done; COMMAND) >/dev/null 2>&1 &`"
             .to_owned()
     })
 }
