@@ -24,7 +24,8 @@ mod stateful_sets;
 mod stuck;
 mod unchanged;
 
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use support::command::consul_binary;
 use support::fake_agent::SINGLE_SERVER;
 use support::server::LocalServer;
@@ -43,6 +44,35 @@ fn notifies_systemd_when_the_agent_has_joined() {
     server.set("NOTIFY_SOCKET", &path.display().to_string());
     let command = server.consul(&consul, &["-server", &format!("-retry-join={}", server.ip)]);
     server.run(&SINGLE_SERVER, &command);
+    let mut message = [0; 16];
+    let length = socket.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"READY=1");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn relays_no_notification_from_another_process() {
+    let consul = consul_binary();
+    let (mut server, mut client) = (LocalServer::new("server"), LocalServer::new("client"));
+    let path = client.file("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    client.set("NOTIFY_SOCKET", &path.display().to_string());
+    // The agent is the child of a wrapper. It notifies only once the server is up.
+    let wrapper = ["sh", "-c", r#""$@"; exit"#, "sh"].map(str::to_owned);
+    let join = [
+        &format!("-retry-join={}", server.ip),
+        "-retry-interval=100ms",
+    ];
+    let command = [wrapper.to_vec(), client.consul(&consul, &join)].concat();
+    client.run(&[], &command);
+
+    let relay = SocketAddr::from_abstract_name(format!("convene-{}", client.pid())).unwrap();
+    let stranger = UnixDatagram::unbound().unwrap();
+    client.until("the relay", || {
+        stranger.send_to_addr(b"STOPPING=1", &relay).ok()
+    });
+    server.run_plain(&consul, &["-server", "-bootstrap", "-node=server"]);
     let mut message = [0; 16];
     let length = socket.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1");

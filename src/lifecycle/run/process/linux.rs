@@ -2,9 +2,14 @@
 
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use std::io;
+use nix::sys::socket::{
+    ControlMessageOwned, MsgFlags, UnixCredentials, recvmsg, setsockopt, sockopt,
+};
+use std::io::{self, ErrorKind, IoSliceMut};
+use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::{fs, iter};
 
 /// Has the kernel send SIGKILL to this process when its parent dies.
 pub fn kill_on_parent_death() {
@@ -13,6 +18,8 @@ pub fn kill_on_parent_death() {
 
 /// Relays the agent's `sd_notify` messages to `systemd_socket`, because systemd accepts them only
 /// from the main process. Returns the name of the socket that the agent should use.
+///
+/// Any local process can send to that socket, so messages from other senders are dropped.
 pub fn forward_to_systemd(systemd_socket: &str) -> io::Result<String> {
     let systemd_address = match systemd_socket.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -20,11 +27,44 @@ pub fn forward_to_systemd(systemd_socket: &str) -> io::Result<String> {
     };
     let relay_name = format!("convene-{}", std::process::id());
     let relay = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&relay_name)?)?;
+    setsockopt(&relay, sockopt::PassCred, &true)?;
     std::thread::spawn(move || {
         let mut buffer = [0; 4096];
-        while let Ok(length) = relay.recv(&mut buffer) {
-            let _ = relay.send_to_addr(buffer.get(..length).unwrap_or_default(), &systemd_address);
+        loop {
+            match receive(&relay, &mut buffer) {
+                Ok((message, Some(sender))) if is_descendant(sender) => {
+                    let _ = relay.send_to_addr(message, &systemd_address);
+                }
+                Err(error) if error.kind() != ErrorKind::Interrupted => break,
+                _ => {}
+            }
         }
     });
     Ok(format!("@{relay_name}"))
+}
+
+/// Receives a message, and the ID of the process that sent it.
+fn receive<'a>(socket: &UnixDatagram, buffer: &'a mut [u8]) -> io::Result<(&'a [u8], Option<u32>)> {
+    // This has no room for file descriptors, so the kernel closes any that a sender attaches.
+    let mut control = nix::cmsg_space!(UnixCredentials);
+    let mut slices = [IoSliceMut::new(buffer)];
+    let flags = MsgFlags::empty();
+    let received = recvmsg::<()>(socket.as_raw_fd(), &mut slices, Some(&mut control), flags)?;
+    let sender = match received.cmsgs().ok().and_then(|mut all| all.next()) {
+        Some(ControlMessageOwned::ScmCredentials(sender)) => u32::try_from(sender.pid()).ok(),
+        _ => None,
+    };
+    let length = received.bytes;
+    Ok((buffer.get(..length).unwrap_or_default(), sender))
+}
+
+/// Whether a process descends from this one, which means that it is the agent or was started by it.
+fn is_descendant(pid: u32) -> bool {
+    iter::successors(parent_of(pid), |pid| parent_of(*pid)).any(|pid| pid == std::process::id())
+}
+
+fn parent_of(pid: u32) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    parent.trim().parse().ok()
 }
