@@ -31,7 +31,7 @@ spec:
     {{- end }}
     - {name: scripts, configMap: {name: consul-backup-scripts}}
     - {name: tmp, emptyDir: {}}
-    - {name: ca, configMap: {name: consul-ca, optional: true}}
+    - {name: ca, configMap: {name: consul-ca, optional: {{ not .awaitsSecrets }}}}
     {{- if (include "convene.result" .context | fromYaml).verifiesCallers }}
     - {name: tls, secret: {secretName: consul-server-tls}}
     {{- end }}
@@ -39,7 +39,7 @@ spec:
       projected:
         sources:
           {{- range list "consul-management-acl" "consul-server-acl" "consul-client-acl" "consul-sync-acl" }}
-          - secret: {name: {{ . }}, optional: true, items: [{key: token, path: {{ . }}}]}
+          - secret: {name: {{ . }}, optional: {{ not (and $.awaitsSecrets (eq . "consul-management-acl")) }}, items: [{key: token, path: {{ . }}}]}
           {{- end }}
 {{- end -}}
 
@@ -177,7 +177,14 @@ spec:
 
 {{- $save := include "convene.backupServers" (dict "context" . "name" "save" "script" "save" "argument" "backup.snap") }}
 {{- $upload := include "convene.backupRclone" (dict "context" . "name" "upload") }}
-{{- $backup := include "convene.backupJob" (dict "context" . "component" "backup" "steps" (list $save (include "convene.backupTest" .) $upload)) }}
+{{- $job := dict "context" . "component" "backup" "steps" (list $save (include "convene.backupTest" .) $upload) }}
+{{- $backup := include "convene.backupJob" $job }}
+{{- /*
+In a new installation, the first backup would start before consul-secure has created its token. While
+security is being turned on, a changed spec would start a backup whose token Consul does not know yet.
+*/}}
+{{- $awaitsSecrets := and .Values.secure (not (include "convene.parts" . | fromYaml).anyStep) }}
+{{- $firstBackup := include "convene.backupJob" (set $job "awaitsSecrets" $awaitsSecrets) }}
 ---
 apiVersion: batch/v1
 kind: CronJob
@@ -205,14 +212,14 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name includes a hash of the spec.
-  name: consul-backup-{{ fromYaml $backup | toJson | sha256sum | trunc 8 }}
+  name: consul-backup-{{ fromYaml $firstBackup | toJson | sha256sum | trunc 8 }}
   namespace: {{ .Release.Namespace | quote }}
   {{- include "convene.metadata" (dict "context" . "component" "backup") | nindent 2 }}
 spec:
   # Consul may still be starting.
   backoffLimit: 6
   template:
-    {{- $backup | nindent 4 }}
+    {{- $firstBackup | nindent 4 }}
 {{- range $name := list "consul-restore" "consul-restore-preview" }}
 {{- $preview := hasSuffix "preview" $name }}
 {{- $save := include "convene.backupServers" (dict "context" $ "name" "save" "script" "save" "argument" "before.snap") }}

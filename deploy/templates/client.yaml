@@ -143,6 +143,9 @@ spec:
           env:
             # Only clusters with ACLs have this token.
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/sync/token}
+            {{- if eq (toString (include "convene.clientConfig" . | fromJson).log_json) "true" }}
+            - {name: CONVENE_LOG_FORMAT, value: json}
+            {{- end }}
           volumeMounts:
             # convene reads the agent's API address from `data` and its certificates from `config`.
             - {name: data, mountPath: /consul/data, readOnly: true}

@@ -121,6 +121,9 @@ spec:
             - {name: CONSUL_CLIENT_CERT, value: /tmp/client.pem}
             - {name: CONSUL_CLIENT_KEY, value: /tmp/client.pem}
             {{- end }}
+            {{- if or (eq (toString $config.log_json) "true") (has "-log-json" (.Values.extraArgs | default list)) }}
+            - {name: CONVENE_LOG_FORMAT, value: json}
+            {{- end }}
             {{- with pick $config "datacenter" "domain" }}
             - {name: EXTRA_CONFIG, value: {{ toJson . | toJson }}}
             {{- end }}

@@ -61,6 +61,36 @@ fn disabling_the_disruption_budget_changes_nothing_else() {
 
 #[test]
 #[ignore = "needs helm"]
+fn first_backup_waits_for_its_token_and_ca_only_in_a_secure_installation() {
+    for (secure, components, is_optional) in [
+        (true, json!([]), false),
+        (true, json!(["secure/step-1"]), true),
+        (true, json!(["secure/step-2"]), true),
+        (false, json!(["acls"]), true),
+        (false, json!([]), true),
+    ] {
+        let values =
+            json!({"backup": {"enabled": true}, "secure": secure, "components": components});
+        let objects = render(&values);
+        let job = objects.values().find(|it| it["kind"] == "Job").unwrap();
+        let volumes = job["spec"]["template"]["spec"]["volumes"].as_array();
+        let volume = |name: &str| {
+            volumes
+                .unwrap()
+                .iter()
+                .find(|it| it["name"] == name)
+                .unwrap()
+        };
+        let token = &volume("tokens")["projected"]["sources"][0]["secret"];
+        assert_eq!(token["name"], "consul-management-acl");
+        for source in [token, &volume("ca")["configMap"]] {
+            assert_eq!(source["optional"], is_optional, "{values}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn single_server_gets_no_disruption_budget() {
     for (replicas, has_budget) in [(1, false), (3, true), (5, true)] {
         let objects = render(&json!({"replicaCount": replicas}));

@@ -131,6 +131,22 @@ cases:
     object: PodMonitor consul-server
     field: /spec/podMetricsEndpoints/1/authorization/credentials/name
     expected: consul-probe-acl
+  - values: {extraConfig: {log_json: true}}
+    object: Deployment consul-secure
+    field: /spec/template/spec/containers/0/env/3
+    expected: {name: CONVENE_LOG_FORMAT, value: json}
+  - values: {extraArgs: [-log-json]}
+    object: Deployment consul-secure
+    field: /spec/template/spec/containers/0/env/3
+    expected: {name: CONVENE_LOG_FORMAT, value: json}
+  - values: {extraConfig: {log_json: false}}
+    object: Deployment consul-secure
+    field: /spec/template/spec/containers/0/env/3
+    expected: null
+  - values: {client: {enabled: true, extraConfig: {log_json: true}}, sync: {enabled: true}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/1/env/1
+    expected: {name: CONVENE_LOG_FORMAT, value: json}
   - values: {backup: {enabled: true, schedule: "5 4 * * *"}}
     object: CronJob consul-backup
     field: /spec/schedule
