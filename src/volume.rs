@@ -18,6 +18,7 @@ use convene_consul::if_exists;
 use convene_report::{Failure, Reason};
 use convene_rules::volume::PersistedState;
 use nix::sys::statvfs::statvfs;
+use nix::unistd::geteuid;
 use no_follow::{PathAt, may_be_symlink};
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Write};
@@ -100,7 +101,7 @@ const CONSUL_STATE: [&str; 12] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-#[error("could not {action} {}", .path.display())]
+#[error("could not {action} {} as user {}", .path.display(), geteuid())]
 pub struct Error {
     action: &'static str,
     path: PathBuf,
@@ -109,6 +110,10 @@ pub struct Error {
 }
 
 impl Error {
+    pub fn kind(&self) -> io::ErrorKind {
+        self.cause.kind()
+    }
+
     /// Whether a rename failed because its source is a mount point.
     fn is_mount_point(&self) -> bool {
         self.cause.kind() == io::ErrorKind::ResourceBusy
@@ -117,7 +122,13 @@ impl Error {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let mut failure = Self::from_error(Reason::DataDirUnusable, &error);
+        Self::from(&error)
+    }
+}
+
+impl From<&Error> for Failure {
+    fn from(error: &Error) -> Self {
+        let mut failure = Self::from_error(Reason::DataDirUnusable, error);
         if error.cause.kind() == io::ErrorKind::PermissionDenied {
             failure.message += "; run convene as the user that owns Consul's files, for example \
                                 with securityContext.runAsUser on the init container";
@@ -213,6 +224,11 @@ impl DataDir {
         Ok(exists("raft/raft.db")? || exists("raft/wal/wal-meta.db")?)
     }
 
+    /// Runs one of the readers of [`convene_consul::raft_files`] on this directory.
+    pub fn read_raft<T>(&self, read: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, Error> {
+        read(&self.path).map_err(self.error("read the Raft files in", ""))
+    }
+
     /// Whether the Raft directory contains anything, even if it is only snapshots. An empty
     /// directory does not count, because it may be a symlink or a mount point that the user
     /// prepared.
@@ -241,15 +257,18 @@ impl DataDir {
     }
 
     /// Writes and fsyncs one byte. It overwrites in place, so it also works on a full disk.
-    pub fn check_disk(&self) -> io::Result<()> {
+    pub fn check_disk(&self) -> Result<(), Error> {
         let is_new = !fs::symlink_metadata(self.path.join(DISK_CHECK))
             .is_ok_and(|metadata| metadata.is_file());
-        let mut file = self.resolve(DISK_CHECK)?.open_or_create()?;
-        if is_new {
-            self.inherit_permissions(&file);
-        }
-        file.write_all(b"\n")?;
-        file.sync_data()
+        let write = || {
+            let mut file = self.resolve(DISK_CHECK)?.open_or_create()?;
+            if is_new {
+                self.inherit_permissions(&file);
+            }
+            file.write_all(b"\n")?;
+            file.sync_data()
+        };
+        write().map_err(self.error("write", DISK_CHECK))
     }
 
     /// When Consul last wrote to its log.
@@ -345,14 +364,14 @@ impl DataDir {
                 self.copy_directory(&from, &to)?;
                 continue;
             }
-            self.copy_file(&from, &to)
+            let original = File::open(self.path.join(&from)).map_err(self.error("read", &from))?;
+            self.copy_file(original, &to)
                 .map_err(self.error("write", &to))?;
         }
         Ok(())
     }
 
-    fn copy_file(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut original = File::open(self.path.join(from))?;
+    fn copy_file(&self, mut original: File, to: &str) -> io::Result<()> {
         let mut copy = self.resolve(to)?.create()?;
         io::copy(&mut original, &mut copy)?;
         copy.set_permissions(original.metadata()?.permissions())?;

@@ -21,8 +21,7 @@ pub enum ReplayBlocker {
 
 /// Summarizes the snapshot and log entries that a recovery would replay on this server.
 pub fn read(context: &Context) -> Result<Replay, Failure> {
-    Replay::read(&context.data.path)
-        .map_err(|error| Failure::from_error(Reason::DataDirUnusable, &error))
+    Ok(context.data.read_raft(Replay::read)?)
 }
 
 impl ReplayBlocker {

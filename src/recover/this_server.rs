@@ -47,7 +47,7 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
         Err(error) if error.is_denied() => (None, true),
         Err(error) => return Err(Failure::from_error(Reason::AgentUnavailable, &error)),
     };
-    let raft_files = RaftFiles::read(&data.path);
+    let raft_files = data.read_raft(RaftFiles::read);
     let mut node_id = data.node_id()?;
     let (raft_peers, last_log) = match &agent_self {
         Some(agent_self) => {
@@ -64,9 +64,7 @@ pub async fn read_this_server(context: &Context) -> Result<Option<ThisServer>, F
                 (_, Ok(files)) if !files.peers.is_empty() => files.peers.clone(),
                 (Some(saved_peers), _) => saved_peers,
                 (None, Ok(_)) => Vec::new(),
-                (None, Err(error)) => {
-                    return Err(Failure::from_error(Reason::DataDirUnusable, error));
-                }
+                (None, Err(error)) => return Err(error.into()),
             };
             let last_log = if is_running {
                 query_own_last_log(context).await

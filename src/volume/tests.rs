@@ -251,3 +251,28 @@ fn only_a_permission_error_points_to_run_as_user() {
         assert_eq!(failure.message.contains("runAsUser"), expected);
     }
 }
+
+/// A symlink loop is unreadable even for root.
+#[test]
+fn unreadable_raft_file_is_named_with_the_user() {
+    use convene_consul::raft_files::{LogStore, RaftFiles, Replay};
+    for name in ["raft/raft.db", "raft/wal/wal-meta.db"] {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::open(directory.path()).unwrap();
+        data.create_directory("raft/wal").unwrap();
+        std::os::unix::fs::symlink(data.path.join(name), data.path.join(name)).unwrap();
+        for error in [
+            data.read_raft(Replay::read).err(),
+            data.read_raft(RaftFiles::read).err(),
+            data.read_raft(LogStore::open).err(),
+            data.copy_raft_data(LOG_COPY).err(),
+        ] {
+            let message = Failure::from(error.unwrap()).message;
+            let user = format!("user {}", geteuid());
+            assert!(
+                message.contains(name) && message.contains(&user),
+                "{message}"
+            );
+        }
+    }
+}

@@ -4,6 +4,7 @@
 pub mod device;
 
 use crate::volume::DataDir;
+use convene_report::error_chain;
 use convene_rules::view::DiskView;
 use device::BlockDevice;
 use std::ops::Range;
@@ -57,7 +58,7 @@ impl DiskWatcher {
                         .completed
                         .retain(|fsync| fsync.end.elapsed() < DiskView::WINDOW);
                     history.completed.push(started..Instant::now());
-                    history.error = error.map(|error| error.to_string());
+                    history.error = error.map(|error| error_chain(&error));
                 });
             }
         });

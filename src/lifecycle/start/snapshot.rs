@@ -3,12 +3,12 @@
 
 use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::context::Context;
-use crate::volume::{DataDir, MOVED_SNAPSHOT};
+use crate::volume::{self, DataDir, MOVED_SNAPSHOT};
 use convene_consul::raft_files::{LogStore, Snapshot, StoreKind};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Reason, error_chain};
 use convene_rules::start::snapshot::{Conflict, conflict, log_is_complete};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -32,8 +32,7 @@ pub(super) async fn move_conflicting_aside(context: &Context) {
         Err(error) => {
             warn!(
                 reason = %Reason::SnapshotNotChecked,
-                "skipping the check for an interrupted restore, because the Raft log could not be \
-                 opened: {error}"
+                "skipping the check for an interrupted restore: {}", error_chain(&error)
             );
             return;
         }
@@ -74,16 +73,13 @@ pub(super) async fn move_conflicting_aside(context: &Context) {
 }
 
 /// Opens the log store, and waits up to [`LOCK_TIMEOUT`] if it is locked.
-async fn open_when_unlocked(data: &DataDir) -> io::Result<LogStore> {
+async fn open_when_unlocked(data: &DataDir) -> Result<LogStore, volume::Error> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     let mut log = LogRateLimiter::default();
     loop {
-        match LogStore::open(&data.path) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+        match data.read_raft(LogStore::open) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock && Instant::now() < deadline => {}
             result => return result,
-        }
-        if Instant::now() >= deadline {
-            return Err(io::Error::other("another agent still holds its lock"));
         }
         if log.allows() {
             info!(

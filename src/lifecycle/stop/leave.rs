@@ -19,6 +19,7 @@ use convene_rules::stop::{KeepVoteReason, NextLeader};
 use convene_rules::view::{ServerAddrs, ServerStatus};
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -248,12 +249,21 @@ impl Shutdown<'_> {
     /// Whether the Raft log on the volume confirms the removal. It does not if reading it fails, or
     /// takes so long that it would put the final Event at risk.
     async fn log_shows_removal(&self) -> bool {
-        let data_dir = self.context.data.path.clone();
-        let reading = spawn_blocking(move || RaftFiles::read_peers(&data_dir));
-        async { timeout(QUICK_TIMEOUT, reading).await?? }
-            .await
-            .inspect_err(|error| info!(%error, "could not read the Raft log to confirm the leave"))
-            .is_ok_and(|peers| self.is_missing_from(&peers.iter().map(|it| it.address).collect()))
+        let data = self.context.data.clone();
+        let reading = spawn_blocking(move || data.read_raft(RaftFiles::read_peers));
+        async {
+            timeout(QUICK_TIMEOUT, reading)
+                .await??
+                .map_err(io::Error::other)
+        }
+        .await
+        .inspect_err(|error| {
+            info!(
+                error = error_chain(error),
+                "could not confirm the leave from the Raft log"
+            )
+        })
+        .is_ok_and(|peers| self.is_missing_from(&peers.iter().map(|it| it.address).collect()))
     }
 
     /// Tries each of `others` until one accepts the request to remove the Raft peer `id`.

@@ -25,12 +25,13 @@ impl Files {
         let mut files = BTreeMap::new();
         let mut directories = vec![PathBuf::from("raft")];
         while let Some(directory) = directories.pop() {
-            let entries = if_exists(fs::read_dir(data_dir.join(&directory)))?;
+            let entries = if_exists(fs::read_dir(data_dir.join(&directory)));
+            let entries = entries.map_err(in_file(&directory))?;
             for entry in entries.into_iter().flatten() {
                 let name = directory.join(entry?.file_name());
                 let file = data_dir.join(&name);
                 // Skip a file that a running agent has deleted since the directory was listed.
-                let Some(metadata) = if_exists(fs::metadata(&file))? else {
+                let Some(metadata) = if_exists(fs::metadata(&file)).map_err(in_file(&name))? else {
                     continue;
                 };
                 if metadata.is_file() {
@@ -51,14 +52,18 @@ impl Files {
     /// Calls `visit` for each entry in the log store that Consul would use.
     pub(super) fn read_log(&self, visit: &mut impl FnMut(log::LogEntry)) -> io::Result<()> {
         // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
-        if let Some(database) = self.0.get(Path::new("raft/raft.db")) {
-            bolt::read_log(&File::open(&database.file)?, database.start, visit);
+        if let Some((name, database)) = self.0.get_key_value(Path::new("raft/raft.db")) {
+            let file = File::open(&database.file).map_err(in_file(name))?;
+            bolt::read_log(&file, database.start, visit);
             return Ok(());
         }
         // Segment names start with the index of their first entry, so this iterates in log order.
         for (name, segment) in &self.0 {
             if name.starts_with("raft/wal") {
-                wal::read_segment(segment.open()?, visit)?;
+                segment
+                    .open()
+                    .and_then(|file| wal::read_segment(file, visit))
+                    .map_err(in_file(name))?;
             }
         }
         Ok(())
@@ -88,5 +93,15 @@ impl ByteRange {
         let mut file = File::open(&self.file)?;
         file.seek(SeekFrom::Start(self.start))?;
         Ok(file.take(self.length))
+    }
+}
+
+/// Returns a closure for `map_err` that adds a file's name to an error, and keeps its kind.
+pub(super) fn in_file(name: impl AsRef<Path>) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| {
+        io::Error::new(
+            error.kind(),
+            format!("{}: {error}", name.as_ref().display()),
+        )
     }
 }

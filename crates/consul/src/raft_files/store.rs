@@ -3,11 +3,12 @@
 //! [`Files`](super::Files) salvages every entry that it can find. This module instead reads only
 //! the entries that are part of the log, and can prove that none of them is damaged or missing.
 
+use super::files::in_file;
 use super::log::LogEntry;
 use super::{bolt, wal};
 use crate::{LogPosition, if_exists};
-use std::fs::File;
-use std::io;
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -34,15 +35,18 @@ impl LogStore {
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let wal_directory = data_dir.join("raft/wal");
         // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
-        let (kind, database) = match if_exists(File::open(data_dir.join("raft/raft.db")))? {
+        let open = |name: &str| File::open(data_dir.join(name)).map_err(in_file(name));
+        let (kind, database) = match if_exists(open("raft/raft.db"))? {
             Some(database) => (StoreKind::BoltDb, database),
-            None => (
-                StoreKind::Wal,
-                File::open(wal_directory.join("wal-meta.db"))?,
-            ),
+            None => (StoreKind::Wal, open("raft/wal/wal-meta.db")?),
         };
         // bbolt holds an exclusive lock on its file for as long as the agent runs.
-        database.try_lock_shared()?;
+        database.try_lock_shared().map_err(|error| match error {
+            TryLockError::WouldBlock => {
+                io::Error::new(ErrorKind::WouldBlock, "another agent holds the log's lock")
+            }
+            TryLockError::Error(error) => error,
+        })?;
         Ok(Self {
             kind,
             database,
