@@ -15,6 +15,7 @@ pub use space::RecoverySpace;
 
 use convene_consul::config::command;
 use convene_consul::if_exists;
+use convene_consul::raft_files::StoreKind;
 use convene_report::{Failure, Reason};
 use convene_rules::volume::PersistedState;
 use nix::sys::statvfs::statvfs;
@@ -215,13 +216,7 @@ impl DataDir {
     /// Whether the volume has a Raft log. Snapshots alone do not count, because the record of the
     /// server's votes is stored with the log.
     pub fn has_raft_log(&self) -> Result<bool, Error> {
-        let exists = |file: &str| {
-            self.path
-                .join(file)
-                .try_exists()
-                .map_err(self.error("read", file))
-        };
-        Ok(exists("raft/raft.db")? || exists("raft/wal/wal-meta.db")?)
+        Ok(self.read_raft(StoreKind::of)?.is_some())
     }
 
     /// Runs one of the readers of [`convene_consul::raft_files`] on this directory.

@@ -76,6 +76,10 @@ unpack() {
   # A link could lead to the files of a running server.
   [ -z "$(find archive/raft -type l)" ] || fail "$1 contains a symlink instead of the data. Create it with: tar -ch"
   mv archive/raft data-0
+  # Consul before 1.20 ignores a WAL unless it is selected.
+  if [ -e data-0/raft/wal ] && [ ! -e data-0/raft/raft.db ]; then
+    local_flags+=(-hcl='raft_logstore { backend = "wal" }')
+  fi
 }
 
 # load_snapshot FILE: restores a snapshot into a temporary agent, which `consul` commands then use.

@@ -8,6 +8,7 @@ pub mod probes;
 pub mod process;
 pub mod recovery_agent;
 pub mod stand_in;
+mod version;
 
 use super::monitor::queries::AgentObserver;
 use crate::lifecycle::cluster::peers_json;
@@ -265,12 +266,13 @@ async fn run_once(
     Ok(AfterRun::Exit(ExitCode::SUCCESS))
 }
 
-/// Runs the monitor and, on a client, the [open query](open_query).
+/// Runs the monitor, the [version check](version) and, on a client, the [open query](open_query).
 async fn until_restart_is_due(monitor: &Monitor) -> RestartCause {
     let context = &monitor.context;
     let is_client = context.config.is_client();
     tokio::select! {
         cause = restart_on_panic("monitor", || monitor.run()) => cause,
+        never = version::warn_if_too_old(context) => match never {},
         never = open_query::keep_open(&context.consul), if is_client => match never {},
     }
 }

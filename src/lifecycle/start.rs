@@ -12,13 +12,14 @@
 //! 7. `promotion` records whether the server joins as a non-voter.
 //! 8. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
 //!    and Consul's `server_metadata.json`.
-//! 9. `render` writes the agent's config.
+//! 9. `render` writes the agent's config, with the backend that `log_store` selects.
 //!
 //! The steps are idempotent: a second run with the same inputs writes the same files.
 
 mod advertise;
 mod commit;
 mod facts;
+mod log_store;
 mod node_id;
 mod old_address;
 mod overrides;
@@ -156,7 +157,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
     // A killed agent leaves its read limit behind. No agent loads that file unless it is set again.
     let _ = context.data.delete_file(READ_LIMIT);
     Ok(Prepared {
-        config_argument: write_config(context, start, &address, &facts.discovery)?,
+        config_argument: write_config(context, start, &address, &facts.discovery).await?,
         has_other_leader: facts.discovery.leader().is_some(),
         _lock: lock,
     })
@@ -383,7 +384,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         .or_else(|failure| handle_unwritable_volume(context, failure))?;
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
-    let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
+    let config_argument = write_config(context, Rule::Client.start(), &address, &discovery).await?;
     Ok(Prepared {
         config_argument,
         has_other_leader: false,

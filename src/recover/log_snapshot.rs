@@ -19,7 +19,7 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::run::recovery_agent::{RecoveryOutcome, apply_peers_json};
 use crate::volume::{DataDir, LOG_COPY};
 use convene_consul::config::command::RunningAgent;
-use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
+use convene_consul::raft_files::{ELECTION_ADVICE, Replay, StoreKind};
 use convene_consul::recovery::memory::{CGROUP, ContainerMemory, MEMORY_FILES};
 use convene_consul::recovery::{RECOVERY_SNAPSHOT_FLAG_FILE, recovery_drops_entries};
 use convene_consul::{RaftPeer, Version};
@@ -183,8 +183,16 @@ fn agent_command(consul: &Path, copy: &DataDir) -> io::Result<Vec<OsString>> {
         "ports": {"server": port, "grpc_tls": -1},
         "log_level": "error", "disable_update_check": true,
     });
-    let settings = format!("-hcl={settings}");
-    Ok(vec![consul.into(), "agent".into(), settings.into()])
+    let mut command = vec![
+        consul.into(),
+        "agent".into(),
+        format!("-hcl={settings}").into(),
+    ];
+    // Consul before 1.20 would ignore a WAL.
+    if StoreKind::of(&copy.path)? == Some(StoreKind::Wal) {
+        command.push(r#"-hcl=raft_logstore { backend = "wal" }"#.into());
+    }
+    Ok(command)
 }
 
 fn snapshot_failure(why: impl std::fmt::Display) -> Failure {

@@ -154,8 +154,9 @@ fn recommended_post_start_hook_exits_before_consul_is_up_and_runs_its_command_la
     let report = convene_inject::inject(&set.to_string(), IMAGE)
         .unwrap()
         .report;
-    let note = report.iter().find(|line| line.contains("postStart"));
-    let script = note.unwrap().rsplit('`').nth(1).unwrap();
+    let report = report.concat();
+    let (_, note) = report.split_once("postStart").unwrap();
+    let script = note.split('`').nth(1).unwrap();
 
     let pod = LocalServer::new("consul-0");
     // The loop also ends once the test has deleted its directory.

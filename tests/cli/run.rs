@@ -9,6 +9,7 @@ mod missing_server_flag;
 mod open_query;
 mod stand_in;
 mod stateful_sets;
+mod versions;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use serde_json::{Value, json};

@@ -82,6 +82,8 @@ pub struct SelfConfig {
     #[serde(rename = "NodeID")]
     pub node_id: String,
     pub server: bool,
+    #[serde(default)]
+    pub version: String,
 }
 
 /// The agent's effective config, including defaults.
@@ -285,6 +287,7 @@ mod tests {
             Address:[fd00::2]:8300}]";
         let agent = |text: &str| AgentSelf {
             config: SelfConfig {
+                version: String::new(),
                 node_name: String::new(),
                 node_id: String::new(),
                 server: true,

@@ -7,6 +7,13 @@ use std::fmt;
 pub struct Version(pub u32, pub u32, pub u32);
 
 impl Version {
+    /// The last version in Docker's official `consul` image, and the oldest that is tested.
+    pub const OLDEST_SUPPORTED: Self = Self(1, 15, 4);
+
+    pub fn is_supported(self) -> bool {
+        self >= Self::OLDEST_SUPPORTED
+    }
+
     /// Parses a version such as `1.22.6`, `1.23.0-dev` or `1.21.5+ent`.
     pub fn parse(text: &str) -> Option<Self> {
         let is_suffix = |c: char| !c.is_ascii_digit() && c != '.';

@@ -195,7 +195,7 @@ impl AgentState {
                 .map(|roots| roots.cluster_id())
                 .filter(|id| !id.is_empty()),
             // A server always lists itself, so an empty list means that ACLs filtered it.
-            members: members.ok().map(only_servers).filter(|all| !all.is_empty()),
+            members: members.ok().filter(|all| !all.is_empty()),
             catalog: catalog.filter(|all| !all.is_empty()),
             // ACLs filter keys silently, so trust a count of zero only if the token could read the
             // Raft configuration.
@@ -376,13 +376,6 @@ async fn count_keys(api: &AgentClient, has_data: bool) -> Option<usize> {
     }
     let keys: Vec<IgnoredAny> = api.get("/v1/kv/?keys&stale").await.ok()?;
     Some(keys.len())
-}
-
-/// Drops the clients from a member list, because Consul before 1.15.5 ignores the `filter`
-/// parameter.
-fn only_servers(mut members: Vec<Member>) -> Vec<Member> {
-    members.retain(|member| member.tags.get("role").is_some_and(|role| role == "consul"));
-    members
 }
 
 /// Returns the agent's local copy of the Raft configuration, which is available without a leader.

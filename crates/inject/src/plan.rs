@@ -16,6 +16,7 @@ use crate::read::rbac::custom_account;
 use crate::values::name;
 use crate::version;
 use binary::Binary;
+use convene_consul::Version;
 use convene_pod::checks::may_wait_for_dns;
 use convene_pod::{Form, Image};
 use convene_report::{Failure, Reason};
@@ -134,14 +135,15 @@ fn validate(servers: &Servers) -> Result<(), Failure> {
             ),
         ));
     }
-    if Image::parse(image).is_tagged_like_consul()
-        && let Some(next_version) = version::next_upgrade(image)
-    {
+    let upgrades = version::upgrade_path(image);
+    if Image::parse(image).is_tagged_like_consul() && !upgrades.is_empty() {
         return Err(servers.rejection(
             Reason::ConsulTooOld,
             &format!(
-                "convene needs Consul 1.15.5, or 1.16.1 or newer, but the image is {image}: \
-                 first upgrade to {next_version}"
+                "convene needs Consul {} or newer, but the image is {image}: first upgrade to {}. \
+                 If you use another build of Consul, use its images of the same versions",
+                Version::OLDEST_SUPPORTED,
+                upgrades.join(", then ")
             ),
         ));
     }

@@ -1,33 +1,43 @@
 //! Checks an image's Consul version against the versions that convene supports.
 
+use convene_consul::Version;
 use convene_pod::Image;
 
-/// Major, minor and patch version.
-type Version = (u32, u32, u32);
-
-/// HashiCorp's upgrade path, as pairs of an exclusive upper bound and the next version to install
-/// (<https://developer.hashicorp.com/consul/docs/upgrade/instructions>).
-const UPGRADES: [(Version, &str); 9] = [
-    ((0, 8, 5), "0.8.5"),
-    ((1, 2, 4), "1.2.4"),
-    ((1, 6, 10), "1.6.10"),
-    ((1, 8, 19), "1.8.19"),
-    ((1, 10, 12), "1.10.12"),
-    ((1, 12, 0), "1.12.9"),
-    ((1, 14, 0), "1.14.11"),
-    ((1, 15, 5), "1.15.10"),
-    ((1, 16, 1), "1.16.6"),
+/// HashiCorp's upgrade path (<https://developer.hashicorp.com/consul/docs/upgrade/instructions>),
+/// as pairs of an exclusive upper bound and the next image to install. Docker's image `consul` lacks
+/// the last two versions.
+const UPGRADES: [(Version, &str); 8] = [
+    (Version(0, 8, 5), "consul:0.8.5"),
+    (Version(1, 2, 4), "consul:1.2.4"),
+    (Version(1, 6, 10), "consul:1.6.10"),
+    (Version(1, 8, 19), "consul:1.8.19"),
+    (Version(1, 10, 12), "consul:1.10.12"),
+    (Version(1, 12, 0), "consul:1.12.9"),
+    (Version(1, 14, 0), "hashicorp/consul:1.14.11"),
+    (Version::OLDEST_SUPPORTED, "hashicorp/consul:1.15.10"),
 ];
 
-/// Returns the next version to upgrade to if the image's Consul is too old for convene.
-pub fn next_upgrade(image: &str) -> Option<&'static str> {
-    let version = parse_version(image)?;
-    // convene supports 1.15.5 and all later versions, except 1.16.0.
-    let is_supported = version >= (1, 15, 5) && !((1, 16, 0)..(1, 16, 1)).contains(&version);
-    let (_, next_version) = UPGRADES
+/// Returns the images to install, in order, to reach a version that convene supports. Empty unless
+/// the tag is known to be too old.
+pub fn upgrade_path(image: &str) -> Vec<&'static str> {
+    let Some(version) = parse_version(image) else {
+        return Vec::new();
+    };
+    UPGRADES
         .iter()
-        .find(|(upper_bound, _)| version < *upper_bound)?;
-    (!is_supported).then_some(*next_version)
+        .filter(|(upper_bound, _)| version < *upper_bound)
+        .map(|(_, next_image)| *next_image)
+        .collect()
+}
+
+/// Whether this is Docker's official image `consul`, or a mirror of it. That image ended with
+/// 1.15.4, so one with a later version is someone's own.
+pub fn is_dockers_image(image: &str) -> bool {
+    let repository = Image::parse(image).repository;
+    (repository == "consul" || repository.ends_with("/library/consul"))
+        && parse_version(image).is_none_or(|Version(major, minor, _)| {
+            (major, minor) <= (1, 15) || (major, minor) == (1, u32::MAX)
+        })
 }
 
 /// Parses the version in an image's tag. A partial tag such as `1.8` means the latest 1.8 release.
@@ -41,7 +51,11 @@ fn parse_version(image: &str) -> Option<Version> {
     let mut next_number = || numbers.next().and_then(Result::ok);
     let minor = next_number();
     let patch = minor.and_then(|_| next_number());
-    Some((major, minor.unwrap_or(u32::MAX), patch.unwrap_or(u32::MAX)))
+    Some(Version(
+        major,
+        minor.unwrap_or(u32::MAX),
+        patch.unwrap_or(u32::MAX),
+    ))
 }
 
 #[cfg(test)]
@@ -50,18 +64,19 @@ mod tests {
 
     #[test]
     fn old_versions_are_upgraded_step_by_step() {
-        for (image, expected) in [
-            ("consul:0.7.5", Some("0.8.5")),
-            ("consul:1.2.2", Some("1.2.4")),
-            ("hashicorp/consul:1.7.0", Some("1.8.19")),
-            ("consul:1.8", Some("1.10.12")),
-            ("example.org:5000/consul:v1.7-r2", Some("1.8.19")),
-            ("consul:1.10.12", Some("1.12.9")),
-            ("consul:1.12.3", Some("1.14.11")),
-            ("consul:1.15.4", Some("1.15.10")),
-            ("consul:1.15.5", None),
+        let all = UPGRADES.map(|(_, image)| image);
+        for (image, first_step) in [
+            ("consul:0.7.5", Some("consul:0.8.5")),
+            ("consul:1.2.2", Some("consul:1.2.4")),
+            ("hashicorp/consul:1.7.0", Some("consul:1.8.19")),
+            ("consul:1.8", Some("consul:1.10.12")),
+            ("example.org:5000/consul:v1.7-r2", Some("consul:1.8.19")),
+            ("consul:1.10.12", Some("consul:1.12.9")),
+            ("consul:1.12.3", Some("hashicorp/consul:1.14.11")),
+            ("consul:1.15.3", Some("hashicorp/consul:1.15.10")),
+            ("consul:1.15.4", None),
             ("consul:1.15", None),
-            ("consul:1.16.0-ent", Some("1.16.6")),
+            ("consul:1.16.0-ent", None),
             ("bitnami/consul:1.21.4-debian-12-r0", None),
             ("consul:2.0.1", None),
             ("consul:1", None),
@@ -69,7 +84,25 @@ mod tests {
             ("example.org:5000/consul", None),
             ("consul@sha256:0123", None),
         ] {
-            assert_eq!(next_upgrade(image), expected, "{image}");
+            let path = upgrade_path(image);
+            assert_eq!(path.first().copied(), first_step, "{image}");
+            assert!(all.ends_with(&path), "{image}: {path:?}");
+        }
+    }
+
+    #[test]
+    fn dockers_image_is_recognized_behind_a_mirror() {
+        for (image, expected) in [
+            ("consul", true),
+            ("consul:1", true),
+            ("consul:1.15", true),
+            ("docker.io/library/consul:latest", true),
+            ("public.ecr.aws/docker/library/consul:1.15.4", true),
+            ("harbor.example/library/consul:1.20.1", false),
+            ("hashicorp/consul:1.15.4", false),
+            ("my-library/consul:1.15.4", false),
+        ] {
+            assert_eq!(is_dockers_image(image), expected, "{image}");
         }
     }
 }

@@ -102,6 +102,15 @@ reasons! {
     /// locked for 5 s. To do: Stop any other agent that uses this volume. If a restore was
     /// interrupted, delete this server's Pod.
     SnapshotNotChecked => Success,
+    /// The volume has its Raft log in a WAL, but your config selects BoltDB. Consul ignores that
+    /// log, so this server has lost its writes since its last snapshot. To do: Restart no other
+    /// server with that setting. [Replace one disk at a
+    /// time](../runbook.md#a-disk-or-node-is-permanently-lost) instead, starting with this one.
+    RaftLogIgnored => Success,
+    /// After a restart, the per-Pod Service did not route to this server within 3 s. The agent
+    /// starts at that address anyway, which can cause an election before Consul 1.21. To do: If
+    /// this happens at every restart, check how long kube-proxy takes to update its rules.
+    ServiceSlow => Success,
     /// You created the file `convene/start-now` on the volume, so convene stopped waiting and
     /// started the agent. To do: Check for missing writes. A write can be missing if it was stored
     /// only on servers that are not running.
@@ -297,8 +306,9 @@ reasons! {
     /// determine whether the agent is a server. To do: Change the command as described in the
     /// message.
     CommandUnclear => Negative,
-    /// The manifest uses a Consul version that convene does not support. To do: First upgrade
-    /// Consul to the version in the message.
+    /// Consul is older than 1.15.4. `convene inject` refuses such an image. `convene run` only
+    /// warns, but may be unable to transfer leadership. To do: [Upgrade
+    /// Consul](../upgrade.md#upgrade-consul), through the versions that `convene inject` lists.
     ConsulTooOld => Negative,
     /// The manifest runs `consul agent -dev`, which keeps no data. To do: Run a server with a data
     /// directory, such as `consul agent -server -data-dir=/consul/data`.

@@ -26,6 +26,8 @@ is_up || exit 69
 peers=raft.copy/raft/peers
 touch $peers.info
 echo "$0" >$peers.json
+# Consul before 1.20 would ignore a WAL.
+[ -e raft.copy/raft/raft.db ] || set -- "$@" -hcl="raft_logstore{backend=\"wal\"}"
 # The second agent recovers the copy, and then exits because the first holds its gossip port.
 consul agent -server -data-dir=raft.copy -server-port=18302 "$@" \
   >raft.copy/log 2>&1 || true

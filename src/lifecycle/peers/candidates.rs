@@ -233,6 +233,8 @@ pub struct PerPodService {
     pub problem: Option<Failure>,
     /// Whether the Kubernetes API failed, leaving only the ClusterIP from DNS.
     pub api_failed: bool,
+    /// Whether the server is known to advertise the Service's load balancer.
+    pub is_load_balancer: bool,
 }
 
 /// Looks up a per-Pod Service through the Kubernetes API, falling back to DNS.
@@ -258,8 +260,8 @@ pub async fn service_addresses(
                 .filter(|ip| !config.all_pod_ips().contains(ip))
                 .collect(),
         ),
-        problem: None,
         api_failed,
+        ..PerPodService::default()
     })
 }
 
@@ -327,6 +329,7 @@ fn parse_service(service: &Service) -> PerPodService {
         addresses: external_ips.into_iter().chain(cluster_ips).collect(),
         problem,
         api_failed: false,
+        is_load_balancer: true,
     }
 }
 

@@ -16,11 +16,13 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::warn;
+use tracing::{info, warn};
 
 /// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
 /// seconds.
 const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same wait for an address that the server has had before, and keeps in any case.
+const KNOWN_SERVICE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after a failed `accept`. Without it, [`greet`] would spin while the process is out of
 /// file descriptors.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,7 +56,13 @@ pub async fn find(
     let previous_ip = state
         .filter(|state| state.has_stable_address)
         .and_then(|state| state.advertise);
-    let service_ips = match service_addresses(context, &context.kube, config.pod_name()).await {
+    let service = service_addresses(context, &context.kube, config.pod_name()).await;
+    // A load balancer may not route back to its own backend, and kube-proxy learns of no new Pod
+    // while the API is down.
+    let will_route_soon = service
+        .as_ref()
+        .is_ok_and(|service| !service.is_load_balancer && !service.api_failed);
+    let service_ips = match service {
         // A Service without an address is fatal only at the first start. Later, the server keeps
         // its previous address.
         Ok(PerPodService {
@@ -67,6 +75,7 @@ pub async fn find(
             problem,
             addresses,
             api_failed,
+            ..
         }) if problem.is_some() || api_failed => previous_ip.into_iter().chain(addresses).collect(),
         Ok(service) => service.addresses,
         Err(error) => {
@@ -99,9 +108,20 @@ pub async fn find(
         );
         return Ok(without_service(config, service_ips));
     }
-    // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
-    // as soon as the Service routes to the new Pod.
-    if previous_ip == Some(ip) || is_self_reachable(config, ip).await {
+    let is_unchanged = previous_ip == Some(ip);
+    // Before 1.21, Consul has no pre-vote. An agent that gets no heartbeats then raises its term,
+    // and deposes the leader once it is reachable.
+    if is_unchanged
+        && will_route_soon
+        && !is_self_reachable(config, ip, KNOWN_SERVICE_TIMEOUT).await
+    {
+        info!(
+            reason = %Reason::ServiceSlow, %ip, waited_s = KNOWN_SERVICE_TIMEOUT.as_secs(),
+            "cannot reach this server through its Service {} yet: keeping that address",
+            config.pod_name()
+        );
+    }
+    if is_unchanged || is_self_reachable(config, ip, SERVICE_READY_TIMEOUT).await {
         return Ok(Advertised {
             ip: Some(ip),
             has_stable_address: true,
@@ -144,11 +164,10 @@ pub fn for_client(config: &Config) -> Advertised {
     }
 }
 
-/// Whether a connection to `ip` reaches this process within [`SERVICE_READY_TIMEOUT`]. [`greet`]
-/// must be running.
-async fn is_self_reachable(config: &Config, ip: IpAddr) -> bool {
+/// Whether a connection to `ip` reaches this process within `limit`. [`greet`] must be running.
+async fn is_self_reachable(config: &Config, ip: IpAddr, limit: Duration) -> bool {
     let (address, start_time) = ((ip, config.server_port()).into(), Instant::now());
-    while start_time.elapsed() < SERVICE_READY_TIMEOUT {
+    while start_time.elapsed() < limit {
         if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
             && text.starts_with(GREETING)
         {

@@ -6,6 +6,7 @@
 
 use super::advertise::Advertised;
 use super::handle_unwritable_volume;
+use super::log_store::must_select_wal;
 use super::overrides::warn_about_overrides;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::hints;
@@ -26,7 +27,7 @@ const JOIN_RETRY_INTERVAL: &str = "1s";
 const RECONNECT_TIMEOUT: &str = "1h";
 
 /// Writes the rendered config, and returns the flag to append to the agent's command.
-pub(super) fn write_config(
+pub(super) async fn write_config(
     context: &Context,
     start: StartPlan,
     address: &Advertised,
@@ -63,7 +64,11 @@ pub(super) fn write_config(
         "the agent can start now"
     );
     context.set_stable_address(address.has_stable_address);
-    let rendered = render(config, start.bootstrap_expect, address, &join_targets);
+    let mut rendered = render(config, start.bootstrap_expect, address, &join_targets);
+    if config.is_server() && must_select_wal(context).await? {
+        rendered.insert("raft_logstore".to_owned(), json!({"backend": "wal"}));
+    }
+    let rendered = Value::Object(rendered);
     warn_about_overrides(config.overrides(), &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
         .or_else(|error| handle_unwritable_volume(context, error))?;
@@ -77,7 +82,7 @@ fn render(
     bootstrap_expect: Option<u32>,
     address: &Advertised,
     join_targets: &[String],
-) -> Value {
+) -> Map<String, Value> {
     let mut settings = Map::new();
     let mut set = |key: &str, value: Value| _ = settings.insert(key.to_owned(), value);
     // Consul appends this list to the user's `retry_join`, so omit duplicates.
@@ -126,7 +131,7 @@ fn render(
     if config.is_client() && config.namespace().is_some() {
         set_default("advertise_reconnect_timeout", json!(RECONNECT_TIMEOUT));
     }
-    settings.into()
+    settings
 }
 
 /// Parses a join address into host and port. Like Consul, defaults to the agent's own Serf port.

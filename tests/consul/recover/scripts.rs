@@ -189,6 +189,25 @@ fn election_dials_the_original_servers_only_with_tls() {
     assert!(!bytes.is_empty() && bytes.iter().all(|byte| *byte == RPC_TLS));
 }
 
+/// Consul before 1.20 ignores a WAL unless it is selected.
+#[test]
+#[ignore = "needs consul"]
+fn archive_of_either_log_store_is_converted_completely() {
+    for backend in ["wal", "boltdb"] {
+        let store = format!(r#"-hcl=raft_logstore {{ backend = "{backend}" }}"#);
+        let source = save(started(&[&store]));
+        for script in [CONVERT, ELECT] {
+            succeeds(&source, script);
+            let keys = saved_keys(&source);
+            assert_eq!(
+                keys,
+                ["app/old", "app/only-in-the-log"],
+                "{backend} {script}"
+            );
+        }
+    }
+}
+
 #[test]
 #[ignore = "needs consul"]
 fn archive_with_a_link_to_live_data_is_refused() {

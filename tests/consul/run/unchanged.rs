@@ -118,7 +118,7 @@ const CASES: [AgentInvocation; 12] = [
 /// The settings that convene may change. Each entry has the name in `docs/reference/agent.md`, the
 /// paths in `/v1/agent/self`, and the Consul flags and config keys with which the user prevents the
 /// change.
-const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
+const SETTINGS: [(&str, &[&str], &[&str]); 13] = [
     ("retry_join", &["DebugConfig/RetryJoinLAN"], &[]),
     ("server", &["DebugConfig/ServerMode"], &[]),
     ("bootstrap", &["DebugConfig/Bootstrap"], &[]),
@@ -159,6 +159,8 @@ const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
         &["DebugConfig/AdvertiseReconnectTimeout", "Member/Tags/rc_tm"],
         &["advertise_reconnect_timeout"],
     ),
+    // Set only for a volume with data, so nothing may differ here.
+    ("raft_logstore.backend", &[], &[]),
 ];
 
 /// Returns the settings in the first column of the table in `docs/reference/agent.md`.

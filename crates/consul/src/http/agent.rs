@@ -91,7 +91,12 @@ impl AgentClient {
 
     /// Returns the servers in the LAN gossip pool. Empty if the token lacks `node:read`.
     pub async fn servers(&self) -> Result<Vec<Member>, Error> {
-        self.get("/v1/agent/members?filter=Tags.role==consul").await
+        let mut members: Vec<Member> = self
+            .get("/v1/agent/members?filter=Tags.role==consul")
+            .await?;
+        // Consul 1.15.4 and 1.16.0 ignore the filter.
+        members.retain(|member| member.tags.get("role").is_some_and(|role| role == "consul"));
+        Ok(members)
     }
 
     /// Returns the members of the WAN gossip pool. Empty if that pool is disabled or the token

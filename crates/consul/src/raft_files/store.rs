@@ -6,7 +6,7 @@
 use super::files::in_file;
 use super::log::LogEntry;
 use super::{bolt, wal};
-use crate::{LogPosition, if_exists};
+use crate::LogPosition;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
@@ -19,6 +19,28 @@ pub enum StoreKind {
     Wal,
     /// `raft/raft.db`.
     BoltDb,
+}
+
+impl StoreKind {
+    /// Returns the store that holds the log in `data_dir`, if there is one. If `raft.db` exists,
+    /// Consul ignores the WAL regardless of its config (Consul 1.22.6).
+    pub fn of(data_dir: &Path) -> io::Result<Option<Self>> {
+        for kind in [Self::BoltDb, Self::Wal] {
+            let exists = data_dir.join(kind.database()).try_exists();
+            if exists.map_err(in_file(kind.database()))? {
+                return Ok(Some(kind));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The store's bbolt file, relative to the data directory.
+    fn database(self) -> &'static str {
+        match self {
+            Self::Wal => "raft/wal/wal-meta.db",
+            Self::BoltDb => "raft/raft.db",
+        }
+    }
 }
 
 /// A log store that no agent uses. An agent that starts meanwhile waits until this is dropped.
@@ -34,12 +56,9 @@ impl LogStore {
     /// `WouldBlock` if an agent uses it.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let wal_directory = data_dir.join("raft/wal");
-        // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
-        let open = |name: &str| File::open(data_dir.join(name)).map_err(in_file(name));
-        let (kind, database) = match if_exists(open("raft/raft.db"))? {
-            Some(database) => (StoreKind::BoltDb, database),
-            None => (StoreKind::Wal, open("raft/wal/wal-meta.db")?),
-        };
+        let kind = StoreKind::of(data_dir)?.ok_or(ErrorKind::NotFound)?;
+        let database = File::open(data_dir.join(kind.database()));
+        let database = database.map_err(in_file(kind.database()))?;
         // bbolt holds an exclusive lock on its file for as long as the agent runs.
         database.try_lock_shared().map_err(|error| match error {
             TryLockError::WouldBlock => {

@@ -8,6 +8,7 @@ use super::pods::blocks_rollout;
 use super::setup::{has_stable_addresses, lacks_token, per_pod_service};
 use super::wiring::has_not_formed;
 use crate::cluster::{AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names};
+use convene_consul::Version;
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
 use convene_pod::Form;
@@ -359,6 +360,19 @@ pub fn autopilot_cleanup_off(view: &View) -> Option<Finding> {
         && view.servers.iter().all(is_plain_at_pod_ip);
     is_needed
         .then(|| Finding::for_stateful_set(view, "", commands::set_autopilot_cleanup(view, true)))
+}
+
+/// Finds servers that run convene with an unsupported Consul. Plain servers may run any version.
+pub fn consul_too_old(view: &View) -> Option<Finding> {
+    let fix = format!(
+        "upgrade to Consul {} or later: docs/upgrade.md#upgrade-consul",
+        Version::OLDEST_SUPPORTED
+    );
+    Finding::per_server(view, "pod", |server| {
+        let version = Version::parse(server.version()?)?;
+        (server.uses_convene() && !version.is_supported())
+            .then(|| (format!("runs Consul {version}"), fix.clone()))
+    })
 }
 
 /// Finds a Consul version with the idle connection bug, unless the workaround is configured.

@@ -19,6 +19,7 @@ pub enum Problem {
     ClientsCrash,
     ClusterMarkerRefused,
     ConfigNotLoaded,
+    ConsulTooOld,
     CpuLimit,
     DataDiverged,
     DataNotPersistent,

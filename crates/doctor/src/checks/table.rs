@@ -276,6 +276,9 @@ checks! {
     ClientsCrash Warning NotUrgent [AllPods] clients::clients_crash,
         "Client agents of this cluster are crash-looping, so their applications cannot reach \
          Consul.";
+    ConsulTooOld Warning NotUrgent [Token, ContainerFiles] agents::consul_too_old,
+        "A server runs convene with a Consul version that convene does not support. Before 1.15, \
+         each restart of the leader pauses writes.";
     WritesFail Warning NotUrgent [Token] agents::writes_fail,
         "With this Consul version, some application writes fail with HTTP 500.";
     LocksWithClients Warning NotUrgent [Token] agents::locks_with_clients,

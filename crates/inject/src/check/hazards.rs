@@ -9,6 +9,7 @@ use crate::read::config::{WanJoin, unseen_config_maps, wan_join};
 use crate::read::role::{AgentRole, agent_role};
 use crate::values::{name, refers_to_config_map};
 use crate::version;
+use convene_consul::Version;
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, lock_collision};
 use convene_kubernetes::stateful_set::{lock_name, marker_name};
 use convene_pod::signals::sends_sigint;
@@ -19,18 +20,16 @@ use k8s_openapi::api::coordination::v1::Lease;
 pub(super) fn image_warning(servers: &Servers) -> Option<String> {
     let reference = servers.agent.container.image.as_deref()?;
     let image = Image::parse(reference);
-    if image.repository == "consul" {
-        return Some(
-            "ConsulTooOld: Docker Hub's image consul ended with version 1.15.4, but convene needs \
-             1.15.5 or newer: first switch to hashicorp/consul:1.15.10"
-                .to_owned(),
-        );
+    // That image no longer changes.
+    if version::is_dockers_image(reference) {
+        return None;
     }
     // `inject` has refused an old tag that is certainly Consul's version.
-    if version::next_upgrade(reference).is_some() {
+    if !version::upgrade_path(reference).is_empty() {
         return Some(format!(
             "the image {reference} may have a Consul that is too old: make sure that `consul \
-             version` in a running server shows 1.15.5, or 1.16.1 or newer"
+             version` in a running server shows {} or newer",
+            Version::OLDEST_SUPPORTED
         ));
     }
     // A digest pins the version, and a placeholder may.

@@ -4,9 +4,11 @@ use super::has_services;
 use crate::read::Servers;
 use crate::read::rbac::{covered_replicas, generated_namesake, grants_pod_list};
 use crate::values::name;
+use crate::version::is_dockers_image;
 
 pub(super) fn notes(servers: &Servers) -> Vec<String> {
     [
+        dockers_image_note(servers),
         list_permission_note(servers),
         namesake_note(servers),
         dropped_intentions_note(servers),
@@ -16,6 +18,15 @@ pub(super) fn notes(servers: &Servers) -> Vec<String> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+fn dockers_image_note(servers: &Servers) -> Option<String> {
+    let image = servers.agent.container.image.as_deref()?;
+    is_dockers_image(image).then(|| {
+        "Docker's image consul ended with version 1.15.4, and gets no more fixes. Later versions \
+         are in hashicorp/consul, such as hashicorp/consul:1.15.10"
+            .to_owned()
+    })
 }
 
 fn list_permission_note(servers: &Servers) -> Option<String> {

@@ -260,7 +260,7 @@ fn manifests_that_need_manual_edits_are_refused() {
             Reason::CommandUnclear,
         ),
         (
-            json!({"args": ["agent", "-server"], "image": "consul:1.15.4"}),
+            json!({"args": ["agent", "-server"], "image": "consul:1.15.3"}),
             Reason::ConsulTooOld,
         ),
     ] {

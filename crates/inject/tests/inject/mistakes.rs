@@ -105,18 +105,6 @@ fn each_mistake_in_an_example_gets_its_check() {
             &format!("      hostNetwork: true\n{POD}"),
             "HostNetworkDns",
         ),
-        (
-            ENTRYPOINT,
-            "hashicorp/consul:1.22.6",
-            "consul:1.15",
-            "ConsulTooOld",
-        ),
-        (
-            ENTRYPOINT,
-            "hashicorp/consul:1.22.6",
-            "docker.io/library/consul",
-            "ConsulTooOld",
-        ),
     ] {
         assert!(example.contains(old), "{old}");
         assert_eq!(checks(&example.replace(old, new)), [expected], "{new}");

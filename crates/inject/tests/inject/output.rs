@@ -45,6 +45,24 @@ fn image_causes_a_warning_if_its_version_floats_or_its_entrypoint_is_unknown() {
 }
 
 #[test]
+fn dockers_last_image_is_accepted_with_a_note() {
+    for (image, is_noted) in [
+        ("consul:1.15.4", true),
+        ("consul:1.15", true),
+        ("consul:latest", true),
+        ("docker.io/library/consul", true),
+        ("hashicorp/consul:1.15.4", false),
+        ("hashicorp/consul:1.16.0", false),
+    ] {
+        let manifest = with_image(image);
+        assert_eq!(warnings(&manifest), [""; 0], "{image}");
+        let output = try_inject(&manifest, IMAGE, &Options::default()).unwrap();
+        let report = output.report.concat();
+        assert_eq!(report.contains("hashicorp/consul:1.15.10"), is_noted);
+    }
+}
+
+#[test]
 fn bitnamis_variables_stay_in_effect() {
     let env = json!([{"name": "CONSUL_LOCAL_CONFIG", "value": "{}"}, {"name": "CONSUL_RETRY_JOIN", "value": "consul"}]);
     let mounts = json!([{"name": "data", "mountPath": "/bitnami/consul"}]);

@@ -123,6 +123,11 @@ pub const CASES: &[CheckCase] = &[
         |view| set_consul_version(view, "1.22.6", "5s"),
     ),
     (
+        "ConsulTooOld",
+        |view| set_build(view, "1.15.3:7ce982ce"),
+        |view| set_build(view, "1.15.4:7ce982ce"),
+    ),
+    (
         "LocksWithClients",
         |view| {
             runtime_config(view, 0).suspicion_mult = Some(30);
@@ -280,6 +285,25 @@ fn set_consul_version(view: &mut View, version: &str, handshake_timeout: &str) {
     let runtime_config = runtime_config(view, 1);
     runtime_config.version = version.to_owned();
     runtime_config.handshake_timeout = handshake_timeout.to_owned();
+}
+
+/// Makes server 1 use convene, and sets the gossip tag that holds each server's Consul version.
+fn set_build(view: &mut View, build: &str) {
+    disk(view, 1).has_convene = true;
+    for agent in agents(view) {
+        for member in agent.members.iter_mut().flatten() {
+            member.tags.insert("build".to_owned(), build.to_owned());
+        }
+    }
+}
+
+#[test]
+fn old_consul_is_not_reported_without_convene() {
+    let mut view = example_cluster(3);
+    set_build(&mut view, "1.7.3:8b4a3d95");
+    assert!(super::consul_too_old(&view).is_some());
+    disk(&mut view, 1).has_convene = false;
+    assert!(super::consul_too_old(&view).is_none());
 }
 
 fn lose_quorum(view: &mut View) {

@@ -486,6 +486,7 @@ fn marker_is_offered_for_deletion_only_if_no_other_pvc_can_have_the_data() {
         (unlisted, false, true),
     ] {
         let mut view = example_cluster(3);
+        view.has_marker = Some(true);
         set_all_waiting(&mut view, Reason::ClusterMarkerExists);
         change(&mut view);
         let fix = super::volumes_empty(&view).unwrap().fix;
