@@ -71,7 +71,7 @@ pub fn diagnose_discovery(
     if discovery
         .peers
         .iter()
-        .any(|peer| peer.status == PeerStatus::after_missed_greeting())
+        .any(|peer| peer.status == PeerStatus::MissedGreeting)
     {
         return None;
     }
@@ -256,7 +256,7 @@ fn peers_unreachable(config: &Config, discovery: &Discovery) -> Option<Failure> 
         return None;
     }
     let mut peers = discovery.peers.iter();
-    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::Unknown(_)))?;
+    let peer = peers.find(|peer| peer.status.is_unknown())?;
     let message = format!(
         "no other server responds: {} {}. If you use a NetworkPolicy, allow TCP port {} and TCP \
          and UDP port {} between the servers",

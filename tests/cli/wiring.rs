@@ -298,10 +298,10 @@ fn serve_late_greeting() -> IpAddr {
     peer
 }
 
-#[test]
-fn late_greeting_is_recognized_in_a_tls_handshake() {
+/// Starts a server that uses TLS, and returns the cause that it logs while it waits for `peer`.
+fn cause_of_wait_with_tls(peer: IpAddr) -> Value {
     let mut server = fake("exit 7");
-    let discover = format!("--discover=static:{},{}", server.ip, serve_late_greeting());
+    let discover = format!("--discover=static:{},{peer}", server.ip);
     let ca_file = server.file("ca.pem");
     fs::write(&ca_file, ca::create(SystemTime::now()).unwrap().certificate).unwrap();
     let mut agent = agent(&server);
@@ -310,7 +310,23 @@ fn late_greeting_is_recognized_in_a_tls_handshake() {
     ));
     server.in_namespace("demo");
     server.run(&["--expect=2", &discover], &agent);
-    assert!(server.until_logged("PeerUnknown")["cause"].is_null());
+    server.until_logged("PeerUnknown")["cause"].clone()
+}
+
+#[test]
+fn late_greeting_is_recognized_in_a_tls_handshake() {
+    assert!(cause_of_wait_with_tls(serve_late_greeting()).is_null());
+}
+
+#[test]
+fn another_program_without_tls_does_not_count_as_starting() {
+    let peer = new_ip();
+    accept((peer, 8300).into(), |mut stream| {
+        while stream.read(&mut [0; 512]).is_ok_and(|length| length > 0) {
+            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+        }
+    });
+    assert_eq!(cause_of_wait_with_tls(peer), "PeerUnreachable");
 }
 
 #[test]

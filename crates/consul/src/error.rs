@@ -33,6 +33,9 @@ pub enum Error {
     Rpc { url: String, message: String },
     #[error("unexpected response from {url}: {reason}")]
     Unexpected { url: String, reason: String },
+    /// convene has responded to an RPC in place of an agent that has not started yet.
+    #[error("unexpected response from {url}: the server is starting")]
+    Greeting { url: String },
     #[error("could not read {}: {reason}", .path.display())]
     File { path: PathBuf, reason: String },
     #[error("could not set up TLS: {reason}")]
@@ -46,19 +49,6 @@ impl From<Error> for Failure {
 }
 
 impl Error {
-    /// The `reason` of an RPC that got convene's greeting instead of a response.
-    pub(crate) const GREETING: &str = "the server is starting";
-
-    /// Whether convene has responded to an RPC in place of an agent that has not started yet. With
-    /// TLS, its greeting fails the handshake.
-    pub fn is_greeting(&self) -> bool {
-        match self {
-            Self::Unexpected { reason, .. } => reason == Self::GREETING,
-            Self::Unreachable { reason, .. } => reason.contains("InvalidContentType"),
-            _ => false,
-        }
-    }
-
     /// Whether the request was denied because the token is missing, invalid, or lacks a permission.
     pub fn is_denied(&self) -> bool {
         match self {

@@ -18,13 +18,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tls::{PeerVerifier, client_config, tls_config, tls_error};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_util::io::InspectReader;
 
 /// The protocol byte that selects RPC.
 const PROTOCOL_RPC: u8 = 0;
@@ -38,6 +39,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The response timeout through a tunnel, which may have to spawn `kubectl` first.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
+/// How convene's greeting begins. Neither an RPC response nor a TLS record begins with a letter.
+const GREETING_PREFIX: &[u8] = b"convene";
 
 /// A name that exists neither as a KV key nor as a node. Querying it returns the index of the last
 /// change to any KV entry or health check.
@@ -241,11 +244,20 @@ impl Connection {
         self.write(&[PROTOCOL_TLS]).await?;
         let url = self.address.to_string();
         let name = ServerName::try_from(name.to_owned()).map_err(tls_error)?;
-        let handshake = TlsConnector::from(Arc::new(config)).connect(name, self.stream);
+        // rustls reports the same error for the greeting as for any other program without TLS.
+        let is_greeting = Arc::new(OnceLock::new());
+        let stream = InspectReader::new(self.stream, {
+            let is_greeting = is_greeting.clone();
+            move |bytes| _ = is_greeting.get_or_init(|| bytes.starts_with(GREETING_PREFIX))
+        });
+        let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let Ok(stream) = timeout(self.timeout, handshake).await else {
             let waited = self.timeout;
             return Err(Error::Timeout { url, waited });
         };
+        if is_greeting.get() == Some(&true) {
+            return Err(Error::Greeting { url });
+        }
         self.stream = Box::new(stream.map_err(|error| io_error(url, &error))?);
         Ok(self)
     }
@@ -445,9 +457,9 @@ impl Connection {
                 Err(InvalidDataRead(error) | InvalidMarkerRead(error))
                     if error.kind() == ErrorKind::UnexpectedEof
                         && self.buffer.len() < MAX_RESPONSE_SIZE => {}
-                // Consul starts each response with a map, whose first byte is no letter.
-                Err(_) if self.buffer.starts_with(b"convene") => {
-                    return Err(self.unexpected(Error::GREETING));
+                Err(_) if self.buffer.starts_with(GREETING_PREFIX) => {
+                    let url = self.address.to_string();
+                    return Err(Error::Greeting { url });
                 }
                 Err(error) => return Err(self.unexpected(error)),
             }

@@ -53,6 +53,9 @@ pub enum PeerStatus {
     Empty,
     /// convene has not started the server's agent yet, and the server has data.
     Starting,
+    /// The server has sent convene's greeting, but not again when convene connected to read it. Its
+    /// agent may have started since, with or without data.
+    MissedGreeting,
     /// The server is not running. The text gives the evidence.
     NotRunning(String),
     /// The server did not respond, and may be part of a cluster. The text gives the error.
@@ -174,10 +177,7 @@ impl Discovery {
 impl Peer {
     /// Whether the server, or convene in its place, has responded.
     pub fn responds(&self) -> bool {
-        !matches!(
-            self.status,
-            PeerStatus::NotRunning(_) | PeerStatus::Unknown(_)
-        )
+        !matches!(self.status, PeerStatus::NotRunning(_)) && !self.status.is_unknown()
     }
 
     /// Creates a peer that has not been queried yet. If it has no address to query, its status
@@ -256,10 +256,9 @@ impl Peer {
 }
 
 impl PeerStatus {
-    /// The status of a server that has sent convene's greeting, but not again when convene
-    /// connected to read it. Its agent may have started since, with or without data.
-    pub fn after_missed_greeting() -> Self {
-        Self::Unknown("is starting".to_owned())
+    /// Whether the server may be running, and may be part of a cluster.
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Self::MissedGreeting | Self::Unknown(_))
     }
 
     /// The status as a single word, for output. All states without a running agent share one name.
@@ -268,7 +267,7 @@ impl PeerStatus {
             Self::InCluster(_) => "InCluster",
             Self::Uninitialized => "Uninitialized",
             Self::Empty | Self::Starting | Self::NotRunning(_) => "NotRunning",
-            Self::Unknown(_) => "Unknown",
+            Self::MissedGreeting | Self::Unknown(_) => "Unknown",
             Self::Foreign(_) => "Foreign",
         }
     }
@@ -294,6 +293,7 @@ impl fmt::Display for PeerStatus {
                 f.write_str("is waiting for convene to start its agent, and has no data")
             }
             Self::Starting => f.write_str("is waiting for convene to start its agent"),
+            Self::MissedGreeting => f.write_str("is starting"),
             Self::NotRunning(reason) | Self::Unknown(reason) | Self::Foreign(reason) => {
                 f.write_str(reason)
             }

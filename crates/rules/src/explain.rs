@@ -1,13 +1,14 @@
-//! Summarizes the decisions of the three loops for the debug log.
+//! Summarizes the decisions of the loops for the debug log.
 
 use crate::cluster::marker::MarkerStatus;
-use crate::discovery::{Peer, PeerStatus};
+use crate::discovery::Peer;
 use crate::monitor::state::MonitorState;
 use crate::monitor::{DueWork, actions};
 use crate::start::{Decision, StartFacts};
 use crate::stop::ShutdownStep;
 use crate::stop::observation::LockResult;
 use crate::stop::progress::ShutdownProgress;
+use crate::stop::removal::{Removal, RemovalObservation, RemovalStep};
 use convene_report::log::Explanation;
 use std::fmt::Debug;
 
@@ -42,11 +43,11 @@ pub fn start(facts: &StartFacts<'_>, decision: &Decision) -> Explanation {
 }
 
 fn peer_summary(Peer { name, status, .. }: &Peer) -> String {
-    match status {
-        // The text of an error can change with every attempt.
-        PeerStatus::Unknown(_) => format!("{name} has an unknown status"),
-        _ => format!("{name} {status}"),
+    // The text of an error can change with every attempt.
+    if status.is_unknown() {
+        return format!("{name} has an unknown status");
     }
+    format!("{name} {status}")
 }
 
 /// The step lists every action that applies, including the periodic ones that are not due yet.
@@ -95,6 +96,19 @@ pub fn shutdown(progress: &ShutdownProgress, step: ShutdownStep) -> Explanation 
         ("pending_leave", &observed.pending_leave),
         ("uninstalled", &observed.is_uninstalled),
         ("cannot_commit", &progress.is_waiting_futile()),
+    ]);
+    Explanation {
+        step: format!("{step:?}"),
+        facts,
+    }
+}
+
+pub fn removal(removal: &Removal, observed: &RemovalObservation, step: RemovalStep) -> Explanation {
+    let facts = fields(&[
+        ("status", &removal.status()),
+        ("reports", &observed.reports),
+        ("agent", &observed.agent),
+        ("left_gossip", &observed.has_left_gossip),
     ]);
     Explanation {
         step: format!("{step:?}"),

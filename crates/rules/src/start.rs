@@ -711,7 +711,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     };
     let inconclusive_peer = peers
         .iter()
-        .find(|peer| matches!(peer.status, PeerStatus::Unknown(_) | PeerStatus::Foreign(_)))
+        .find(|peer| peer.status.is_unknown() || matches!(peer.status, PeerStatus::Foreign(_)))
         .map(|peer| {
             let problem = format!("{} {}", peer.name, peer.status);
             (Reason::PeerUnknown, problem)

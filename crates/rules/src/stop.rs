@@ -64,7 +64,7 @@
 //!
 //! The rules marked * apply only to a server that is expected to return. A server that cancels its
 //! leave waits for a quorum without itself, as in a restart. Any other server that keeps its vote
-//! stops immediately.
+//! stops immediately. Once the agent is leaving, [`removal`] decides when the leave is over.
 //!
 //! # The first ordinal
 //!
@@ -102,6 +102,7 @@ pub mod next_leader;
 pub mod observation;
 pub mod plan;
 pub mod progress;
+pub mod removal;
 pub mod restore;
 pub mod revert;
 pub mod siblings;

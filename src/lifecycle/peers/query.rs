@@ -132,8 +132,8 @@ async fn diagnose_failure(
     if let Some(parsed) = text.as_deref().and_then(parse_greeting) {
         return parsed;
     }
-    if error.is_greeting() {
-        return (PeerStatus::after_missed_greeting(), None);
+    if let Error::Greeting { .. } = error {
+        return (PeerStatus::MissedGreeting, None);
     }
     let why = match text.as_deref() {
         _ if config.lacks_agent_files() => format!(

@@ -119,7 +119,9 @@ impl<'a> Announcement<'a> {
                 .filter(|peer| {
                     matches!(
                         peer.status,
-                        PeerStatus::InCluster(_) | PeerStatus::Unknown(_)
+                        PeerStatus::InCluster(_)
+                            | PeerStatus::MissedGreeting
+                            | PeerStatus::Unknown(_)
                     )
                 })
                 .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))

@@ -11,37 +11,25 @@ use crate::lifecycle::observe::{agent_self_with_retries, port};
 use convene_consul::Error;
 use convene_consul::config::command::RunningAgent;
 use convene_consul::raft_files::RaftFiles;
+use convene_report::log::DecisionLog;
 use convene_report::{Failure, Reason, error_chain};
+use convene_rules::explain;
 use convene_rules::monitor::check_error::unavailable_failure;
 use convene_rules::stop::cause::Cause;
-use convene_rules::stop::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
+use convene_rules::stop::removal::{
+    AgentPeers, LeaveStatus, Removal, RemovalObservation, RemovalStep,
+};
+use convene_rules::stop::timing::{QUICK_TIMEOUT, REPORT_TIMEOUT};
 use convene_rules::stop::{KeepVoteReason, NextLeader};
-use convene_rules::view::{ServerAddrs, ServerStatus};
+use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
-
-/// How often to repeat the request to remove this server.
-const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The progress of this server's leave.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LeaveStatus {
-    /// The server has left, and its own log contains the removal.
-    Left,
-    /// The server is still a voter, and may have the latest data.
-    StillVoter,
-    /// The server requested the leave, but the removal is unconfirmed.
-    Unknown,
-    /// The agent exited in the middle of the leave, and its peers still list it. If a signal
-    /// started the leave, Consul exits on any further signal, even SIGPIPE (hashicorp/consul#4708).
-    Interrupted,
-}
 
 impl Shutdown<'_> {
     /// Fails if no agent is running, or if the responding agent belongs to another server.
@@ -91,13 +79,14 @@ impl Shutdown<'_> {
                 .grace_period
                 .saturating_sub(REPORT_TIMEOUT);
         let node_id = agent_self.map(|agent_self| agent_self.config.node_id.as_str());
-        let mut status = LeaveStatus::Unknown;
-        tokio::select! {
-            Err(failure) = self.request_leave(agent_self.is_some(), until - started) => return Err(failure),
-            _ = timeout_at(until, self.wait_until_removed(&mut status, node_id, until)) => {}
-        }
-        self.leave_status = status;
-        match status {
+        let limit = until - started;
+        let mut removal = Removal::new(self.local.own_addresses.clone(), node_id.is_some(), limit);
+        let status = tokio::select! {
+            Err(failure) = self.request_leave(agent_self.is_some(), limit) => return Err(failure),
+            status = timeout(limit, self.wait_until_removed(&mut removal, node_id)) => status,
+        };
+        self.leave_status = status.unwrap_or(removal.status());
+        match self.leave_status {
             LeaveStatus::Left => {
                 self.record_step("leave", "left the cluster", started);
                 Ok(Reason::Left)
@@ -150,74 +139,26 @@ impl Shutdown<'_> {
         Err(Failure::new(Reason::NotLeft, message))
     }
 
-    /// Waits until neither Raft nor gossip lists this server, it is the last server, or its agent
-    /// has exited. Keeps `status` up to date, so that the caller can cancel the wait at any time.
-    ///
-    /// The removal must also reach this server's own log, or its data would be unusable later.
-    /// Waiting for the response to the leave request instead would take several seconds longer.
+    /// Observes the leave, and runs the steps of the [`Removal`] rule until it finishes.
     async fn wait_until_removed(
         &self,
-        status: &mut LeaveStatus,
+        removal: &mut Removal,
         node_id: Option<&str>,
-        until: Instant,
-    ) {
+    ) -> LeaveStatus {
         let others = self.progress.observed().cluster.voters_with_leader();
-        let mut next_removal_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
-        let mut has_requested_removal = false;
+        let (started, mut decisions) = (Instant::now(), DecisionLog::new("leave"));
         loop {
-            let reports = port::query_statuses(&self.local.agent, &others, Duration::MAX).await;
-            let is_removed = reports.values().any(|report| self.shows_removal(report));
-            let is_still_peer = !is_removed && !reports.is_empty();
-            // Gossip can lose the leave message. With two voters, the other one would then lose
-            // quorum when this agent exits. So request the removal explicitly, and retry because
-            // the request fails during an election.
-            if is_still_peer
-                && Instant::now() >= next_removal_request
-                && let Some(node_id) = node_id
-            {
-                self.request_removal(&others, node_id).await;
-                next_removal_request += REMOVAL_RETRY_INTERVAL;
-                has_requested_removal = true;
-            }
-            match &self.local.raft_peers().await {
-                Ok(peers) if is_removed && self.is_missing_from(peers) => {
-                    *status = LeaveStatus::Left;
-                    // Wait for gossip to spread the leave too, or the catalog would keep a failed
-                    // node. If no peer responds, rely on the Raft removal: it proves that the leave
-                    // reached the leader. It proves nothing if convene requested the removal
-                    // itself, so keep waiting in that case.
-                    if self
-                        .has_left_gossip(&others)
-                        .await
-                        .unwrap_or(!has_requested_removal)
-                    {
-                        return;
-                    }
+            let observed = self.observe_removal(removal, &others).await;
+            let step = removal.advance(&observed, started.elapsed());
+            decisions.record(|| explain::removal(removal, &observed, step));
+            match step {
+                RemovalStep::Finish(status) => return status,
+                RemovalStep::ReadLog => return removal.finish_with_log(&self.peers_in_log().await),
+                RemovalStep::RequestRemoval => {
+                    self.request_removal(&others, node_id.unwrap_or_default())
+                        .await;
                 }
-                // The last server cannot be removed. It keeps running while the removed servers
-                // respond, because they need it to replicate their removal.
-                Ok(peers) if peers.len() == 1 && !self.is_missing_from(peers) => {
-                    *status = LeaveStatus::StillVoter;
-                    if reports.is_empty() {
-                        return;
-                    }
-                }
-                Ok(_) => *status = LeaveStatus::Unknown,
-                Err(error) if error.is_refused() => {
-                    if *status != LeaveStatus::Unknown {
-                        return;
-                    }
-                    // After `leave_drain_time`, the agent exits within 50 ms of its removal. Both
-                    // can happen between two queries, so `reports` may be stale.
-                    let is_removed = is_removed || self.any_peer_shows_removal(&others).await;
-                    if is_removed && self.log_shows_removal().await {
-                        *status = LeaveStatus::Left;
-                    } else if !is_removed && is_still_peer {
-                        *status = LeaveStatus::Interrupted;
-                    }
-                    return;
-                }
-                Err(_) => {}
+                RemovalStep::Wait => {}
             }
             // A terminating leader may have picked this server as its successor. A leader cannot
             // remove itself, so pass leadership on.
@@ -232,38 +173,46 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Whether a Raft configuration lacks this server. An empty one proves nothing.
-    fn is_missing_from(&self, peers: &ServerAddrs) -> bool {
-        !peers.is_empty() && peers.is_disjoint(&self.local.own_addresses)
+    async fn observe_removal(&self, removal: &Removal, others: &ServerAddrs) -> RemovalObservation {
+        let statuses = port::query_statuses(&self.local.agent, others, Duration::MAX).await;
+        let mut observed = RemovalObservation {
+            reports: statuses
+                .into_values()
+                .map(|status| status.peers.unwrap_or_default())
+                .collect(),
+            agent: match self.local.raft_peers().await {
+                Ok(peers) => AgentPeers::Reported(peers),
+                Err(error) if error.is_refused() => AgentPeers::Exited,
+                Err(_) => AgentPeers::Unknown,
+            },
+            has_left_gossip: None,
+        };
+        if removal.is_confirmed_by(&observed) {
+            observed.has_left_gossip = self.has_left_gossip(others).await;
+        }
+        observed
     }
 
-    fn shows_removal(&self, report: &ServerStatus) -> bool {
-        report.peers.iter().any(|peers| self.is_missing_from(peers))
-    }
-
-    async fn any_peer_shows_removal(&self, others: &ServerAddrs) -> bool {
-        let reports = port::query_statuses(&self.local.agent, others, port::RESPONSE_TIMEOUT).await;
-        reports.values().any(|report| self.shows_removal(report))
-    }
-
-    /// Whether the Raft log on the volume confirms the removal. It does not if reading it fails, or
-    /// takes so long that it would put the final Event at risk.
-    async fn log_shows_removal(&self) -> bool {
+    /// Reads the Raft peers from the volume. Empty if that fails, or takes so long that it would
+    /// put the final Event at risk.
+    async fn peers_in_log(&self) -> ServerAddrs {
         let data = self.context.data.clone();
         let reading = spawn_blocking(move || data.read_raft(RaftFiles::read_peers));
-        async {
+        let peers = async {
             timeout(QUICK_TIMEOUT, reading)
                 .await??
                 .map_err(io::Error::other)
+        };
+        match peers.await {
+            Ok(peers) => peers.iter().map(|peer| peer.address).collect(),
+            Err(error) => {
+                info!(
+                    error = error_chain(&error),
+                    "could not read the Raft log to confirm the leave"
+                );
+                ServerAddrs::new()
+            }
         }
-        .await
-        .inspect_err(|error| {
-            info!(
-                error = error_chain(error),
-                "could not confirm the leave from the Raft log"
-            )
-        })
-        .is_ok_and(|peers| self.is_missing_from(&peers.iter().map(|it| it.address).collect()))
     }
 
     /// Tries each of `others` until one accepts the request to remove the Raft peer `id`.

@@ -119,7 +119,7 @@ fn check_other_voter(
     };
     // A server that already started empty under this rule has no data of its own. Its agent may be
     // running, or may be just about to listen.
-    let may_be_running = !matches!(peer.status, PeerStatus::Empty | PeerStatus::Unknown(_));
+    let may_be_running = peer.status != PeerStatus::Empty && !peer.status.is_unknown();
     if marker.started_to_vote(&peer.name) && may_be_running {
         return Ok(());
     }

@@ -8,12 +8,13 @@
 //! named `at` or `server`. A "claim" is a PVC, and "the marker" is the cluster marker: the
 //! ConfigMap in which convene records that a cluster exists.
 //!
-//! Three properties must hold:
+//! Four properties must hold:
 //!
 //! 1. Every leader has all acknowledged writes, no matter how many disks are lost.
 //! 2. Once all servers are back, they elect a leader and all become voters, provided that at most a
 //!    minority was lost at any time.
 //! 3. With a minority lost, there is a leader whenever plain Consul would have one ([`plain`]).
+//! 4. A server that counts as having left is removed ([`leaves`]).
 //!
 //! A server that lost its disk counts as lost until it has every committed entry again and all
 //! healthy servers list it as a voter. A server that was running during `convene recover` also
@@ -44,6 +45,7 @@
 mod checks;
 mod copies;
 mod facts;
+mod leaves;
 mod plain;
 mod pods;
 mod rules;

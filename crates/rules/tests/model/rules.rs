@@ -35,6 +35,8 @@ pub enum StartRules {
     DropsMarkerEntries,
     /// A server whose leave is unconfirmed is recorded as removed.
     AssumesRemoval,
+    /// A leave is confirmed by a peer's report alone, without the server's own log.
+    TrustsPeersReport,
     /// A removal is recorded before it is committed.
     TrustsUncommittedRemovals,
     /// The server that recreates the marker omits the PVCs of the other servers.

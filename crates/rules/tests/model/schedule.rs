@@ -7,7 +7,7 @@ use raft::{ALL_ENTRIES, RaftCluster};
 /// Returns the bounds of the draws for [`events`].
 pub fn draws(size: usize) -> DrawBounds {
     DrawBounds {
-        kinds: 184,
+        kinds: 196,
         length: 90,
         size,
     }
@@ -84,6 +84,26 @@ pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
         175 => scaled_down(1 + b, size),
         176..179 => vec![DiskEvent::Interrupt],
         179..181 => vec![DiskEvent::Replace(b)],
+        184..186 => vec![DiskEvent::QueryPeers(b)],
+        186..189 => vec![DiskEvent::Poll(b)],
+        189 => vec![DiskEvent::Exit(b)],
+        // Gossip loses the leave, so the server requests its removal.
+        190..193 => [
+            vec![DiskEvent::Leave(b), DiskEvent::Poll(b), DiskEvent::Poll(b)],
+            replicated(leader, &subset),
+        ]
+        .concat(),
+        // The agent exits between two queries.
+        193..196 => [
+            vec![
+                DiskEvent::Leave(b),
+                DiskEvent::QueryPeers(b),
+                DiskEvent::Remove(leader, b),
+            ],
+            replicated(leader, &subset),
+            vec![DiskEvent::Exit(b), DiskEvent::Poll(b), DiskEvent::Poll(b)],
+        ]
+        .concat(),
         _ => start(a),
     }
 }

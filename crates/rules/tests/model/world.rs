@@ -3,6 +3,7 @@
 
 mod consul;
 mod disks;
+mod leave;
 mod records;
 
 use crate::facts::name;
@@ -11,6 +12,7 @@ use convene_rules::cluster::ledger::VolumeRecord;
 use convene_rules::cluster::marker::{LatestData, Marker};
 use convene_rules::discovery::PeerStatus;
 use convene_rules::volume::PersistedState;
+use leave::ModelLeave;
 use raft::{ConfigPeer, Entry, Raft, RaftCluster, RaftNode};
 use records::{is_stale, owner};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +79,12 @@ pub enum DiskEvent {
     RecordRemoval(usize),
     /// A server requests a leave, if the others keep quorum without it.
     Leave(usize),
+    /// A leaving server queries its peers, and not yet its own agent.
+    QueryPeers(usize),
+    /// A leaving server completes a round of queries, and takes the next step of its leave.
+    Poll(usize),
+    /// The agent of a leaving server exits, and convene keeps running.
+    Exit(usize),
     /// A server completes its shutdown, whether or not its leave succeeded.
     Stop(usize),
     /// The operator deletes the marker, and the leader recreates it.
@@ -117,8 +125,8 @@ pub struct ModelServer {
     node: Option<RaftNode>,
     /// Whether convene is running and preparing the agent's start.
     is_prepared: bool,
-    /// Whether the server has requested a leave.
-    has_requested_leave: bool,
+    /// The leave that the server has requested.
+    leave: Option<ModelLeave>,
     /// The peers' responses since this server stopped.
     pub discovered: BTreeMap<usize, PeerStatus>,
     /// Earlier copies of the server's disk.
@@ -162,6 +170,8 @@ pub struct DiskWorld {
     /// Every acknowledged write, with its term.
     acknowledged: BTreeMap<usize, u64>,
     writes: usize,
+    /// How many leaves convene has confirmed.
+    pub confirmed_leaves: usize,
     backup: Option<Backup>,
 }
 
@@ -251,6 +261,7 @@ impl DiskWorld {
             allows_lost_writes: false,
             acknowledged: BTreeMap::new(),
             writes: 0,
+            confirmed_leaves: 0,
             backup: None,
         }
     }
@@ -260,7 +271,8 @@ impl DiskWorld {
         events.iter().try_for_each(|event| self.apply(event))
     }
 
-    /// Applies an event. Returns an error if a leader lacks an acknowledged write.
+    /// Applies an event. Returns an error if a leader lacks an acknowledged write, or if a leave is
+    /// confirmed wrongly.
     pub fn apply(&mut self, event: &DiskEvent) -> Result<(), String> {
         if !self.allows(event) {
             return Ok(());
@@ -332,7 +344,10 @@ impl DiskWorld {
                 self.lost.insert(*server);
             }
             DiskEvent::Leave(server) => self.request_leave(*server),
-            DiskEvent::Stop(server) => self.stop(*server),
+            DiskEvent::QueryPeers(server) => self.query_peers(*server),
+            DiskEvent::Poll(server) => return self.poll_leave(*server),
+            DiskEvent::Exit(server) => self.exit_agent(*server),
+            DiskEvent::Stop(server) => return self.stop(*server),
             DiskEvent::Interrupt => self.interrupts_next_update = true,
             DiskEvent::Replace(server) => self.replace_without_convene(*server),
             DiskEvent::DeleteMarker => self.delete_marker(),
@@ -353,6 +368,8 @@ impl DiskWorld {
             }
             DiskEvent::Recover(server, runs) => self.recover(*server, *runs),
             DiskEvent::Discover(server, others) if !self.runs(*server) => {
+                // The next container has started, so the previous convene is gone.
+                self.servers[*server].leave = None;
                 self.servers[*server].is_prepared = true;
                 for other in others.iter().filter(|other| *other != server) {
                     let status = self.status(*server, *other);
@@ -529,6 +546,7 @@ impl DiskWorld {
         }
         disk.volume.has_data = true;
         server.node = Some(RaftNode::new(number));
+        server.leave = None;
         self.node_ids[number] = disk.volume.node_id.clone().unwrap_or_default();
         self.bootstrap();
     }

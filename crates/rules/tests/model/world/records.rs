@@ -231,7 +231,7 @@ impl DiskWorld {
     }
 
     /// Confirms the removals in the marker. Returns false if the server was killed in the process.
-    fn confirm_removals(&mut self, server: usize) -> bool {
+    pub(super) fn confirm_removals(&mut self, server: usize) -> bool {
         if self.marker.as_ref().is_none_or(|it| it.leaving.is_empty()) {
             return true;
         }
@@ -260,39 +260,6 @@ impl DiskWorld {
                 ..ServerStatus::default()
             })
         })
-    }
-
-    /// Records that a server is about to request a leave, if the others keep quorum without it.
-    pub(super) fn request_leave(&mut self, server: usize) {
-        let may_leave = self.others(server).keeps_quorum_after_leave();
-        if !self.runs(server) || !may_leave {
-            return;
-        }
-        self.servers[server].has_requested_leave =
-            self.record(server, |ledger| ledger.leave()) && self.confirm_removals(server);
-    }
-
-    /// Completes a server's shutdown, whether or not its leave succeeded.
-    pub(super) fn stop(&mut self, server: usize) {
-        if !self.runs(server) {
-            return;
-        }
-        let lists_server = |at: usize| self.raft(at).peer(server).is_some();
-        let mut others = (0..self.servers.len()).filter(|other| self.reaches(server, *other));
-        let is_removed = others
-            .any(|other| other != server && !lists_server(other) && !self.raft(other).is_empty());
-        let has_left =
-            self.servers[server].has_requested_leave && is_removed && !lists_server(server);
-        let returns = server < self.replicas;
-        if has_left || self.rules == StartRules::DropsMarkerEntries && !returns {
-            self.record(server, |ledger| ledger.left(returns));
-        } else if self.rules == StartRules::AssumesRemoval
-            && self.servers[server].has_requested_leave
-        {
-            let marker = self.marker.get_or_insert_default();
-            marker.record_removal(&name(server));
-        }
-        self.kill(server);
     }
 
     /// Whether `convene recover` may run on a server, given that the operator declares the data of
