@@ -41,7 +41,7 @@ pub const READ_LIMIT: &str = "convene/read-limit/limit.json";
 /// The state that convene persists across restarts.
 pub const STATE: &str = convene_rules::volume::STATE;
 /// A damaged state file that convene has replaced: see [a damaged state
-/// file](../runbook.md#a-damaged-state-file).
+/// file](../recovery.md#a-damaged-state-file).
 pub const DAMAGED_STATE: &str = "convene/state.json.damaged";
 /// The Raft configuration with which Consul recovers a cluster at its next start. `convene recover`
 /// writes this file.

@@ -4,9 +4,9 @@
 //! replaying its log (see [`recovery_drops_entries`]). With this snapshot there is nothing left to
 //! replay. A temporary second agent takes the snapshot from a copy of the log.
 //!
-//! `convene rescue` (`snapshot-log.sh`) and the runbook's "Use saved data" follow the same steps
-//! but cannot share this code. The script runs in a container without convene, and the runbook's
-//! steps run on an archive, on a workstation that may not be Linux. This implementation needs no
+//! `convene rescue` (`snapshot-log.sh`) and `archive-to-snapshot.sh` follow the same steps but
+//! cannot share this code. The first script runs in a container without convene, and the second
+//! on an archive, on a workstation that may not be Linux. This implementation needs no
 //! shell. It also needs less memory, because convene itself serves the HTTP endpoint that Consul
 //! queries during replay, where the other two start a third agent.
 //!

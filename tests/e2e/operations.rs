@@ -19,7 +19,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         ("runbook.md", "A disk or node is permanently lost"),
         ("runbook.md", "The disk is full"),
         ("runbook.md", "A bad rollout"),
-        ("runbook.md", "A restore deadlocks a server"),
+        ("recovery.md", "A restore deadlocks a server"),
         ("runbook.md", "Start without convene"),
         ("operate.md", "Stop one server"),
         ("operate.md", "Larger disks"),

@@ -87,7 +87,7 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
         ("CONSUL_HTTP_TOKEN", TOKEN),
     ];
     servers
-        .run_commands_with("runbook.md", "Use saved data", &variables)
+        .run_commands_with("recovery.md", "Use saved data", &variables)
         .unwrap();
     assert_eq!(
         servers.request_any(Method::GET, "/v1/kv/?keys&separator=/", ""),

@@ -15,11 +15,12 @@ use support::markdown::{CodeBlock, Markdown};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The pages on which every untested shell block must state why it is not tested.
-const OPERATIONS_PAGES: [&str; 7] = [
+const OPERATIONS_PAGES: [&str; 8] = [
     "backups.md",
     "errors.md",
     "monitoring.md",
     "operate.md",
+    "recovery.md",
     "runbook.md",
     "security.md",
     "upgrade.md",

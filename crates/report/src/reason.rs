@@ -189,7 +189,7 @@ reasons! {
     /// the network between them.
     LeadersDiffer => TryAgain,
     /// The data on the volume is stale. Starting with it could undo acknowledged writes. To do:
-    /// Wait for a leader, and see [stale data](../runbook.md#stale-data).
+    /// Wait for a leader, and see [stale data](../recovery.md#stale-data).
     VolumeOutdated => TryAgain,
     /// `-node-id` differs from the node ID stored on the volume. To do: Remove that flag.
     NodeIdChanged => TryAgain,
@@ -229,7 +229,7 @@ reasons! {
     /// The server is not persisting new writes: its Raft log has been stalled for 30 s while a
     /// majority commits writes without it. To do: Check whether its disk
     /// [hangs](../runbook.md#a-disk-hangs) or [is full](../runbook.md#the-disk-is-full). After a
-    /// restore, it may be [deadlocked](../runbook.md#a-restore-deadlocks-a-server).
+    /// restore, it may be [deadlocked](../recovery.md#a-restore-deadlocks-a-server).
     NotStoring => Negative,
     /// A write to the volume has not completed within `--disk-timeout`. To do: Repair [the
     /// disk](../runbook.md#a-disk-hangs). The server then recovers automatically.
@@ -426,11 +426,11 @@ reasons! {
     /// directory, and give the agent's user read and write permission.
     DataDirUnusable => NeedsOperator,
     /// The file `node-id` is empty, but the volume has data. To do: See [a lost node
-    /// ID](../runbook.md#a-lost-node-id).
+    /// ID](../recovery.md#a-lost-node-id).
     NodeIdEmpty => NeedsOperator,
     /// The file `node-id` is missing or invalid, but the volume has data. A single server does not
     /// start without the file, and with an invalid one, a server waits for a leader. To do: See [a
-    /// lost node ID](../runbook.md#a-lost-node-id).
+    /// lost node ID](../recovery.md#a-lost-node-id).
     NodeIdLost => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
     /// the data directory. To keep existing data, run `consul snapshot save` before you change the
@@ -447,7 +447,7 @@ reasons! {
     /// During a recovery, Consul 1.22 and later drops the intentions, proxy registrations and
     /// configuration entries written since its last snapshot, and convene cannot prevent that on
     /// this server. To do: Follow the instructions in the message. After the recovery, [restore the
-    /// dropped entries](../runbook.md#intentions-are-missing-after-a-recovery).
+    /// dropped entries](../recovery.md#intentions-are-missing-after-a-recovery).
     RecoveryDropsEntries => NeedsOperator,
     /// A `peers.json` recovery would crash Consul on every start, because it would replay a chunked
     /// log entry (a large value) that no snapshot covers yet. To do: Follow the instructions in the
@@ -458,10 +458,10 @@ reasons! {
     /// permission. A server with data starts anyway.
     VolumeNotWritable => CannotWrite,
     /// convene's state file on the volume is damaged. Consul's data is unaffected. To do: If the
-    /// server does not start, see [a damaged state file](../runbook.md#a-damaged-state-file).
+    /// server does not start, see [a damaged state file](../recovery.md#a-damaged-state-file).
     StateFileDamaged => NeedsOperator,
     /// The volume belongs to another server. To do: Mount this server's volume, or see [restored
-    /// volumes](../runbook.md#restored-volumes).
+    /// volumes](../recovery.md#restored-volumes).
     VolumeOfAnotherServer => NeedsOperator,
     /// The command does not exist.
     /// To do: Correct the command after `--`.

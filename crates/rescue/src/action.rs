@@ -331,13 +331,13 @@ impl Loss {
                 "{}. It also loses the intentions, proxies and configuration entries written \
                  since Consul's last snapshot, because no new snapshot can be taken. The copy \
                  that the rescue saves first still contains those entries: \
-                 docs/runbook.md#intentions-are-missing-after-a-recovery",
+                 docs/recovery.md#intentions-are-missing-after-a-recovery",
                 Self::Writes(servers.clone()).text()
             ),
             Self::DroppedAtStart => "nothing that this server currently serves. But if Consul \
                                      dropped intentions at the server's last start, only the \
                                      copy that the rescue saves first will still contain them: \
-                                     docs/runbook.md#intentions-are-missing-after-a-recovery"
+                                     docs/recovery.md#intentions-are-missing-after-a-recovery"
                 .to_owned(),
             Self::MinorityEntries(description) => format!("{description}. The data is saved first"),
             Self::Unverified(why) => format!(

@@ -12,13 +12,13 @@ use convene_doctor::show::{self, COLUMNS, wrapped};
 use std::path::Path;
 
 /// Points to the instructions for restoring from saved data.
-pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/runbook.md#use-saved-data";
+pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/recovery.md#use-saved-data";
 /// The last line of a rescue that stops after its restore.
 pub const RESTORED: &str =
     "\nThe snapshot is restored. To finish, run the command without --restore";
 pub const SLOW_RESTORE_HINT: &str = "   The restore is still running. Look for \"snapshot restore \
     progress\" in the servers' logs. While the percentage grows, wait. If a server keeps logging \
-    100%, it is deadlocked: see docs/runbook.md#a-restore-deadlocks-a-server";
+    100%, it is deadlocked: see docs/recovery.md#a-restore-deadlocks-a-server";
 /// The prefix of a shell comment in the plan.
 const COMMENT_PREFIX: &str = "   # ";
 

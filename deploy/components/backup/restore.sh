@@ -27,7 +27,7 @@ repeat consul operator raft list-peers || fail "Nothing was restored, because no
 # Never retry: a snapshot that exceeds the leader's memory would kill the next leader too.
 output=$(timeout 600 consul snapshot restore backup.snap 2>&1) || fail "The restore failed: $(last_line "$output"). Consul may have replaced its data" \
   "all the same. The previous data is in the directory \`before-restore\` beside the backups. If writes hang now, see" \
-  "docs/runbook.md#a-restore-deadlocks-a-server. If a server has crashed, see docs/backups.md#if-a-restore-is-interrupted."
+  "docs/recovery.md#a-restore-deadlocks-a-server. If a server has crashed, see docs/backups.md#if-a-restore-is-interrupted."
 
 # The backup also contains the previous servers' catalog entries, which block new servers with the
 # same names from registering.

@@ -74,7 +74,7 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let message = format!(
         "the agent is about to apply peers.json. Consul 1.22 and later then drops the intentions, \
          proxies and config entries written since its last snapshot. {copy_status}. To restore \
-         them, see docs/runbook.md#intentions-are-missing-after-a-recovery"
+         them, see docs/recovery.md#intentions-are-missing-after-a-recovery"
     );
     let reason = Reason::RecoveryDropsEntries;
     context.events.warn(reason, &message).await;

@@ -54,7 +54,7 @@ pub async fn complete_recovery(
     }
     let message = "the wrapper could not run the recovery through `env`; retrying with its usual \
                    arguments. If it sets CONSUL_HTTP_ADDR, Consul 1.22 and later will drop entries: \
-                   docs/runbook.md#intentions-are-missing-after-a-recovery";
+                   docs/recovery.md#intentions-are-missing-after-a-recovery";
     context
         .events
         .warn(Reason::RecoveryDropsEntries, message)

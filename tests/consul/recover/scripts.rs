@@ -74,9 +74,9 @@ fn documented(page: &str) -> String {
     blocks.find(|code| code.contains("load_snapshot")).unwrap()
 }
 
-/// Returns the KV keys in the file `saved.snap`, which it reads as the runbook does.
+/// Returns the KV keys in the file `saved.snap`, which it reads as the docs do.
 fn saved_keys(source: &LocalServer) -> Vec<String> {
-    succeeds(source, &documented("docs/runbook.md"));
+    succeeds(source, &documented("docs/recovery.md"));
     let keys: Vec<Value> =
         serde_json::from_slice(&fs::read(source.file("keys.json")).unwrap()).unwrap();
     let key = |entry: &Value| entry["key"].as_str().unwrap().to_owned();

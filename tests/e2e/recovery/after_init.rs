@@ -52,7 +52,7 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
     servers.sh("kubectl exec consul-server-0 -c consul -- \
          sh -c 'tar cz -C /consul/data/convene/archive/* raft' >old.tar.gz");
     servers.run_block(
-        "runbook.md",
+        "recovery.md",
         "Use saved data",
         "ARCHIVE",
         &[("ARCHIVE", "old.tar.gz")],
@@ -60,7 +60,7 @@ fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
     // Consul 1.22 and later has already dropped them.
     delete_entries(&servers);
     let heading = "Intentions are missing after a recovery";
-    servers.run_commands("runbook.md", heading).unwrap();
+    servers.run_commands("recovery.md", heading).unwrap();
     servers.assert_whole_state(&state);
 }
 
@@ -127,7 +127,8 @@ fn split_brain_is_resolved_with_the_data_of_either_cluster() {
     servers.run_block("recovery.md", "Two clusters", "delete pvc", &variables);
     servers.wait_for_cluster(3);
     servers.request_any(Method::GET, "/v1/kv/first", "");
-    servers.run_block("recovery.md", "Two clusters", "--restore", &variables);
+    servers.sh("mv consul-server-2.snap saved.snap");
+    servers.run_block("recovery.md", "Use saved data", "--restore", &variables);
     servers.wait_for_cluster(3);
     servers.assert_whole_state(&state);
 }

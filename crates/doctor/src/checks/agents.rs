@@ -108,7 +108,7 @@ pub fn writes_hang(view: &View) -> Option<Finding> {
     let fix = format!(
         "# if a restore is running, wait while its progress grows in the log of the leader\n{}\n\
          # if it stays at 100%, restart {name} and restore again: \
-         docs/runbook.md#a-restore-deadlocks-a-server\n\
+         docs/recovery.md#a-restore-deadlocks-a-server\n\
          # without a restore, check the disks: docs/runbook.md#a-disk-hangs",
         commands::logs(view, name)
     );

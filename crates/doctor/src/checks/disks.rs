@@ -115,7 +115,7 @@ pub fn log_stalled(view: &View) -> Option<Finding> {
         let error = recent_log_line(view, server, LogPattern::Error);
         let fix = format!(
             "# do not stop any other server. If this one is loading a snapshot, see whether it is \
-             slow or deadlocked: docs/runbook.md#a-restore-deadlocks-a-server\n\
+             slow or deadlocked: docs/recovery.md#a-restore-deadlocks-a-server\n\
              # otherwise its log shows the cause\n{}",
             commands::logs(view, &server.name)
         );

@@ -140,7 +140,7 @@ fn describe(facts: &StartFacts<'_>, damage: Damage, effect: &str) -> Failure {
     };
     let message = format!(
         "the volume has data, but its file node-id is {damage}, so {effect}. {fix}. See \
-         docs/runbook.md#a-lost-node-id"
+         docs/recovery.md#a-lost-node-id"
     );
     Failure::new(reason, message)
 }

@@ -16,6 +16,10 @@
 //! - unless the previous snapshot and the log are intact and together hold all data.
 //! - if the config selects BoltDB and only a WAL exists. Consul ignores that leftover WAL.
 //! - while `peers.json` exists, or while another agent uses the volume.
+//!
+//! With BoltDB, the conflict therefore shows only at the start after next, and only if the server
+//! has taken no snapshot since. `convene init` does not run again for a restarted container, so it
+//! finds a conflict only in the next Pod.
 
 use convene_consul::LogPosition;
 use convene_consul::raft_files::StoreKind;
