@@ -205,6 +205,9 @@ impl Ledger<'_> {
         };
         if state.in_cluster && !marker.formed {
             marker.formed = true;
+            // An empty server may have created the marker with another ID. That must not make the
+            // other volumes of this cluster stale, nor this one if its write is interrupted.
+            marker.ids.extend(state.marker_id.clone());
             marker.restore_peer_claims(self.server, self.claim, &state.claims);
         }
         if marker.ids.is_empty() {

@@ -123,6 +123,25 @@ fn cluster_recovers_from_one_restored_volume() {
     assert!(fails, "the weakened rules never failed");
 }
 
+/// All PVCs are new and two volumes were restored. The empty server creates the marker, and server 0
+/// is killed between recording its data there and on its volume.
+#[test]
+fn restored_volumes_stay_valid_if_an_empty_server_created_the_marker() {
+    let schedule = [
+        elected(0, &[1, 2]),
+        written(0, &[1, 2]),
+        vec![
+            DiskEvent::Backup,
+            DiskEvent::RestoreAll(true),
+            DiskEvent::Wipe(2),
+        ],
+        started(&[2], 3),
+        vec![DiskEvent::Interrupt],
+        started(&[0], 3),
+    ];
+    heal_cluster(run(StartRules::Convene, 3, &schedule).unwrap()).unwrap();
+}
+
 /// The marker is deleted while server 2's disk is unmounted. Server 0 recreates it and then loses
 /// its PVC. The marker must not be garbage-collected with that PVC, because server 2 has a write
 /// that server 1 lacks.
