@@ -345,7 +345,12 @@ impl Ledger<'_> {
     ) -> WriteFirst {
         self.volume.has_peers_json = true;
         self.volume.node_id = Some(node_id.to_owned());
-        let state = self.volume.state.get_or_insert_default();
+        // Data without a state file counts as this cluster's, and must do so if the marker never
+        // gets the recovery's ID.
+        let state = self.volume.state.get_or_insert_with(|| PersistedState {
+            marker_id: self.marker.marker().and_then(|it| it.ids.first().cloned()),
+            ..PersistedState::default()
+        });
         state.recovery = Some(PendingRecovery {
             id: id.to_owned(),
             unrecorded: false,

@@ -142,6 +142,25 @@ fn restored_volumes_stay_valid_if_an_empty_server_created_the_marker() {
     heal_cluster(run(StartRules::Convene, 3, &schedule).unwrap()).unwrap();
 }
 
+/// Plain Consul wrote server 0's data, so `convene recover` creates its first state file, and is
+/// killed before it updates the marker.
+#[test]
+fn interrupted_recovery_does_not_make_data_of_plain_consul_stale() {
+    let schedule = [
+        elected(2, &[0, 1]),
+        written(2, &[0, 1]),
+        replicated(2, &[0, 1]),
+        vec![
+            DiskEvent::Replace(0),
+            DiskEvent::Reinstall(vec![1]),
+            DiskEvent::Interrupt,
+            DiskEvent::Recover(0, false),
+        ],
+        started(&[0], 3),
+    ];
+    heal_cluster(run(StartRules::Convene, 3, &schedule).unwrap()).unwrap();
+}
+
 /// The marker is deleted while server 2's disk is unmounted. Server 0 recreates it and then loses
 /// its PVC. The marker must not be garbage-collected with that PVC, because server 2 has a write
 /// that server 1 lacks.
