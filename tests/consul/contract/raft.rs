@@ -220,7 +220,8 @@ fn snapshots_appear_in_the_expected_files() {
 #[test]
 #[ignore = "needs consul"]
 fn restore_saves_its_snapshot_before_it_empties_the_wal() {
-    const FLAGS: [&str; 2] = ["-server", "-bootstrap"];
+    const WAL: &str = r#"-hcl=raft_logstore { backend = "wal" }"#;
+    const FLAGS: [&str; 3] = ["-server", "-bootstrap", WAL];
     let newest_snapshot_and_entry = |server: &LocalServer| {
         let snapshot = Snapshot::list(&server.data).unwrap().remove(0);
         assert!(snapshot.is_intact());

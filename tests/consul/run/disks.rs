@@ -386,8 +386,10 @@ fn leader_with_stuck_replication_to_all_followers_restarts() {
     cluster.assert_restarts(is_stuck, [1, 1]);
 }
 
+/// Servers restart after Raft has cut entries off their logs. raft-wal 0.3.0 seals such a segment
+/// without an index, and then cannot reopen it. The modified Consul 1.16.3 has raft-wal 0.4.1.
 #[test]
-#[ignore = "needs consul, root, loop devices"]
+#[ignore = "needs consul, consul 1.16.3, root, loop devices"]
 fn all_servers_recover_when_full_disks_are_freed_one_by_one() {
     let cluster = DiskCluster::formed(3, "20s");
     let servers = &cluster.pods.servers;

@@ -79,9 +79,10 @@ fn with_convene_no_acknowledged_write_is_lost() {
     let [mut a, mut b, c] = fail_until_b_is_empty(servers, &convene);
     convene(&mut b);
     b.until_logged("NoLeader");
-    let before = c.output().matches("pre-vote campaign failed").count();
-    c.until("two more failed pre-votes", || {
-        (c.output().matches("pre-vote campaign failed").count() >= before + 2).then_some(())
+    let failed_elections = || c.output().matches("Election timeout reached").count();
+    let before = failed_elections();
+    c.until("two more failed elections", || {
+        (failed_elections() >= before + 2).then_some(())
     });
     assert!(c.leader().is_none() && b.get("/v1/agent/self").is_null());
     convene(&mut a);

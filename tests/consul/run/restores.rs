@@ -255,7 +255,7 @@ fn init_container_moves_the_snapshot_only_if_that_is_safe() {
 
     let mut other_agent = LocalServer::new("consul-server-0");
     other_agent.data = server.data.clone();
-    other_agent.run_plain(&consul_binary(), &["-server"]);
+    other_agent.run_plain(&consul_binary(), &["-server", WAL]);
     other_agent.until("the agent", || other_agent.agent().get("/v1/agent/self"));
     assert_eq!(moved_by_init(server), 0, "another agent");
     assert_eq!(server.count("SnapshotNotChecked"), 1);
