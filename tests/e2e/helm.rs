@@ -83,7 +83,7 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     for token in ["", &expected] {
         servers.assert_no_findings(token);
     }
-    check_dns(&servers, voters[0].ip);
+    check_dns(&servers);
 
     for (values, expected_hint) in [
         ("secure=false", "secure=true"),
@@ -112,9 +112,15 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     assert_eq!(ids(&servers.wait_for_cluster(3)), ids(&voters));
 }
 
-/// Resolves a service through the server at `ip`. Before Consul 1.17, that takes the documented
+/// Resolves a service through the Service `consul`. Before Consul 1.17, that takes the documented
 /// commands.
-fn check_dns(servers: &TestNamespace, ip: IpAddr) {
+fn check_dns(servers: &TestNamespace) {
+    let service = &servers.get("service consul")[0];
+    let ip: IpAddr = service["spec"]["clusterIP"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     let until_resolved = |expected: usize| {
         servers.wait_for(&format!("{expected} addresses in DNS"), || {
             let dns = Dns::new(&[SocketAddr::new(ip, 8600)]);
