@@ -66,7 +66,7 @@ fn forms_a_cluster_and_uses_the_token(flags: &str) {
 
     // Consul cannot take a snapshot while the last log entry is a configuration change.
     servers.request_any(Method::PUT, "/v1/kv/a", "x");
-    let variables = [management[0], ("POD", "consul-0")];
+    let variables = [management[1], ("POD", "consul-0")];
     let heading = "Save or restore a snapshot manually";
     servers.run_block("backups.md", heading, "snapshot save", &variables);
     servers.sh("consul snapshot inspect backup.snap");
