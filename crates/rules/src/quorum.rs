@@ -58,11 +58,24 @@ impl ClusterView {
             .is_some_and(|status| status.leader.is_some())
     }
 
-    /// The voters in [`Self::voters_with_leader`] that are known to lag behind the leader.
+    /// The voters in [`Self::voters_with_leader`] that are known to lag behind the leader. If this
+    /// server has no leader's log to compare with, as right after its start, each voter is compared
+    /// with the leader that it reports.
     pub fn lagging_voters(&self) -> ServerAddrs {
         let mut voters = self.voters_with_leader();
-        voters.retain(|voter| self.is_caught_up(voter) == Some(false));
+        voters.retain(|voter| {
+            self.is_caught_up(voter)
+                .or_else(|| self.has_reached_its_leader(voter))
+                == Some(false)
+        });
         voters
+    }
+
+    /// Whether another server has the whole log of the leader that it reports, or `None` if a log
+    /// is unknown.
+    fn has_reached_its_leader(&self, server: &SocketAddr) -> Option<bool> {
+        let status = self.others.get(server)?;
+        Some(status.last_log? >= self.others.get(&status.leader?)?.last_log?)
     }
 
     /// Whether another server is caught up, or `None` if a log is unknown. A blocked leader is

@@ -56,6 +56,26 @@ fn search_finds_quorum_loss_without_the_lock_or_log_positions() {
     }
 }
 
+/// Server 1 is deleted again before it has found the leader.
+#[test]
+fn a_server_without_a_leader_does_not_rely_on_a_stalled_voter() {
+    let mut world = PodWorld::formed(3, PodRules::Chart, false);
+    for event in [
+        PodEvent::Elect(2, world.all()),
+        PodEvent::Delete(vec![1]),
+        PodEvent::Stall(0),
+        PodEvent::Stall(1),
+        PodEvent::Pass(5),
+        PodEvent::Delete(world.all()),
+        PodEvent::Return(1, 1),
+        PodEvent::Delete(world.all()),
+    ] {
+        world.apply(&event);
+        world.write(&world.all());
+    }
+    assert!(!world.has_restart_broken_quorum);
+}
+
 /// Server 1 holds the lock and waits for server 0, until server 2 takes the lock over.
 #[test]
 fn a_server_that_has_lost_the_lock_does_not_stop_together_with_its_holder() {
