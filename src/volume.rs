@@ -269,7 +269,7 @@ impl DataDir {
     /// When Consul last wrote to its log.
     pub fn last_log_write(&self) -> Option<SystemTime> {
         self.paths("raft/wal")
-            .chain([self.path.join("raft/raft.db")])
+            .chain([self.path.join(StoreKind::BoltDb.database())])
             .filter_map(|file| fs::metadata(file).ok()?.modified().ok())
             .max()
     }

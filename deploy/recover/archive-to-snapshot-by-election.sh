@@ -29,5 +29,5 @@ done
 # Consul takes no snapshot directly after a membership change, so delete a KV entry that does not
 # exist first.
 retry sh -c 'consul kv delete convene/none && consul snapshot save saved.snap'
-mv saved.snap "$users_directory"
-consul snapshot inspect "$users_directory/saved.snap"
+mv saved.snap "$caller_directory"
+consul snapshot inspect "$caller_directory/saved.snap"

@@ -36,5 +36,5 @@ done
   sha256sum meta.json state.bin >SHA256SUMS
   tar -czb 1 -f - meta.json state.bin SHA256SUMS
 ) >saved.snap
-mv saved.snap "$users_directory"
-consul snapshot inspect "$users_directory/saved.snap"
+mv saved.snap "$caller_directory"
+consul snapshot inspect "$caller_directory/saved.snap"

@@ -15,9 +15,9 @@ kinds=(
   control-plane-request-limit rate-limit
 )
 
-[ ! -e "$users_directory/entries" ] || fail "The directory entries already exists. Move it away first."
+[ ! -e "$caller_directory/entries" ] || fail "The directory entries already exists. Move it away first."
 load_snapshot "$snapshot"
-total=$(consul snapshot inspect "$(users_file "$snapshot")" | awk '$1 == "ConfigEntry" { count = $2 } END { print count + 0 }')
+total=$(consul snapshot inspect "$(caller_path "$snapshot")" | awk '$1 == "ConfigEntry" { count = $2 } END { print count + 0 }')
 
 mkdir entries
 rank=10 extracted=0
@@ -35,7 +35,7 @@ for kind in "${kinds[@]}"; do
   done <names
   rank=$((rank + 2))
 done
-mv entries "$users_directory"
-ls "$users_directory/entries"
+mv entries "$caller_directory"
+ls "$caller_directory/entries"
 [ $extracted = "$total" ] || fail "Extracted $extracted of the snapshot's $total entries, so $((total - extracted)) are missing." \
   "This script does not know their kind, or they are in another namespace or partition."

@@ -62,16 +62,16 @@ retry() {
   "$@"
 }
 
-# users_file PATH: prints the absolute path of a file that the user named.
-users_file() {
-  if [[ $1 = /* ]]; then echo "$1"; else echo "$users_directory/$1"; fi
+# caller_path PATH: prints the absolute path of a file that the user named.
+caller_path() {
+  if [[ $1 = /* ]]; then echo "$1"; else echo "$caller_directory/$1"; fi
 }
 
 # unpack ARCHIVE: creates the data directory `data-0` with the archive's `raft` directory. Other
 # files, such as the original gossip key, are left out.
 unpack() {
   mkdir archive data-0
-  tar xf "$(users_file "$1")" -C archive
+  tar xf "$(caller_path "$1")" -C archive
   [ -e archive/raft ] || [ -L archive/raft ] || fail "$1 has no directory raft at its top level."
   # A link could lead to the files of a running server.
   [ -z "$(find archive/raft -type l)" ] || fail "$1 contains a symlink instead of the data. Create it with: tar -ch"
@@ -87,7 +87,7 @@ unpack() {
 load_snapshot() {
   start_agent 0 "$CONSUL_HTTP_ADDR" -dev -hcl='connect { enabled = false } peering { enabled = false }'
   retry consul operator raft list-peers
-  consul snapshot restore "$(users_file "$1")" >&2
+  consul snapshot restore "$(caller_path "$1")" >&2
 }
 
 consul=$(command -v consul) || fail "This script needs consul on the PATH, in the version of your servers."
@@ -95,7 +95,7 @@ PATH=$(cd "${consul%/*}" && pwd):$PATH
 # Snapshots and configuration entries contain tokens and private keys.
 umask 077
 address=${LOCAL_ADDRESS:-127.0.0.1}
-users_directory=$PWD
+caller_directory=$PWD
 work=$(mktemp -d) && cd "$work" && work=$PWD || exit
 trap 'stop_agents; rm -rf "$work"' EXIT
 # The prefix of the agents' node names.

@@ -2,6 +2,7 @@
 
 use crate::deadline::{BoundedOutput, COMMAND_DEADLINE};
 use convene_consul::Version;
+use convene_consul::recovery::recovery_drops_entries;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -52,7 +53,7 @@ pub fn consul_version() -> Version {
 pub fn consul_reporting_1_22(directory: &Path) -> PathBuf {
     const REPORTED: Version = Version(1, 22, 6);
     let version = consul_version();
-    if version >= Version(1, 22, 0) {
+    if recovery_drops_entries(Some(version)) {
         return consul_binary();
     }
     // The replacement must keep the length, so 1.15.10 becomes 1.22.60.

@@ -1,6 +1,7 @@
 //! Writes kustomizations for the manifests of this repository.
 
 use crate::command::{self, repository};
+use convene_consul::Version;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
@@ -31,7 +32,7 @@ pub fn closes_idle_connections() -> bool {
 /// Whether the tested Consul accepts `acl.tokens.dns`.
 pub fn has_dns_token() -> bool {
     let (_, tag) = image_from_env("CONSUL_IMAGE");
-    !tag.starts_with("1.15") && !tag.starts_with("1.16")
+    Version::parse(&tag).is_none_or(Version::has_dns_token)
 }
 
 /// Writes a kustomization that uses the test cluster's images. `consul_image` names an

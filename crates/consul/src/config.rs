@@ -130,6 +130,9 @@ const PERSISTED_SETTINGS: &[&str] = &[
     "skip_leave_on_interrupt",
 ];
 
+/// The setting that selects how Consul stores its Raft log.
+const LOG_STORE: &str = "raft_logstore.backend";
+
 impl From<Map<String, Value>> for AgentConfig {
     fn from(values: Map<String, Value>) -> Self {
         Self(values)
@@ -221,6 +224,16 @@ impl AgentConfig {
     /// Whether the agent has a token that it uses for requests without one.
     pub fn has_default_token(&self) -> bool {
         self.text("acl.tokens.default").is_some()
+    }
+
+    /// Whether the config selects a log store. Otherwise the default depends on Consul's version.
+    pub fn selects_log_store(&self) -> bool {
+        self.text(LOG_STORE).is_some()
+    }
+
+    /// Whether the config selects BoltDB as the log store, with which Consul ignores a WAL.
+    pub fn selects_bolt_db(&self) -> bool {
+        self.text(LOG_STORE) == Some("boltdb")
     }
 
     /// The entries of `retry_join`.

@@ -14,6 +14,11 @@ impl Version {
         self >= Self::OLDEST_SUPPORTED
     }
 
+    /// Whether agents accept `acl.tokens.dns`. Older ones refuse to start with that setting.
+    pub fn has_dns_token(self) -> bool {
+        self >= Self(1, 17, 0)
+    }
+
     /// Parses a version such as `1.22.6`, `1.23.0-dev` or `1.21.5+ent`.
     pub fn parse(text: &str) -> Option<Self> {
         let is_suffix = |c: char| !c.is_ascii_digit() && c != '.';

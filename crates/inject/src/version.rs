@@ -32,7 +32,7 @@ pub fn upgrade_path(image: &str) -> Vec<&'static str> {
 
 /// Whether this is Docker's official image `consul`, or a mirror of it. That image ended with
 /// 1.15.4, so one with a later version is someone's own.
-pub fn is_dockers_image(image: &str) -> bool {
+pub fn is_docker_official_image(image: &str) -> bool {
     let repository = Image::parse(image).repository;
     (repository == "consul" || repository.ends_with("/library/consul"))
         && parse_version(image).is_none_or(|Version(major, minor, _)| {
@@ -102,7 +102,7 @@ mod tests {
             ("hashicorp/consul:1.15.4", false),
             ("my-library/consul:1.15.4", false),
         ] {
-            assert_eq!(is_dockers_image(image), expected, "{image}");
+            assert_eq!(is_docker_official_image(image), expected, "{image}");
         }
     }
 }

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 /// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
@@ -108,34 +108,31 @@ pub async fn find(
         );
         return Ok(without_service(config, service_ips));
     }
-    let is_unchanged = previous_ip == Some(ip);
-    // Before 1.21, Consul has no pre-vote. An agent that gets no heartbeats then raises its term,
-    // and deposes the leader once it is reachable.
-    if is_unchanged
-        && will_route_soon
-        && !is_self_reachable(config, ip, KNOWN_SERVICE_TIMEOUT).await
-    {
-        info!(
-            reason = %Reason::ServiceSlow, %ip, waited_s = KNOWN_SERVICE_TIMEOUT.as_secs(),
-            "cannot reach this server through its Service {} yet: keeping that address",
-            config.pod_name()
+    if previous_ip == Some(ip) {
+        // Before 1.21, Consul has no pre-vote. An agent that gets no heartbeats then raises its
+        // term, and deposes the leader once it is reachable.
+        if will_route_soon && !is_self_reachable(config, ip, KNOWN_SERVICE_TIMEOUT).await {
+            info!(
+                reason = %Reason::ServiceSlow, %ip, waited_s = KNOWN_SERVICE_TIMEOUT.as_secs(),
+                "cannot reach this server through its Service {} yet: keeping that address",
+                config.pod_name()
+            );
+        }
+    } else if !is_self_reachable(config, ip, SERVICE_READY_TIMEOUT).await {
+        warn!(
+            reason = %Reason::ServiceUnreachable, %ip, waited_s = SERVICE_READY_TIMEOUT.as_secs(),
+            "cannot reach this server through its Service {0}: advertising the Pod's address \
+             instead. Check that the Service has port {1}, publishNotReadyAddresses: true, and a \
+             selector that matches only this Pod",
+            config.pod_name(), config.server_port()
         );
+        return Ok(without_service(config, service_ips));
     }
-    if is_unchanged || is_self_reachable(config, ip, SERVICE_READY_TIMEOUT).await {
-        return Ok(Advertised {
-            ip: Some(ip),
-            has_stable_address: true,
-            service_ips,
-        });
-    }
-    warn!(
-        reason = %Reason::ServiceUnreachable, %ip, waited_s = SERVICE_READY_TIMEOUT.as_secs(),
-        "cannot reach this server through its Service {0}: advertising the Pod's address instead. \
-         Check that the Service has port {1}, publishNotReadyAddresses: true, and a selector that \
-         matches only this Pod",
-        config.pod_name(), config.server_port()
-    );
-    Ok(without_service(config, service_ips))
+    Ok(Advertised {
+        ip: Some(ip),
+        has_stable_address: true,
+        service_ips,
+    })
 }
 
 /// Advertises the Pod IP or the configured address, instead of a Service's. `service_ips` holds the
@@ -166,16 +163,18 @@ pub fn for_client(config: &Config) -> Advertised {
 
 /// Whether a connection to `ip` reaches this process within `limit`. [`greet`] must be running.
 async fn is_self_reachable(config: &Config, ip: IpAddr, limit: Duration) -> bool {
-    let (address, start_time) = ((ip, config.server_port()).into(), Instant::now());
-    while start_time.elapsed() < limit {
-        if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
-            && text.starts_with(GREETING)
-        {
-            return true;
+    let address = (ip, config.server_port()).into();
+    let until_reached = async {
+        loop {
+            if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
+                && text.starts_with(GREETING)
+            {
+                return;
+            }
+            sleep(CONNECT_TIMEOUT / 5).await;
         }
-        sleep(CONNECT_TIMEOUT / 5).await;
-    }
-    false
+    };
+    timeout(limit, until_reached).await.is_ok()
 }
 
 /// Sends a greeting to each connection on the server RPC port, until the agent starts. The greeting

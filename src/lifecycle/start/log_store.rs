@@ -16,13 +16,13 @@ pub(super) async fn must_select_wal(context: &Context) -> Result<bool, Failure> 
     if context.data.read_raft(StoreKind::of)? != Some(StoreKind::Wal) {
         return Ok(false);
     }
-    let backend = context.config.agent().text("raft_logstore.backend");
-    if backend == Some("boltdb") {
+    let agent = context.config.agent();
+    if agent.selects_bolt_db() {
         let message = "raft_logstore.backend is boltdb, so Consul will ignore the Raft log in \
                        raft/wal, and this server loses its writes since its last snapshot. To \
                        change the backend, replace one server's disk at a time: \
                        docs/runbook.md#a-disk-or-node-is-permanently-lost";
         context.events.warn(Reason::RaftLogIgnored, message).await;
     }
-    Ok(backend.is_none())
+    Ok(!agent.selects_log_store())
 }

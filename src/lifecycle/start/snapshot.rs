@@ -37,8 +37,7 @@ pub(super) async fn move_conflicting_aside(context: &Context) {
             return;
         }
     };
-    let selects_bolt = context.config.agent().text("raft_logstore.backend") == Some("boltdb");
-    if selects_bolt && store.kind == StoreKind::Wal {
+    if context.config.agent().selects_bolt_db() && store.kind == StoreKind::Wal {
         return;
     }
     let mut has_moved_one = false;

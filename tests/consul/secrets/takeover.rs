@@ -2,7 +2,6 @@
 //! script or by the user, and Consul's configuration.
 
 use crate::cli::secrets::takeover::{NAMES, SCRIPT_SECRETS, is_valid};
-use convene_consul::Version;
 use serde_json::{Map, Value};
 use support::command::{consul_binary, consul_version};
 use support::secrets::{
@@ -20,7 +19,7 @@ fn secrets_created_by_the_script_are_kept() {
         cluster.kubernetes.apply(name, object.clone());
     }
     // The script always wrote `acl.tokens.dns`, with which an older agent does not start.
-    if consul_version() < Version(1, 17, 0) {
+    if !consul_version().has_dns_token() {
         let token = cluster.value(SERVER_TOKEN_SECRET, "token");
         cluster.hidden_from_server = format!(", dns = {:?}", token.trim());
     }

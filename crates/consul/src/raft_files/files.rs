@@ -1,6 +1,6 @@
 //! Locates the files of a `raft` directory, either on a volume or inside an archive.
 
-use super::{SnapshotMeta, bolt, log, wal};
+use super::{SnapshotMeta, StoreKind, bolt, log, wal};
 use crate::if_exists;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -52,7 +52,8 @@ impl Files {
     /// Calls `visit` for each entry in the log store that Consul would use.
     pub(super) fn read_log(&self, visit: &mut impl FnMut(log::LogEntry)) -> io::Result<()> {
         // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
-        if let Some((name, database)) = self.0.get_key_value(Path::new("raft/raft.db")) {
+        let name = Path::new(StoreKind::BoltDb.database());
+        if let Some(database) = self.0.get(name) {
             let file = File::open(&database.file).map_err(in_file(name))?;
             bolt::read_log(&file, database.start, visit);
             return Ok(());

@@ -35,7 +35,7 @@ impl StoreKind {
     }
 
     /// The store's bbolt file, relative to the data directory.
-    fn database(self) -> &'static str {
+    pub fn database(self) -> &'static str {
         match self {
             Self::Wal => "raft/wal/wal-meta.db",
             Self::BoltDb => "raft/raft.db",

@@ -8,8 +8,6 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-/// The first version with `acl.tokens.dns`. Older agents refuse to start with that setting.
-const FIRST_VERSION: Version = Version(1, 17, 0);
 /// Generous, because a wrong guess ends up in Secrets that convene never updates.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -28,7 +26,7 @@ impl DnsToken {
             info!("`consul version` reported no version: assuming Consul 1.17 or later");
             return Self::Set;
         };
-        if version >= FIRST_VERSION {
+        if version.has_dns_token() {
             return Self::Set;
         }
         warn!(

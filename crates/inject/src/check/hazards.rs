@@ -21,7 +21,7 @@ pub(super) fn image_warning(servers: &Servers) -> Option<String> {
     let reference = servers.agent.container.image.as_deref()?;
     let image = Image::parse(reference);
     // That image no longer changes.
-    if version::is_dockers_image(reference) {
+    if version::is_docker_official_image(reference) {
         return None;
     }
     // `inject` has refused an old tag that is certainly Consul's version.

@@ -4,7 +4,7 @@ use super::has_services;
 use crate::read::Servers;
 use crate::read::rbac::{covered_replicas, generated_namesake, grants_pod_list};
 use crate::values::name;
-use crate::version::is_dockers_image;
+use crate::version::is_docker_official_image;
 
 pub(super) fn notes(servers: &Servers) -> Vec<String> {
     [
@@ -22,7 +22,7 @@ pub(super) fn notes(servers: &Servers) -> Vec<String> {
 
 fn dockers_image_note(servers: &Servers) -> Option<String> {
     let image = servers.agent.container.image.as_deref()?;
-    is_dockers_image(image).then(|| {
+    is_docker_official_image(image).then(|| {
         "Docker's image consul ended with version 1.15.4, and gets no more fixes. Later versions \
          are in hashicorp/consul, such as hashicorp/consul:1.15.10"
             .to_owned()
