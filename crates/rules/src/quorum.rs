@@ -58,24 +58,26 @@ impl ClusterView {
             .is_some_and(|status| status.leader.is_some())
     }
 
-    /// The voters in [`Self::voters_with_leader`] that are known to lag behind the leader. If this
-    /// server has no leader's log to compare with, as right after its start, each voter is compared
-    /// with the leader that it reports.
+    /// The voters in [`Self::voters_with_leader`] that are known to lag behind the leader.
     pub fn lagging_voters(&self) -> ServerAddrs {
         let mut voters = self.voters_with_leader();
-        voters.retain(|voter| {
-            self.is_caught_up(voter)
-                .or_else(|| self.has_reached_its_leader(voter))
-                == Some(false)
+        voters.retain(|voter| match self.is_caught_up(voter) {
+            Some(is_caught_up) => !is_caught_up,
+            None => self.lacks_known_entries(voter),
         });
         voters
     }
 
-    /// Whether another server has the whole log of the leader that it reports, or `None` if a log
-    /// is unknown.
-    fn has_reached_its_leader(&self, server: &SocketAddr) -> Option<bool> {
-        let status = self.others.get(server)?;
-        Some(status.last_log? >= self.others.get(&status.leader?)?.last_log?)
+    /// Whether another server's log is shorter than this server's, or than that of the leader that
+    /// it reports. This shows a stalled voter to a server that has no leader, as after its start.
+    ///
+    /// Other followers' logs are no measure: they are queried concurrently while writes go on.
+    fn lacks_known_entries(&self, server: &SocketAddr) -> bool {
+        let Some(status) = self.others.get(server) else {
+            return false;
+        };
+        let leaders_log = status.leader.and_then(|leader| self.last_log_of(&leader));
+        status.last_log.is_some() && status.last_log < self.last_log.max(leaders_log)
     }
 
     /// Whether another server is caught up, or `None` if a log is unknown. A blocked leader is

@@ -92,20 +92,23 @@ fn restart_relies_on_a_voter_with_an_unknown_log_but_not_on_a_blocked_leader() {
 }
 
 #[test]
-fn server_without_a_leader_compares_each_voter_with_the_leader_that_it_reports() {
+fn server_without_a_leader_compares_a_voter_with_itself_and_the_reported_leader() {
     for own_status in [
         LeaderStatus::NoLeader,
         LeaderStatus::TimedOut,
         LeaderStatus::Leader(at(9)),
     ] {
-        for (follower_log, leader_log, may_restart) in [
-            (Some((1, 8)), Some((1, 9)), false),
-            (Some((1, 9)), Some((1, 9)), true),
-            (None, Some((1, 9)), true),
-            (Some((1, 8)), None, true),
+        let (short, long) = (Some((1, 8)), Some((1, 9)));
+        for (own_log, follower_log, leader_log, may_restart) in [
+            (short, short, long, false),
+            (long, short, None, false),
+            (short, long, long, true),
+            (short, long, short, true),
+            (long, None, long, true),
+            (None, short, None, true),
         ] {
             let mut view = healthy(3, 2, 0);
-            view.leader_status = own_status;
+            (view.leader_status, view.last_log) = (own_status, own_log);
             view.others.get_mut(&at(0)).unwrap().last_log = leader_log;
             view.others.get_mut(&at(1)).unwrap().last_log = follower_log;
             assert_eq!(view.allows_restart(), may_restart, "{view:?}");
