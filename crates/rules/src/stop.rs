@@ -40,7 +40,7 @@
 //! | There are at least three voters, and the others are not a caught-up majority. | Wait. A blocked leader still counts as a leader, but not toward that majority. |
 //! | A lagging voter broke that majority, and recovered less than 3 s ago. | Keep waiting. |
 //! | The wait for that majority times out: near the end of the grace period, after 10 s without a leader, or after 10 s in which the local agent is frozen or cannot be queried. Outside Kubernetes it times out after 2 s, unless a server is joining. | Stop as in the last row, with a warning. |
-//! | The wait for that majority succeeded, but took half of the grace period. | Request the lock again. |
+//! | This server had to wait for that majority. | Request the lock again, because another server may have taken it over. |
 //! | Otherwise. | Transfer leadership, remove the Pod from its per-Pod Service, and stop. |
 //!
 //! # Leave: the server is removed from the Raft configuration

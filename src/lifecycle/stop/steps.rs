@@ -70,8 +70,13 @@ impl Shutdown<'_> {
         {
             info!(reason = %Reason::RestartLockHeld, server, "waiting for another server to release the restart lock");
         }
+        let finished_at = self.progress.lock().finished_at();
         self.progress
             .record_lock(lock.clone(), self.started.elapsed());
+        // A repeated request that changes nothing is not reported as a step.
+        if finished_at.is_some() && finished_at == self.progress.lock().finished_at() {
+            return;
+        }
         match lock {
             LockResult::Taken => {
                 self.record_step("lock", "restart lock taken", self.started);

@@ -154,6 +154,9 @@ impl ShutdownProgress {
         self.observed = observed;
 
         let step = rules::next_step(self);
+        if matches!(step, ShutdownStep::Wait(_)) {
+            self.lock.mark_stale();
+        }
         self.leave = match (step, self.leave) {
             (ShutdownStep::CancelLeave(why), _) => LeavePhase::Cancelled(why),
             (ShutdownStep::WaitForOthersToLeave, LeavePhase::Planned) => {

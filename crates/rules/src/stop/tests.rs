@@ -93,7 +93,7 @@ fn simulate_with(
                 TakeLock => {
                     let can_take_over = progress.overdue_holder() == Some(STUCK_LOCK_HOLDER);
                     progress.record_lock(
-                        if can_take_over {
+                        if can_take_over || progress.lock().is_taken() {
                             LockResult::Taken
                         } else {
                             lock.clone()
@@ -964,6 +964,22 @@ fn shutdown_finishes_within_any_grace_period() {
     assert!(!is_any_shutdown_late(0));
     // Confirms that the simulation can detect a late shutdown.
     assert!(is_any_shutdown_late(2));
+}
+
+#[test]
+fn restart_requests_the_lock_again_only_after_a_wait() {
+    let waits = [(0, NO_PENDING_LEAVE), (0, ONE_IS_DOWN), (2, RECOVERS)];
+    for (changes, expected) in [(&waits[..1], &[0][..]), (&waits, &[0, 2])] {
+        let (mut requests, mut taken_at) = (Vec::new(), None);
+        let on_step = |progress: &ShutdownProgress, step, now: Duration| {
+            requests.extend((step == TakeLock).then_some(now.as_secs()));
+            taken_at = progress.lock().finished_at();
+        };
+        let (verdict, _) = simulate_with(rollout(), LockResult::Taken, changes, on_step);
+        assert_eq!((verdict, &requests[..]), (SAFE_RESTART, expected));
+        // The metrics count the wait for the voters from here.
+        assert_eq!(taken_at, Some(Duration::ZERO));
+    }
 }
 
 #[test]

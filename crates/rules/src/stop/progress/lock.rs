@@ -13,6 +13,7 @@ pub struct LockWait {
     /// Set while the requests keep failing.
     failure_timeout: Option<ApiTimeout>,
     finished_at: Option<Duration>,
+    is_stale: bool,
 }
 
 impl LockWait {
@@ -42,10 +43,21 @@ impl LockWait {
         self.result == Some(LockResult::Taken)
     }
 
-    /// When the shutdown moved on, with or without the lock. `None` before the first request, and
+    /// When the shutdown moved on with the latest result. `None` before the first request, and
     /// while the request is being retried.
     pub fn finished_at(&self) -> Option<Duration> {
         self.finished_at
+    }
+
+    /// Whether the shutdown has waited since the last request. Another server may have taken the
+    /// lock over meanwhile. Even a short wait is enough for that, because the other server counts
+    /// from when it first saw this holder, which may have been this server's previous Pod.
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    pub(super) fn mark_stale(&mut self) {
+        self.is_stale = true;
     }
 
     pub(super) fn result_changed_at(&self) -> Duration {
@@ -67,16 +79,16 @@ impl LockWait {
             result
         };
         if self.result() != Some(&result) {
-            self.result_changed_at = now;
+            (self.result_changed_at, self.finished_at) = (now, None);
         }
         let is_settled = matches!(result, LockResult::Taken | LockResult::Skipped);
         let has_timed_out = has_failed && timeout.has_expired(now);
-        self.finished_at = (is_settled || has_timed_out).then_some(now);
-        self.result = Some(result);
+        self.finished_at = (is_settled || has_timed_out).then(|| self.finished_at.unwrap_or(now));
+        (self.result, self.is_stale) = (Some(result), false);
     }
 
     /// Ends the wait with the latest result.
     pub(super) fn finish(&mut self, now: Duration) {
-        self.finished_at = Some(now);
+        self.finished_at.get_or_insert(now);
     }
 }

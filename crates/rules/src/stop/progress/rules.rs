@@ -133,13 +133,7 @@ fn restart(progress: &ShutdownProgress) -> ShutdownStep {
     if !progress.lock.is_requested() {
         return before_restart_lock(progress);
     }
-    let Some(lock_finished_at) = progress.lock.finished_at() else {
-        return ShutdownStep::TakeLock;
-    };
-    // After this long, another server may have taken the lock over and would now stop too, so the
-    // lock must be requested again.
-    let takeover_time = (progress.params.grace_period / 2).max(KUBERNETES_TIMEOUT);
-    if progress.is_restart_safe() && progress.since(lock_finished_at) >= takeover_time {
+    if progress.lock.is_waiting() || progress.is_restart_safe() && progress.lock.is_stale() {
         return ShutdownStep::TakeLock;
     }
     wait_for_majority(progress)

@@ -249,13 +249,16 @@ impl PodWorld {
                     return self.leave(server, self.now);
                 }
                 ShutdownStep::Finish(Verdict::KeepVote(
-                    KeepVoteReason::RestartIsSafe
+                    why @ (KeepVoteReason::RestartIsSafe
                     | KeepVoteReason::AddressesChanged
-                    | KeepVoteReason::QuorumUnconfirmed,
+                    | KeepVoteReason::QuorumUnconfirmed),
                 )) => {
                     let has_turn =
                         facts.lock().is_taken() && facts.observed().cluster.allows_restart();
-                    self.has_restart_broken_quorum |= has_turn && !self.has_quorum_without(server);
+                    // A server that is out of time stops anyway, and warns about the quorum.
+                    let is_allowed = has_turn && why != KeepVoteReason::QuorumUnconfirmed;
+                    self.has_restart_broken_quorum |=
+                        is_allowed && !self.has_quorum_without(server);
                     self.transfer_with_token(server, (0..self.pods.len()).rev());
                     return has_turn.then_some(ShutdownStage::Exiting);
                 }

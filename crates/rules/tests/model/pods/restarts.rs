@@ -56,24 +56,58 @@ fn search_finds_quorum_loss_without_the_lock_or_log_positions() {
     }
 }
 
-/// Server 1 is deleted again before it has found the leader.
+/// In each schedule, a server is deleted again right after its start, while a voter is stalled.
 #[test]
-fn a_server_without_a_leader_does_not_rely_on_a_stalled_voter() {
-    let mut world = PodWorld::formed(3, PodRules::Chart, false);
-    for event in [
-        PodEvent::Elect(2, world.all()),
-        PodEvent::Delete(vec![1]),
-        PodEvent::Stall(0),
-        PodEvent::Stall(1),
-        PodEvent::Pass(5),
-        PodEvent::Delete(world.all()),
-        PodEvent::Return(1, 1),
-        PodEvent::Delete(world.all()),
-    ] {
-        world.apply(&event);
-        world.write(&world.all());
+fn a_second_restart_waits_for_a_stalled_voter_and_for_the_lock() {
+    use PodEvent::{Delete, Elect, Pass, Resume, Return, Stall};
+    let all = || vec![0, 1, 2];
+    let schedules = [
+        (
+            "the server has not found the leader yet",
+            vec![
+                Elect(2, all()),
+                Delete(vec![1]),
+                Stall(0),
+                Stall(1),
+                Pass(5),
+                Delete(all()),
+                Return(1, 1),
+                Delete(all()),
+            ],
+        ),
+        (
+            "the others still report the server as their leader",
+            vec![
+                Delete(vec![0, 2]),
+                Elect(0, all()),
+                Stall(1),
+                Pass(1),
+                Return(0, 0),
+                Delete(vec![0, 2]),
+            ],
+        ),
+        (
+            "another server has waited for the lock since the first restart",
+            vec![
+                Delete(all()),
+                Pass(9),
+                Stall(1),
+                Return(0, 0),
+                Delete(vec![0]),
+                Pass(5),
+                Resume(1),
+                Pass(5),
+            ],
+        ),
+    ];
+    for (case, schedule) in schedules {
+        let mut world = PodWorld::formed(3, PodRules::Chart, false);
+        for event in schedule {
+            world.apply(&event);
+            world.write(&all());
+        }
+        assert!(!world.has_restart_broken_quorum, "{case}");
     }
-    assert!(!world.has_restart_broken_quorum);
 }
 
 /// Server 1 holds the lock and waits for server 0, until server 2 takes the lock over.
