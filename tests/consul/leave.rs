@@ -13,7 +13,7 @@ use support::deadline::BoundedOutput;
 use support::fake_agent::until_printed;
 use support::http::request;
 use support::local_cluster::{
-    SLOW_ELECTIONS, start, three_servers, until_all_ready, until_ready, until_voters,
+    SLOW_ELECTIONS, start, start_with, three_servers, until_all_ready, until_ready, until_voters,
 };
 use support::server::{LocalServer, descendants, has_exited};
 use support::stateful_set::stop_all;
@@ -62,12 +62,18 @@ fn first_server_keeps_the_cluster_when_all_must_leave() {
             .in_namespace("demo")
             .set("CONVENE_GRACE_PERIOD", "120s")
             .set("CONVENE_LEAVE", "always");
-        start(server, &consul, &options);
+        start_with(server, &consul, &options, &[SLOW_ELECTIONS]);
     }
     until_all_ready(&servers);
     servers[0].put("key", "value");
-    make_leader(&servers[2]);
-    stop_all(&mut servers);
+    let [followers @ .., leader] = &mut servers;
+    make_leader(leader);
+    // A follower leaves 2 s after its signal. On a busy machine, the transfer can take longer.
+    leader.signal(Signal::SIGTERM);
+    let first = &followers[0];
+    first.until("leadership", || first.leader().filter(|ip| *ip == first.ip));
+    stop_all(followers);
+    assert_eq!(leader.wait_for_exit(), 0);
     assert_eq!(
         servers.each_ref().map(|server| server.count("Left")),
         [0, 1, 1]
