@@ -1,11 +1,14 @@
 //! Locates the files of a `raft` directory, either on a volume or inside an archive.
 
-use super::{SnapshotMeta, StoreKind, bolt, log, wal};
+use super::{SnapshotMeta, bolt, log, wal};
 use crate::if_exists;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Take};
 use std::path::{Path, PathBuf};
+
+/// The file of the BoltDB log store, relative to the data directory.
+pub(super) const BOLT_DB: &str = "raft/raft.db";
 
 /// The Raft files, keyed by their path relative to the data directory, such as `raft/raft.db`.
 #[derive(Debug, Default)]
@@ -52,7 +55,7 @@ impl Files {
     /// Calls `visit` for each entry in the log store that Consul would use.
     pub(super) fn read_log(&self, visit: &mut impl FnMut(log::LogEntry)) -> io::Result<()> {
         // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
-        let name = Path::new(StoreKind::BoltDb.database());
+        let name = Path::new(BOLT_DB);
         if let Some(database) = self.0.get(name) {
             let file = File::open(&database.file).map_err(in_file(name))?;
             bolt::read_log(&file, database.start, visit);

@@ -3,7 +3,7 @@
 //! [`Files`](super::Files) salvages every entry that it can find. This module instead reads only
 //! the entries that are part of the log, and can prove that none of them is damaged or missing.
 
-use super::files::in_file;
+use super::files::{BOLT_DB, in_file};
 use super::log::LogEntry;
 use super::{bolt, wal};
 use crate::LogPosition;
@@ -38,7 +38,7 @@ impl StoreKind {
     pub fn database(self) -> &'static str {
         match self {
             Self::Wal => "raft/wal/wal-meta.db",
-            Self::BoltDb => "raft/raft.db",
+            Self::BoltDb => BOLT_DB,
         }
     }
 }
