@@ -1,7 +1,8 @@
 //! Tests that a real agent's statistics show whether its Raft configuration is committed.
 
-use crate::consul::run::pods::node_id;
+use crate::consul::run::pods::{make_leader, node_id};
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
+use nix::sys::signal::Signal;
 use std::net::SocketAddr;
 use support::command::consul_binary;
 use support::http::request;
@@ -32,8 +33,14 @@ fn removal_is_committed_only_once_a_majority_has_it() {
     down.kill();
     let removal = format!("/v1/operator/raft/peer?id={}", node_id(second));
     first.until("the removal to be appended", || {
+        make_leader(first);
+        // Raft sends the entry before it adopts the configuration, so a quick acknowledgement
+        // would still commit it under the previous one.
+        second.signal(Signal::SIGSTOP);
         request(SocketAddr::new(first.ip, 8500), "DELETE", &removal, "");
-        (sample(first).peers.len() == 2).then_some(())
+        let is_appended = sample(first).peers.len() == 2;
+        second.signal(Signal::SIGCONT);
+        is_appended.then_some(())
     });
     let mut samples = vec![sample(first), sample(first), sample(first)];
     assert_eq!(committed_peers(&samples), None, "{samples:?}");
