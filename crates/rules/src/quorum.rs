@@ -69,9 +69,10 @@ impl ClusterView {
     }
 
     /// Whether another server's log is shorter than this server's, or than that of the leader that
-    /// it reports. This shows a stalled voter to a server that has no leader, as after its start.
+    /// it reports. This detects a stalled voter while this server has no leader, for example right
+    /// after it starts.
     ///
-    /// Other followers' logs are no measure: they are queried concurrently while writes go on.
+    /// Followers are not compared with each other, because writes continue while they are queried.
     fn lacks_known_entries(&self, server: &SocketAddr) -> bool {
         let Some(status) = self.others.get(server) else {
             return false;

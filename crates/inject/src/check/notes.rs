@@ -8,7 +8,7 @@ use crate::version::is_docker_official_image;
 
 pub(super) fn notes(servers: &Servers) -> Vec<String> {
     [
-        dockers_image_note(servers),
+        docker_official_image_note(servers),
         list_permission_note(servers),
         namesake_note(servers),
         dropped_intentions_note(servers),
@@ -20,7 +20,7 @@ pub(super) fn notes(servers: &Servers) -> Vec<String> {
     .collect()
 }
 
-fn dockers_image_note(servers: &Servers) -> Option<String> {
+fn docker_official_image_note(servers: &Servers) -> Option<String> {
     let image = servers.agent.container.image.as_deref()?;
     is_docker_official_image(image).then(|| {
         "Docker's image consul ended with version 1.15.4, and gets no more fixes. Later versions \

@@ -92,7 +92,7 @@ fn restart_relies_on_a_voter_with_an_unknown_log_but_not_on_a_blocked_leader() {
 }
 
 #[test]
-fn server_without_a_leader_compares_a_voter_with_itself_and_the_reported_leader() {
+fn server_without_a_leader_detects_a_voter_behind_its_own_or_the_leaders_log() {
     for own_status in [
         LeaderStatus::NoLeader,
         LeaderStatus::TimedOut,

@@ -79,15 +79,22 @@ impl LockWait {
             result
         };
         if self.result() != Some(&result) {
-            (self.result_changed_at, self.finished_at) = (now, None);
+            self.result_changed_at = now;
+            self.finished_at = None;
         }
         let is_settled = matches!(result, LockResult::Taken | LockResult::Skipped);
         let has_timed_out = has_failed && timeout.has_expired(now);
-        self.finished_at = (is_settled || has_timed_out).then(|| self.finished_at.unwrap_or(now));
-        (self.result, self.is_stale) = (Some(result), false);
+        if is_settled || has_timed_out {
+            self.finish(now);
+        } else {
+            self.finished_at = None;
+        }
+        self.result = Some(result);
+        self.is_stale = false;
     }
 
-    /// Ends the wait with the latest result.
+    /// Ends the wait with the latest result. A repeated request with the same result keeps the
+    /// earlier time, from which the metrics count the wait for the voters.
     pub(super) fn finish(&mut self, now: Duration) {
         self.finished_at.get_or_insert(now);
     }

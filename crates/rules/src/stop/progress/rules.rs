@@ -133,7 +133,8 @@ fn restart(progress: &ShutdownProgress) -> ShutdownStep {
     if !progress.lock.is_requested() {
         return before_restart_lock(progress);
     }
-    if progress.lock.is_waiting() || progress.is_restart_safe() && progress.lock.is_stale() {
+    let must_confirm_lock = progress.is_restart_safe() && progress.lock.is_stale();
+    if progress.lock.is_waiting() || must_confirm_lock {
         return ShutdownStep::TakeLock;
     }
     wait_for_majority(progress)
