@@ -36,7 +36,7 @@ use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};
 use crate::settings::{Resolved, StartedAgent};
 use crate::volume::{self, DataDir};
 use convene_consul::config::DEFAULT_DATA_DIR;
-use convene_consul::config::command::{AgentCommand, running_agent};
+use convene_consul::config::command::{AgentCommand, running_agent, waiting_data_dir};
 use convene_report::{Code, Failure, Reason};
 use std::process::ExitCode;
 use tracing::warn;
@@ -143,10 +143,14 @@ fn data_dir_not_found(running_command: Option<&AgentCommand>, error: volume::Err
 }
 
 /// Returns the agent's data directory, and its command if it is running. Without `--data-dir`,
-/// looks for the agent in this container.
+/// looks for the agent in this container, and then for a convene that is waiting to start it.
 fn find_agent(args: &DataDirArg) -> StartedAgent {
     let (agent_data_dir, command) = running_agent(args.data_dir.as_deref()).unzip();
-    let data_dir = args.data_dir.clone().or(agent_data_dir);
+    let data_dir = args
+        .data_dir
+        .clone()
+        .or(agent_data_dir)
+        .or_else(waiting_data_dir);
     StartedAgent {
         data_dir: data_dir.unwrap_or(DEFAULT_DATA_DIR.into()),
         command,

@@ -5,6 +5,7 @@
 mod adopt;
 mod agent_snapshot;
 mod facts;
+mod fencing;
 mod log_snapshot;
 mod others;
 mod replay;
@@ -37,6 +38,9 @@ pub async fn recover(
     yes: bool,
     print: impl Fn(String),
 ) -> Result<bool, Failure> {
+    if let Some(warning) = fencing::check(context).await? {
+        print(warning);
+    }
     let facts = gather_facts(context, declared_lost).await?;
     if let Some(leader) = facts.leader {
         print(format!(
@@ -129,6 +133,8 @@ pub async fn recover(
     let marker = if this_server.is_running {
         MarkerStatus::Unused
     } else {
+        // The API may have been unavailable for the first check.
+        fencing::check(context).await?;
         read_marker(context).await
     };
     let cluster_id = new_id();

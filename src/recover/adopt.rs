@@ -2,6 +2,7 @@
 //! contacting the original cluster.
 
 use super::facts::discover_peers;
+use super::fencing;
 use super::log_snapshot::{LogSnapshot, ReplayProtection};
 use super::replay::{self, ReplayBlocker};
 use crate::lifecycle::cluster::marker::new_id;
@@ -19,6 +20,9 @@ use convene_rules::volume::PersistedState;
 /// set. Returns false if a precondition fails.
 pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Result<bool, Failure> {
     let Context { config, data, .. } = context;
+    if let Some(warning) = fencing::check(context).await? {
+        print(warning);
+    }
     let state = data.state()?;
     let claim_uid = context.pvc().await.map(|claim| &claim.uid);
     if let Some(state) = &state

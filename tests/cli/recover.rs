@@ -1,5 +1,7 @@
 //! Tests `convene recover` against mock agents and a mock Kubernetes API.
 
+mod fencing;
+
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;

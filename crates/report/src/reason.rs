@@ -422,8 +422,9 @@ reasons! {
     /// The port set by `--probe-port` is already in use. To do: Choose a free port. With
     /// `hostNetwork`, each Pod on a node needs a different port.
     ProbePortUnavailable => Unavailable,
-    /// The data directory does not exist or cannot be read. To do: Mount the volume at the data
-    /// directory, and give the agent's user read and write permission.
+    /// The data directory does not exist, cannot be read, or has another path in the recovery Pod.
+    /// To do: Mount the volume at the data directory, and give the agent's user read and write
+    /// permission.
     DataDirUnusable => NeedsOperator,
     /// The file `node-id` is empty, but the volume has data. To do: See [a lost node
     /// ID](../recovery.md#a-lost-node-id).

@@ -3,9 +3,11 @@
 mod flags;
 mod init_container;
 mod running;
+mod waiting;
 
 pub use flags::{Flag, parse_flags, takes_value};
 pub use running::{RunningAgent, running_agent};
+pub use waiting::{is_data_dir_in_use, waiting_data_dir};
 
 use crate::config::entrypoint::{
     self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint,
@@ -74,20 +76,21 @@ impl AgentCommand {
     /// a single argument, such as `"-encrypt KEY"`, because Consul's own error would leak the
     /// value. Also fails if the last flag lacks its value.
     pub fn read(words: Vec<OsString>) -> Result<Self, Failure> {
-        Self::read_in(words, env::current_dir().ok(), RenderedFile::Skip)
+        Self::read_in(words, env::current_dir().ok(), &env_var, RenderedFile::Skip)
     }
 
-    /// Reads the command of a process whose working directory is `directory`.
+    /// Reads the command of a process with this working directory and these environment variables.
     fn read_in(
         mut words: Vec<OsString>,
         directory: Option<PathBuf>,
+        env_var: &dyn Fn(&str) -> Option<String>,
         rendered_file: RenderedFile,
     ) -> Result<Self, Failure> {
         let starts_with_agent = words.first().is_some_and(|word| word == "agent");
         if starts_with_agent {
             words.insert(
                 0,
-                if has_entrypoint() {
+                if has_entrypoint(env_var) {
                     ENTRYPOINT
                 } else {
                     "consul"
@@ -113,7 +116,7 @@ impl AgentCommand {
         let (programs, agent_words) = command.words.split_at(program_at + 1);
         let entrypoint_adds_flags = programs.last().is_some_and(is_entrypoint);
         let mut flags = if entrypoint_adds_flags {
-            entrypoint_flags(&env_var)
+            entrypoint_flags(env_var)
         } else {
             Vec::new()
         };
@@ -141,7 +144,12 @@ impl AgentCommand {
         if has_final_separator {
             command.words.pop();
         }
-        command.read_config(&flags, &local_config.unwrap_or_default(), rendered_file);
+        let config_dir = env_var("CONSUL_CONFIG_DIR");
+        let local_file = Path::new(config_dir.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
+        let pending_file = local_config
+            .as_deref()
+            .map(|content| (&*local_file, content));
+        command.read_config(&flags, pending_file, rendered_file);
         Ok(command)
     }
 
@@ -195,7 +203,12 @@ impl AgentCommand {
 
     /// Reads the files, then the flags, then the values of `-hcl`, as Consul does. Later settings
     /// override earlier ones.
-    fn read_config(&mut self, flags: &[Flag], local_config: &str, rendered_file: RenderedFile) {
+    fn read_config(
+        &mut self,
+        flags: &[Flag],
+        pending_file: Option<(&Path, &str)>,
+        rendered_file: RenderedFile,
+    ) {
         let format = flags
             .iter()
             .rfind(|flag| flag.name == "config-format")
@@ -206,9 +219,6 @@ impl AgentCommand {
                 .read_errors
                 .push("-config-format is neither json nor hcl".to_owned());
         };
-        let config_dir = env_var("CONSUL_CONFIG_DIR");
-        let local_file = Path::new(config_dir.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
-        let pending_file = (!local_config.is_empty()).then_some((&*local_file, local_config));
         for flag in flags
             .iter()
             .filter(|flag| matches!(flag.name.as_str(), "config-file" | "config-dir"))
@@ -365,7 +375,7 @@ pub fn with_flags<'a>(config: AgentConfig, words: impl Iterator<Item = &'a str>)
 
 /// Whether this container uses Consul's image, in which a command that starts with `agent` goes to
 /// the entrypoint script.
-fn has_entrypoint() -> bool {
+fn has_entrypoint(env_var: &dyn Fn(&str) -> Option<String>) -> bool {
     let path = env_var("PATH").unwrap_or_default();
     env::split_paths(&path).any(|directory| directory.join(ENTRYPOINT).is_file())
 }
@@ -466,6 +476,7 @@ mod tests {
             AgentCommand::read_in(
                 words.map(OsString::from).to_vec(),
                 directory,
+                &env_var,
                 RenderedFile::Skip,
             )
             .unwrap()

@@ -2,6 +2,7 @@
 
 use super::{AgentCommand, RENDERED_CONFIG, RenderedFile};
 use crate::config::{AgentConfig, DEFAULT_DATA_DIR};
+use crate::env_var;
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};
@@ -36,7 +37,8 @@ impl RunningAgent {
     /// Returns the effective config, including the settings that convene added.
     pub fn all_settings(&self) -> Option<AgentConfig> {
         let directory = self.command.directory.clone();
-        let command = AgentCommand::read_in(self.words.clone(), directory, RenderedFile::Read);
+        let command =
+            AgentCommand::read_in(self.words.clone(), directory, &env_var, RenderedFile::Read);
         Some(command.ok()?.config)
     }
 
@@ -50,12 +52,7 @@ impl RunningAgent {
     /// data, or if it runs in a container whose data directory does not exist here.
     fn from_process(process: &Path) -> Option<Self> {
         let pid = Pid::from_raw(process.file_name()?.to_str()?.parse().ok()?);
-        let words: Vec<_> = fs::read(process.join("cmdline"))
-            .ok()?
-            .strip_suffix(&[0])?
-            .split(|byte| *byte == 0)
-            .map(|word| OsStr::from_bytes(word).to_owned())
-            .collect();
+        let words = read_strings(&process.join("cmdline"))?;
         // Match only the agent's own process, not a wrapper such as convene, which has `agent`
         // later in its command line.
         if words.get(1).is_none_or(|word| word != "agent") {
@@ -91,8 +88,13 @@ impl AgentCommand {
     ) -> Option<(PathBuf, Self)> {
         let as_json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
         let read = |words: &[OsString]| {
-            let agent =
-                Self::read_in(words.to_vec(), directory.clone(), RenderedFile::Skip).ok()?;
+            let agent = Self::read_in(
+                words.to_vec(),
+                directory.clone(),
+                &env_var,
+                RenderedFile::Skip,
+            )
+            .ok()?;
             let data_dir = agent.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
             let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.into());
             Some((data_dir, agent))
@@ -116,8 +118,15 @@ impl AgentCommand {
     }
 }
 
+/// Reads a process's `cmdline` or `environ`.
+pub(super) fn read_strings(file: &Path) -> Option<Vec<OsString>> {
+    let bytes = fs::read(file).ok()?;
+    let strings = bytes.strip_suffix(&[0])?.split(|byte| *byte == 0);
+    Some(strings.map(|it| OsStr::from_bytes(it).to_owned()).collect())
+}
+
 /// Returns the running agents that persist data.
-fn running_agents() -> impl Iterator<Item = RunningAgent> {
+pub(super) fn running_agents() -> impl Iterator<Item = RunningAgent> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     processes.filter_map(|entry| RunningAgent::from_process(&entry.path()))
 }
@@ -147,7 +156,7 @@ pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)>
 }
 
 /// Whether a process runs in a PID namespace below this process's. False if that is unknown.
-fn is_in_nested_pid_namespace(process: &Path) -> bool {
+pub(super) fn is_in_nested_pid_namespace(process: &Path) -> bool {
     // `NSpid` lists a PID for each nested namespace. Unlike `ns/pid`, any user may read it.
     let depth = |process: &Path| {
         let status = fs::read_to_string(process.join("status")).ok()?;

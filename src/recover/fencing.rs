@@ -1,0 +1,69 @@
+//! Checks that a recovery can be recorded in the cluster marker, which fences the other servers.
+//!
+//! convene uses the marker only for a directory that the StatefulSet mounts from a PVC. A recovery
+//! Pod that mounts the same PVC at another path would look like a server without a marker.
+
+use crate::lifecycle::context::Context;
+use convene_consul::config::command::is_data_dir_in_use;
+use convene_kubernetes::pod::pvc_for_directory;
+use convene_pod::agent_container;
+use convene_pod::volumes::{is_templated, mounts};
+use convene_report::{Failure, Reason};
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
+use kube::ResourceExt;
+
+/// Fails if the servers mount this volume at another path. Returns a warning if the StatefulSet is
+/// missing or forbidden. Other API errors are left to the code that reads the marker.
+///
+/// This must not fail for data that was never on a PVC, for a StatefulSet that mounts no claim
+/// template, or in a server's own container, whose Pod may predate the StatefulSet's template.
+pub async fn check(context: &Context) -> Result<Option<String>, Failure> {
+    let Context { config, data, .. } = context;
+    if data.state()?.is_none_or(|state| state.claim_uid.is_none()) {
+        return Ok(None);
+    }
+    let spec = match context.stateful_set().await {
+        Ok(Some(stateful_set)) => stateful_set.spec.unwrap_or_default(),
+        Ok(None) => return Ok(Some(warning("its StatefulSet does not exist"))),
+        Err(error) if error.is_forbidden() => return Ok(Some(warning(&error.to_string()))),
+        Err(_) => return Ok(None),
+    };
+    let mounts = templated_mounts(&spec);
+    if mounts.is_empty()
+        || pvc_for_directory(&spec, config.pod_name(), &data.path).is_some()
+        || is_data_dir_in_use(&data.path)
+    {
+        return Ok(None);
+    }
+    let message = format!(
+        "the servers mount {}, so convene cannot find the PVC of {}, and could not keep the other \
+         servers from starting with their old data. Nothing was changed. Give this Pod the \
+         servers' mountPath, and set --data-dir to their data directory",
+        mounts.join(" and "),
+        data.path.display()
+    );
+    Err(Failure::new(Reason::DataDirUnusable, message))
+}
+
+fn warning(why: &str) -> String {
+    format!(
+        "NotFenced: this server cannot update the cluster marker ({why}), so the other servers \
+         can still start with their old data and elect a second leader. Check POD_NAME and use \
+         the servers' ServiceAccount, or empty the other volumes before their servers start"
+    )
+}
+
+/// Describes where the agent's container mounts the claim templates. A sidecar may mount them
+/// elsewhere.
+fn templated_mounts(spec: &StatefulSetSpec) -> Vec<String> {
+    let templates = spec.volume_claim_templates.iter().flatten();
+    let claims: Vec<_> = templates.map(ResourceExt::name_any).collect();
+    spec.template
+        .spec
+        .iter()
+        .filter_map(|pod| agent_container(pod, &claims))
+        .flat_map(mounts)
+        .filter(|mount| is_templated(spec, mount))
+        .map(|mount| format!("the volume {} at {}", mount.name, mount.mount_path))
+        .collect()
+}

@@ -1,0 +1,110 @@
+//! Tests a recovery in a Pod that is not set up like the servers.
+
+use super::{BOTH_PEERS_STOPPED, MARKER, three_stopped_servers, write_state};
+use serde_json::{Value, json};
+use support::deadline::BoundedOutput;
+use support::fake_agent::{RUN_UNTIL_SIGTERM, run_fake};
+use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::server::LocalServer;
+use support::subcommands::recover;
+
+const STATEFUL_SET: &str = "statefulsets/consul-server";
+
+fn mount_elsewhere(kubernetes: &Kubernetes) {
+    let container = |image, path| {
+        let mounts = json!([{"name": "data", "mountPath": path}]);
+        json!({"name": image, "image": image, "volumeMounts": mounts})
+    };
+    let containers = [
+        container("shipper", "/logs"),
+        container("consul", "/var/lib/kv"),
+    ];
+    kubernetes.apply(
+        STATEFUL_SET,
+        json!({"spec": {"template": {"spec": {"containers": containers}}}}),
+    );
+}
+
+fn set_claim(server: &LocalServer, uid: Value) {
+    let peers = &server.json("convene/state.json")["raft_peers"];
+    write_state(server, json!({"raft_peers": peers, "claim_uid": uid}));
+}
+
+#[test]
+fn refuses_another_mount_path_before_any_write() {
+    let (kubernetes, [server, ..]) = three_stopped_servers();
+    mount_elsewhere(&kubernetes);
+    let state = server.json("convene/state.json");
+    for flag in [BOTH_PEERS_STOPPED, "--adopt"] {
+        let output = server
+            .convene(["recover", flag, "--yes"])
+            .bounded_output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(78), "{output:?}");
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            error.contains("/var/lib/kv") && !error.contains("/logs"),
+            "{error}"
+        );
+        assert!(!server.data.join("raft/peers.json").exists());
+        assert_eq!(server.json("convene/state.json"), state);
+        assert_eq!(kubernetes.get(MARKER), Value::Null);
+    }
+}
+
+#[test]
+fn accepts_a_directory_that_may_be_on_no_pvc() {
+    let cases: [fn(&Kubernetes, &mut LocalServer); 3] = [
+        |_, server| set_claim(server, Value::Null),
+        |kubernetes, _| {
+            kubernetes.apply(STATEFUL_SET, json!({"spec": {"volumeClaimTemplates": []}}))
+        },
+        // The server's Pod is older than the template.
+        |_, server| run_fake(server.fake_agent(RUN_UNTIL_SIGTERM), &[]),
+    ];
+    for (number, change) in cases.into_iter().enumerate() {
+        let (kubernetes, [mut server, ..]) = three_stopped_servers();
+        change(&kubernetes, &mut server);
+        mount_elsewhere(&kubernetes);
+        assert_eq!(
+            recover(&server, &[BOTH_PEERS_STOPPED]),
+            (0, vec![]),
+            "{number}"
+        );
+    }
+}
+
+#[test]
+fn warns_only_if_it_cannot_use_the_marker_that_the_server_had() {
+    let (kubernetes, [mut server, ..]) = three_stopped_servers();
+    server.in_namespace(NAMESPACE);
+    let warns = || {
+        let output = server.convene(["recover"]).bounded_output().unwrap();
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .contains("NotFenced")
+    };
+    assert!(!warns());
+    for resource in ["statefulsets", "configmaps"] {
+        kubernetes.fail("GET", resource, 403);
+    }
+    assert!(warns());
+    set_claim(&server, Value::Null);
+    assert!(!warns());
+}
+
+#[test]
+fn adopts_a_restored_pvc_with_or_without_a_stateful_set() {
+    for has_stateful_set in [true, false] {
+        let (kubernetes, [server, ..]) = three_stopped_servers();
+        write_state(
+            &server,
+            json!({"namespace": "production", "claim_uid": "original"}),
+        );
+        if !has_stateful_set {
+            kubernetes.delete(STATEFUL_SET);
+        }
+        assert_eq!(recover(&server, &["--adopt", "--yes"]), (0, vec![]));
+        assert!(server.data.join("raft/peers.json").exists());
+    }
+}
