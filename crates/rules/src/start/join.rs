@@ -106,13 +106,18 @@ fn wait_for_removal(facts: &StartFacts<'_>, leader_peer: &Peer, leader: SocketAd
     } else {
         Reason::PeerUnknown
     };
-    let voter = dissenting_voter(&facts.discovery)
-        .map(|voter| voter.to_string())
-        .unwrap_or_default();
-    wait(
-        reason,
-        format!("waiting until a majority of the voters reports leader {leader}: {voter} does not"),
-    )
+    // Without a list of the voters, every Raft peer must respond.
+    let unresponsive_peer = views()
+        .flat_map(|(_, view)| &view.raft_peers)
+        .find(|peer| facts.discovery.views_at(peer).next().is_none());
+    let message = match (dissenting_voter(&facts.discovery), unresponsive_peer) {
+        (Some(voter), _) => format!(
+            "waiting until a majority of the voters reports leader {leader}: {voter} does not"
+        ),
+        (None, Some(peer)) => format!("waiting for a response from the Raft peer {peer}"),
+        (None, None) => format!("waiting until a majority of the voters reports leader {leader}"),
+    };
+    wait(reason, message)
 }
 
 /// Returns a voter that is unresponsive, or does not report the leader.

@@ -1136,3 +1136,19 @@ fn logged_rule_names_are_stable() {
         assert_eq!(format!("{rule:?}"), name);
     }
 }
+
+#[test]
+fn wait_names_the_raft_peer_that_only_a_follower_lists() {
+    let mut leader = in_cluster(0, Some(0), &[0, 1]);
+    if let PeerStatus::InCluster(view) = &mut leader.status {
+        view.servers = None;
+    }
+    let scenario = StartScenario {
+        peers: vec![leader, in_cluster(1, Some(0), &[0, 1, 3])],
+        marker: formed_marker(),
+        ..StartScenario::default()
+    };
+    let blocker = scenario.decide().blocker();
+    assert_eq!(blocker.reason, Reason::PeerUnknown);
+    assert!(blocker.message.contains("10.0.0.3:8300"), "{blocker}");
+}
